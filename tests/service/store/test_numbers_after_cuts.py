@@ -115,6 +115,31 @@ def test_nobody_gets_a_token_before_the_floor_of_the_term(clock, monkeypatch, as
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("asks", ["client", "node"])
+@pytest.mark.parametrize("leaves", ["killed", "stopped"])
+def test_a_caller_that_has_had_a_token_waits_for_the_floor_of_the_next_term(clock, asks, leaves):
+    """A node sends a command by a shorter path once it has checked the first call."""
+
+    async def main():
+        nodes = await start_cluster(Service())
+        await asyncio.sleep(10)
+        leader = await nodes.leader()
+        callers = {str(id): nodes.client() if asks == "client" else nodes[id] for id in {1, 2, 3} - {leader.id}}
+        for name, caller in callers.items():
+            await token(caller, name)
+        await asyncio.sleep(10)
+        left_at = TODAY + asyncio.get_running_loop().time()
+        if leaves == "killed":
+            leader.kill()
+        else:
+            await leader.stop()
+        tokens = await asyncio.gather(*(token(caller, name) for name, caller in callers.items()))
+        assert min(tokens) > left_at * 10**6
+
+    run(main())
+
+
+@pytest.mark.slow
 def test_a_call_that_outlives_its_leader_waits_for_the_floor_of_the_next_term(clock, monkeypatch):
     async def raise_floor_late(*arguments):
         await asyncio.sleep(3)
