@@ -29,10 +29,10 @@ _ENOUGH: Final = 1000
 class _HostCampaign(Campaign[SeededRun]):
     """A campaign whose summary begins with the pairs that have met."""
 
-    def _summarise(self) -> int:
+    def _show_counts(self) -> None:
         print("\n".join(matrix(self.counts)))
         self.counts = {name: number for name, number in self.counts.items() if name not in PAIRS}
-        return super()._summarise()
+        super()._show_counts()
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

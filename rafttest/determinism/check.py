@@ -99,7 +99,8 @@ def check_replay(
         cls: Your class that `make_machine` uses. The processes import its module.
         requests: The requests to apply.
         describe: A function that turns a request's data into text for the error message.
-        snapshots: If True, one process also restores its state from a snapshot after each request.
+        snapshots: If True, one process also restores its state from a snapshot after each request. As on a host, later
+            requests are applied between `capture` and the call of the function that it returns.
 
     Raises:
         DeterminismError: A reply or digest differs. The message names the first such request.
@@ -130,10 +131,15 @@ def check_replay(
             raise _not_importable(cls, answer)
     for request, one, other in zip(requests, first, second, strict=False):
         if difference := _difference(one, other):
-            kept = ", or on something that a snapshot does not keep" if snapshots else ""
-            cause = f"The state machine depends on a clock, on random numbers or on the order of a set{kept}"
+            cause = "The state machine depends on a clock, on random numbers or on the order of a set"
+            if snapshots:
+                check_replay(make_machine, cls, requests, describe=describe)  # raises if that is the cause
+                cause = (
+                    "The state machine depends on something that a snapshot does not keep: `capture` must copy the "
+                    "whole state before it returns, and `install` must restore all of it"
+                )
             text = f"the replay differs first at {describe(request.data)}, at index {request.index}: {difference}"
-            raise DeterminismError(text if one.error or other.error else f"{text}. {cause}")
+            raise DeterminismError(text if (one.error or other.error) and not snapshots else f"{text}. {cause}")
     if first and all(step.error for step in first):
         raise NotImportableError(
             f"the log cannot be replayed in another process: every request fails there, the first with {first[0].error}"

@@ -25,6 +25,10 @@ from pyraft.host import HasDigest, Request
 
 _MOST_LOOKS: Final = 500
 """The state is compared so many times at most; the replies always are."""
+_MOST_PASSING: Final = 3
+"""The most requests between a capture and its encoding. The number varies: if each request counted exactly twice, a
+state such as a balance would only be scaled, and give the same replies.
+"""
 
 
 class Source(NamedTuple):
@@ -82,7 +86,7 @@ def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
             reply, digest = bytes(machine.apply([Request(*request)])[0]), b""
             is_due = number % every == 0 or number == len(job.requests)
             if is_due and job.snapshots:
-                data, machine = machine.capture()(), make()
+                data, machine = _snapshot(machine, job.requests[number : number + 1 + number % _MOST_PASSING]), make()
                 machine.install(data)
             if is_due and isinstance(machine, HasDigest):
                 digest = bytes(machine.digest())
@@ -91,6 +95,15 @@ def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
             yield Step(error=f"{type(error).__name__}: {error}")
         else:
             yield Step(reply, digest)
+
+
+def _snapshot(machine: Any, later: list[tuple[int, int, bytes]]) -> bytes:
+    """Take a snapshot as a host does, which applies `later` requests between the capture and its encoding."""
+    encode = machine.capture()
+    for request in later:
+        with suppress(Exception):  # The replay reports the error when it reaches this request.
+            machine.apply([Request(*request)])
+    return bytes(memoryview(encode()))
 
 
 def _load(source: Source) -> None:

@@ -203,12 +203,15 @@ class Ledger(Application):
             An error message if the results are not linearizable. The string is empty if they are linearizable, or if
             the check cannot decide within `budget` steps for a key.
         """
-        history = [
-            Operation(call, call.reply, call.begin, call.end)
-            for call in calls
-            if call.end < math.inf or not call.is_query
-        ]
-        found = check(_LedgerModel(), history, self.budget)
-        if found.verdict is not Verdict.ILLEGAL:
-            return ""
-        return f"key {found.key!r}: after {len(found.done)} requests none of these can follow: {found.stuck!r:.400}"
+        return check_ledger(calls, self.budget) or ""
+
+
+def check_ledger(calls: Sequence[Call], budget: int) -> str | None:
+    """Return why a `Ledger`'s calls are not linearizable, an empty string if they are, or None without a verdict."""
+    history = [
+        Operation(call, call.reply, call.begin, call.end) for call in calls if call.end < math.inf or not call.is_query
+    ]
+    found = check(_LedgerModel(), history, budget)
+    if found.verdict is not Verdict.ILLEGAL:
+        return None if found.verdict is Verdict.UNDECIDED else ""
+    return f"key {found.key!r}: after {len(found.done)} requests none of these can follow: {found.stuck!r:.400}"

@@ -11,10 +11,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from pyraft.host import Request
-from rafttest.determinism import DeterminismError, NotImportableError, check_replay
-from rafttest.host_sim.application import Application, Ledger, UnsupportedMachineError
+from rafttest.host_sim.application import Application, Call, Ledger, UnsupportedMachineError, check_ledger
 from rafttest.host_sim.checker.feature_pairs import SLOT_SECONDS
+from rafttest.host_sim.checker.replay import replay_elsewhere
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.liveness_phase import LivenessPhase
@@ -29,8 +28,6 @@ from rafttest.seeds.violation import Violation
 from rafttest.virtual.thresholds import draw_thresholds, lowered
 
 _LOOK_SECONDS: Final = 1.0
-_NOT_REPLAYED: Final[set[type]] = set()
-"""The applications of which it was said that no other process can import them."""
 
 
 class RunObserver(HostObserver, Protocol):
@@ -52,6 +49,7 @@ class HostResult:
         counts: How often each coverage point (a situation that tests should reach) occurred, by name.
         violation: The first violation of an invariant, or None if the run passed.
         last_events: The most recent events, as text.
+        unchecked: What the run could not compare, one sentence each. A run can pass in spite of these gaps.
     """
 
     options: Options
@@ -60,6 +58,7 @@ class HostResult:
     counts: dict[str, int]
     violation: Violation | None
     last_events: tuple[str, ...]
+    unchecked: tuple[str, ...] = ()
 
     def __bool__(self) -> bool:
         """Return True if no invariant was violated, so that you can write `assert run(seed)`."""
@@ -137,32 +136,27 @@ def _run(options: Options, application: Application, keeps_all: bool, observer: 
     for name, history in sim.histories.items():
         sim.count("requests acknowledged", history.acknowledged)
         sim.count("reads checked", history.reads)
-        if sim.violation is None and (problem := sim.application.judge(history.calls())):
+        if sim.violation is None and (problem := _check_calls(sim, history.calls())):
             sim.report("H11", f"group {name}: {problem}")
     for pair in sim.meetings.pairs():
         sim.count(pair)
     if sim.violation is None and type(application) is not Ledger:
-        _replay_elsewhere(sim)
+        replay_elsewhere(sim)
     counts = {name: count for name, count in sorted(sim.counts.items()) if count}
-    return HostResult(sim.options, sim.events, trace_hash, counts, sim.violation, tuple(sim.recent))
+    return HostResult(
+        sim.options, sim.events, trace_hash, counts, sim.violation, tuple(sim.recent), tuple(sim.unchecked)
+    )
 
 
-def _replay_elsewhere(sim: Simulation) -> None:
-    """Apply the clients' requests in processes with other hash seeds and clocks: simulated nodes share this one's."""
-    cls = type(sim.application)
-    for name, history in sim.histories.items():
-        commands = [call.data for call in history.calls() if not call.is_query]
-        requests = [Request(index, 1, data) for index, data in enumerate(commands, 1)]
-        try:
-            if requests:
-                check_replay(sim.application.make_machine, cls, requests)
-        except DeterminismError as error:
-            sim.report("H1", f"group {name}: {error}")
-            return
-        except NotImportableError as error:
-            if cls not in _NOT_REPLAYED:
-                _NOT_REPLAYED.add(cls)
-                logging.getLogger(__name__).warning("%s", error)
+def _check_calls(sim: Simulation, calls: list[Call]) -> str:
+    """Return what the application finds wrong with the calls of one group, or an empty string."""
+    application = sim.application
+    if type(application) is not Ledger:
+        return application.judge(calls)
+    problem = check_ledger(calls, application.budget)
+    if problem is None:
+        sim.note_unchecked("The search for a linearization gave up, so there is no verdict on linearizability.")
+    return problem or ""
 
 
 async def _play(cluster: Cluster) -> None:

@@ -6,12 +6,13 @@ import asyncio
 import hashlib
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Executor
 from contextvars import Context
 from random import Random
 from typing import Any, Final
 
 from pyraft.host import Group, GroupOptions, Members
-from rafttest.host_sim.application import Application
+from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.feature_pairs import Meetings
 from rafttest.host_sim.checker.history import History
@@ -32,6 +33,7 @@ SIDE: Final = "side"
 _RECENT: Final = 400
 _LONG_JOB_SECONDS: Final = 0.5
 _LONG_WAIT_SECONDS: Final = 2.0
+_ENCODING_DELAY_SECONDS: Final = 0.2
 
 
 class Simulation:
@@ -43,7 +45,9 @@ class Simulation:
         self.random = Random(f"{options.seed} events")
         self.loop = BusyLoop(self._thread_seconds)
         self.loop.runs_jobs_in_parallel = True
+        self.loop.job_delay = self._encoding_delay
         self.violation: Violation | None = None
+        self.unchecked: list[str] = []
         self.ended: asyncio.Future[None] = self.loop.create_future()
         """Done when the run is over, or a law was broken."""
         self.counts: dict[str, int] = {}
@@ -108,6 +112,15 @@ class Simulation:
             return _LONG_JOB_SECONDS * self._delays.random()
         return self.options.thread_seconds * self._delays.random()
 
+    def _encoding_delay(self, executor: Executor | None) -> float:
+        """Let requests pass between the capture of a user's state and its encoding, so that a missing copy shows."""
+        is_encoding = getattr(executor, "_thread_name_prefix", "") == "making snapshots"
+        if not is_encoding or self.is_calm or type(self.application) is Ledger:
+            return 0.0
+        self.count("snapshots that were encoded late")
+        self.loop.note_delay(_ENCODING_DELAY_SECONDS)
+        return _ENCODING_DELAY_SECONDS * self._delays.random()
+
     def wait_seconds(self) -> float | None:
         """Return how long a call of an `async def apply` waits; None if it does not even yield to the event loop."""
         random = self._waits
@@ -146,6 +159,11 @@ class Simulation:
             self.note(f"violation {law}")
             if not self.ended.done():
                 self.ended.set_result(None)
+
+    def note_unchecked(self, sentence: str) -> None:
+        """Add something that the run could not compare to its result."""
+        if sentence not in self.unchecked:
+            self.unchecked.append(sentence)
 
     def trace_hash(self) -> str:
         """Return the hash of the trace, and of how much the loop had to do for it."""

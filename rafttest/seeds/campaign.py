@@ -17,6 +17,7 @@ import re
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -50,7 +51,7 @@ class Run(Protocol):
 
 
 class Result(Protocol):
-    """The result of a run."""
+    """The result of a run. It may also have `unchecked`: sentences about what the run could not compare."""
 
     @property
     def options(self) -> object:
@@ -124,14 +125,15 @@ class _Kept:
     events: int
     trace_hash: str
     counts: dict[str, int]
+    unchecked: Sequence[str]
     violation: str
 
     @staticmethod
     def of(command: str, commit: str, one: Run, result: Result) -> _Kept:
         violation = str(result.violation) if result.violation is not None else ""
-        return _Kept(
-            command, commit, one.seed, one.arguments(), result.events, result.trace_hash, result.counts, violation
-        )
+        unchecked = getattr(result, "unchecked", ())
+        found = (result.events, result.trace_hash, result.counts, unchecked, violation)
+        return _Kept(command, commit, one.seed, one.arguments(), *found)
 
     def line(self) -> str:
         """Return it as a line of JSON."""
@@ -163,7 +165,7 @@ class Results:
             found = parse_json(line, str(path), number) if line.strip() else {}
             try:
                 if (found.get("command"), found.get("commit")) == (command, commit):
-                    self.kept[found["arguments"]] = _Kept(**found)
+                    self.kept[found["arguments"]] = _Kept(**{"unchecked": (), **found})
             except (AttributeError, KeyError, TypeError):
                 raise InputError("expected the result of a seed", str(path), number) from None
         whole = "".join(f"{line}\n" for line in lines)
@@ -206,6 +208,11 @@ def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
         help="append a line of JSON for each seed to this file, and skip the seeds that it already lists",
     )
     parser.add_argument("--trace", action="store_true", help=f"print every event of every seed of {simulator}")
+    parser.add_argument(
+        "--counts",
+        action="store_true",
+        help="print all counters and coverage points, which is the default if the output is not a terminal",
+    )
 
 
 def names(check: Callable[[tuple[str, ...]], object]) -> Callable[[str], tuple[str, ...]]:
@@ -247,6 +254,7 @@ class Campaign(Generic[R]):
         self.end = self.begin + 60 * minutes if minutes is not None else None
         self.runs = number_of_runs(options)
         self.traces: bool = options.trace
+        self.shows_counts: bool = options.counts or not sys.stdout.isatty()
         self.jobs: int = options.jobs
         self.dask: str | None = options.dask
         self.commit = _commit()
@@ -254,6 +262,8 @@ class Campaign(Generic[R]):
         total = self.runs if self.runs is not None else max(1, int(60 * (minutes or 1)))
         self.bar = ProgressBar(total, sys.stderr)
         self.counts: dict[str, int] = {}
+        self.unchecked: Counter[str] = Counter()
+        """In how many seeds each thing was not compared."""
         self.events = 0
         self.seeds = 0
         self.violations = 0
@@ -372,6 +382,7 @@ class Campaign(Generic[R]):
         self.events += kept.events
         self.hashes[kept.seed] = kept.trace_hash
         self.violations += bool(kept.violation)
+        self.unchecked.update(kept.unchecked)
         for name, number in kept.counts.items():
             self.counts[name] = self.counts.get(name, 0) + number
 
@@ -402,7 +413,7 @@ class Campaign(Generic[R]):
         print(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
         print(f"  again: {simulator.command} {smaller.arguments()} --trace")
 
-    def _summarise(self) -> int:
+    def _show_counts(self) -> None:
         points = self.simulator.coverage_points
         for name, number in sorted(self.counts.items()):
             if name not in points:
@@ -410,9 +421,16 @@ class Campaign(Generic[R]):
         print("coverage points:")
         for name, meaning in points.items():
             print(f"{self.counts.get(name, 0):>10}  {name}: {meaning}")
-        missing = [name for name in points if not self.counts.get(name)]
-        if missing:
+
+    def _summarise(self) -> int:
+        if self.shows_counts:
+            self._show_counts()
+        missing = [name for name in self.simulator.coverage_points if not self.counts.get(name)]
+        owes_points = self.end is not None and self.seeds >= self.simulator.enough
+        if missing and (self.shows_counts or owes_points):
             print(f"not seen: {', '.join(missing)}")
+        for sentence, seeds in sorted(self.unchecked.items()):
+            print(f"unchecked in {seeds} of {self.seeds} seeds: {sentence}")
         print(f"trace {self._trace_hash()}")
         if self.violations == 0 and self.seeds:
             percent = 100 * (1 - 0.05 ** (1 / self.seeds))
@@ -426,7 +444,6 @@ class Campaign(Generic[R]):
             f"{self.seeds} seeds, {self.events} events, {counts}; {self.violations} violations; "
             f"{self.events / seconds:.0f} events/s"
         )
-        owes_points = self.end is not None and self.seeds >= self.simulator.enough
         return 1 if self.violations or (missing and owes_points) else 0
 
     def _trace_hash(self) -> str:

@@ -157,6 +157,8 @@ class VirtualLoop(_Loop):
         """What reached the exception handler: bugs."""
         self.late_until = 0.0
         """Until then data, a write or a job that a fault has delayed may be in flight."""
+        self.job_delay: Callable[[Executor | None], float] = lambda _: 0.0
+        """Returns how much longer a job waits for a free thread of this executor."""
         self._thread_seconds = thread_seconds
         self._real_threads: RealThreads[Step] = RealThreads(self)
         self._has_real_threads = False
@@ -375,7 +377,7 @@ class VirtualLoop(_Loop):
             if seconds == 0 and _is_from_to_thread(func):
                 return self._run_in_real_thread(job.work)
             threads.running.append(job)
-            self.call_later(seconds, self._work, threads, job)
+            self.call_later(seconds + self.job_delay(executor), self._work, threads, job)
         else:
             threads.waiting.append(job)
         return job.done

@@ -75,6 +75,22 @@ def test_state_that_a_snapshot_lacks_is_found():
         replay("forgotten", "forgotten", snapshots=True)
 
 
+class MakesNoCopy(Machine):
+    def capture(self):
+        return self.digest
+
+
+def test_a_capture_without_a_copy_is_found():
+    requests = [Request(index, 1, b"fine") for index in (1, 2)]
+    with pytest.raises(DeterminismError, match="`capture` must copy"):
+        check_replay(MakesNoCopy, MakesNoCopy, requests, snapshots=True)
+
+
+def test_a_clock_is_not_blamed_on_snapshots():
+    with pytest.raises(DeterminismError, match="depends on a clock"):
+        replay("fine", "clock", snapshots=True)
+
+
 def test_a_machine_that_applies_nothing_does_not_pass():
     with pytest.raises(NotImportableError, match="every request fails there, the first with ValueError"):
         replay("fails", "fails")

@@ -107,7 +107,7 @@ class FileWatchedMachine(Watched):
     def capture(self) -> _Captured:
         """As FileStateMachine."""
         self.on_use("capture")
-        return _Captured(self.keep()(), self.on_use)
+        return _Captured(self.keep(), self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As FileStateMachine."""
@@ -158,7 +158,8 @@ class DurableWatchedMachine(Watched):
         """As FileStateMachine."""
         self._database.check_use("the state is captured")
         self.on_use("capture")
-        return _Captured(self._database.state, self.on_use)
+        state = self._database.state
+        return _Captured(lambda: state, self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As FileStateMachine."""
@@ -169,17 +170,17 @@ class DurableWatchedMachine(Watched):
 
 
 class _Captured:
-    """A state that was saved."""
+    """A captured state, which is encoded only when it is written."""
 
-    def __init__(self, state: bytes, on_use: Callable[[str], None]) -> None:
-        self._state = state
+    def __init__(self, encode: Callable[[], bytes], on_use: Callable[[str], None]) -> None:
+        self._encode = encode
         self._on_use = on_use
 
     def write(self, writer: SnapshotWriter) -> None:
         """As Capture."""
         self._on_use("Capture.write")
         with writer.open(_FILE) as file:
-            file.write(self._state)
+            file.write(self._encode())
 
     def close(self) -> None:
         """As Capture."""

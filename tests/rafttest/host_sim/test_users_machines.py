@@ -1,0 +1,119 @@
+"""The host simulator finds the mistakes of a user's state machine, and lists what it has not compared."""
+
+import pytest
+
+from rafttest.__main__ import main
+from rafttest.host_sim import Application, Ledger, run
+
+pytestmark = pytest.mark.long
+
+
+class Account:
+    def __init__(self):
+        self.balance = 0
+
+    def apply(self, requests):
+        return [self.add(int(request.data)) for request in requests]
+
+    def add(self, amount):
+        if self.balance + amount < 0:
+            return b"refused"
+        self.balance += amount
+        return b"done"
+
+    def capture(self):
+        data = b"%d" % self.balance
+        return lambda: data
+
+    def install(self, data):
+        self.balance = int(data.decode())
+
+
+class WithDigest(Account):
+    def digest(self):
+        return b"%d" % self.balance
+
+
+class EncodesAView(WithDigest):
+    def capture(self):
+        data = bytearray(b"%d" % self.balance)
+        return lambda: memoryview(data)
+
+
+class MakesNoCopy(Account):
+    def capture(self):
+        return lambda: b"%d" % self.balance
+
+
+class InstallsNothing(Account):
+    def install(self, data):
+        pass
+
+
+class AlsoInstallsFiles(WithDigest):
+    def install_files(self, reader):
+        raise AssertionError("the simulator gives bytes")
+
+
+class Bank(Application):
+    def __init__(self, machine=Account):
+        self.machine = machine
+
+    def make_machine(self):
+        return self.machine()
+
+    def make_request(self, random, number):
+        return b"%d" % random.randint(-100, 100)
+
+
+@pytest.mark.parametrize("machine", [MakesNoCopy, InstallsNothing])
+@pytest.mark.parametrize("seed", [1, 3, 7])
+def test_a_wrong_snapshot_is_found_even_without_a_digest(machine, seed):
+    assert run(seed, application=Bank(machine)).violation.invariant in ("H1", "H4")
+
+
+@pytest.mark.parametrize("machine", [WithDigest, EncodesAView])
+def test_a_right_machine_passes_and_all_is_compared(machine):
+    result = run(1, application=Bank(machine))
+    assert (result.violation, result.unchecked) == (None, ())
+    assert result.counts["snapshots that were encoded late"]
+
+
+@pytest.mark.parametrize(("machine", "named"), [(Account, "digest()"), (AlsoInstallsFiles, "install_files()")])
+def test_what_was_not_compared_is_listed(machine, named):
+    result = run(1, application=Bank(machine))
+    assert result
+    assert [named in sentence for sentence in result.unchecked] == [True]
+
+
+def test_a_skipped_replay_is_listed():
+    class Local(Bank):
+        pass
+
+    (sentence,) = run(1, application=Local(WithDigest)).unchecked
+    assert "top of a file" in sentence
+
+
+def test_a_search_that_gives_up_is_listed(monkeypatch):
+    monkeypatch.setattr(Ledger, "budget", 1)
+    (sentence,) = run(1).unchecked
+    assert "no verdict" in sentence
+
+
+def test_the_command_lists_it_too_and_remembers_it(tmp_path, capsys):
+    line = ["sim-host", "--machine", f"{__name__}:Bank", "--runs", "2", "--results", str(tmp_path / "seeds.jsonl")]
+    for _ in range(2):
+        assert main(line) == 0
+        assert "unchecked in 2 of 2 seeds: Account has no digest()" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("command", ["sim", "sim-host"])
+def test_a_terminal_gets_the_counters_only_on_request(command, capsys, monkeypatch):
+    def lines(*more):
+        assert main([command, "--seed", "1", "--until", "20", *more]) == 0
+        return capsys.readouterr().out.splitlines()[:-1]
+
+    piped = lines()
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    assert lines("--counts") == piped
+    assert lines() == piped[-2:]
