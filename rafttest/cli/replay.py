@@ -2,12 +2,14 @@
 
 Differences are printed to the standard output, errors and the progress bar to the standard error. Exit code: 0 if
 everything is the same (or was rewritten), 1 if something differs, 2 if a file is not a trace, or cannot be read or
-written.
+written. In a folder with recordings, a file is a trace if its first command is known; other files are named and
+skipped.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,8 +22,8 @@ from rafttest.trace.comparison import visible
 from rafttest.trace.environment import Environment
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
 from rafttest.trace.interaction.env import InteractionEnv
-from rafttest.trace.paths import UsageError, trace_files
-from rafttest.trace.replay import Outcome, check_rewritable, replay
+from rafttest.trace.paths import UsageError, files_below, trace_files
+from rafttest.trace.replay import Outcome, begins_as_trace, check_rewritable, replay
 from rafttest.trace.rewrite import replace_file, rewritten
 from rafttest.trace.state_trace_writer import StateTraceWriter
 
@@ -68,7 +70,9 @@ def run(options: argparse.Namespace) -> int:
         if found or until is not None:
             if rewrite or state_trace is not None:
                 raise UsageError("--rewrite and --state-trace are for traces")
-            return recordings.run(found, until)
+            code = recordings.run(found, until)
+            beside = _traces_beside(found, paths, wants_traces=until is None) if found else []
+            return max(code, _Session(beside, rewrite).run()) if beside else code
         files = [file for path in paths for file in trace_files(path)]
         if rewrite:
             _check_below_here(files)
@@ -85,6 +89,23 @@ def run(options: argparse.Namespace) -> int:
             raise
         print(visible(f"error: {error}"), file=sys.stderr)
         return EXIT_MALFORMED
+
+
+def _traces_beside(found: list[Path], paths: list[str], *, wants_traces: bool) -> list[str]:
+    """Return the traces in folders that hold recordings, and print the name of each other file there."""
+    replayed, traces = set(found), []
+    for file in (file for path in paths if os.path.isdir(path) for file in files_below(path)):
+        if Path(file) in replayed:
+            continue
+        try:
+            why = "" if begins_as_trace(file) else "neither a recording nor a trace"
+        except OSError as error:
+            why = error.strerror or str(error)
+        if not why and wants_traces:
+            traces.append(file)
+        else:
+            print(visible(f"{file}: skipped: {why or '--until is for recordings'}"), file=sys.stderr)
+    return traces
 
 
 @dataclass(slots=True)

@@ -7,6 +7,7 @@ no command. Every command runs, also after one that differs: what follows often 
 from __future__ import annotations
 
 import os
+import re
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -23,6 +24,9 @@ from rafttest.trace.file import SEPARATOR, Directive, MalformedTraceError, Trace
 from rafttest.trace.interaction import env
 from rafttest.trace.interaction.env import InteractionEnv
 from rafttest.trace.interaction.ready import RestlessError
+
+_HEAD_BYTES: Final = 1 << 20
+"""How far into a file its first command is looked for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +141,16 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
             raise _unknown(trace, directive, known)
     for directive in trace.directives:
         yield _run(trace, environment, directive)
+
+
+def begins_as_trace(path: str) -> bool:
+    """Return True if the first command of a file is one of a trace, whatever follows it. Raises OSError."""
+    with open(path, "rb") as file:
+        head = file.read(_HEAD_BYTES)
+    # Commands are ASCII. Dropping zeros and byte order marks reads them in any encoding, even a wrong one.
+    lines = (line.split() for line in re.sub(rb"[\0\x80-\xff]", b"", head).decode().splitlines())
+    first = next((words[0] for words in lines if words and not words[0].startswith("#")), "")
+    return any(first in commands for commands, _ in _ENVIRONMENTS)
 
 
 def check_rewritable(trace: Trace) -> None:

@@ -536,6 +536,28 @@ def test_command_lines_that_make_no_sense(
     assert err.startswith("error: ")
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("# é\r\n\r\nvote\r\n----\r\nVoteWon\r\n", 0), ("vote\n----\nVoteLost\n", 1), ("vote\nno separator\n", 2)],
+    ids=["matches", "differs", "malformed"],
+)
+def test_traces_beside_recordings_are_replayed_and_other_files_named(text, expected, encoding, tmp_path, capsys):
+    RecordingNode(Config(id=1, storage=MemoryStorage()), tmp_path / "recordings").close()
+    (tmp_path / "trace.txt").write_bytes(text.encode(encoding))
+    (tmp_path / "notes.txt").write_text("Notes on the vote\n----\n")
+    (tmp_path / "raft.db").write_bytes(bytes(range(256)))
+    code, out, err = replay(capsys, tmp_path)
+    assert code == expected
+    assert "1 of 1 segments" in out
+    assert "of 1 traces" in out
+    assert [Path(line.split(": ")[0]).name for line in err.splitlines() if "skipped" in line] == [
+        "notes.txt",
+        "raft.db",
+    ]
+    assert "trace.txt: skipped" in replay(capsys, tmp_path, "--until", 0)[2]
+
+
 # -- real processes
 
 
