@@ -99,6 +99,12 @@ function buildFilters() {
   bar.append(...groups.map(([name, kind]) => chip(kind, name, counts.get(kind) ?? 0, null)));
 }
 
+function toggleFilters() {
+  byId("filters").hidden = !byId("filters").hidden;
+  byId("filters-button").setAttribute("aria-expanded", String(!byId("filters").hidden));
+  goTo(cursor);
+}
+
 /** @param {string} type */
 function messageSample(type) {
   const dash = isAnswer(type) ? 'stroke-dasharray="5 3"' : familyOf(type) === "heartbeat" ? 'stroke-dasharray="1.5 3"' : "";
@@ -344,6 +350,12 @@ function linkedEvent() {
   return linked ? Number(linked[1]) : null;
 }
 
+/** Where a page without a violation opens. A simulated cluster is silent until its first election. */
+function firstEvent() {
+  if (timeline.momentsPerTick === 0 || timeline.witness !== 0) return 0;
+  return timeline.events.find((event) => event.state?.role.toLowerCase().includes("leader"))?.number ?? 0;
+}
+
 function begin() {
   document.title = timeline.title;
   byId("title").textContent = timeline.title;
@@ -352,6 +364,7 @@ function begin() {
   axis.place();
   byId("axis").textContent = axis.byTime ? "Axis: time" : "Axis: events";
   byId("axis").addEventListener("click", toggleAxis);
+  byId("filters-button").addEventListener("click", toggleFilters);
   byId("facts-button").addEventListener("click", () => openSheet(factsSheet(timeline)));
   byId("help-button").addEventListener("click", () => openSheet(helpSheet(theme)));
   byId("overlay").addEventListener("click", (/** @type {MouseEvent} */ event) => event.target === byId("overlay") && closeSheet());
@@ -372,7 +385,7 @@ function begin() {
   axis.width = byId("lanes").clientWidth - GUTTER;
   axis.scale = Math.max(Math.min(90, axis.fit), 13);
   if (location.hash.includes("&all")) axis.scale = Math.min(axis.fit, 90);
-  goTo(linkedEvent() ?? violation?.number ?? 0, true);
+  goTo(linkedEvent() ?? violation?.number ?? firstEvent(), true);
   byId("lanes").focus();
 }
 

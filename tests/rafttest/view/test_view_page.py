@@ -15,6 +15,7 @@ from raftpb.enums import MSG_APP, MSG_APP_RESP
 from raftpb.message import Entry, Message
 from rafttest.__main__ import main
 from rafttest.cli.view import find_chromium
+from rafttest.view.from_seed import timeline_of_seed
 from rafttest.view.from_trace import timeline_of_trace
 from rafttest.view.log import SharedLog
 from rafttest.view.page import page
@@ -222,6 +223,14 @@ def test_keys_move_the_cursor(
     assert cursor(browser) == expected
 
 
+def test_a_seed_opens_at_its_first_election(browser: Browser, tmp_path: Path) -> None:
+    timeline = timeline_of_seed(7)[0]
+    browser.open(written(tmp_path, timeline))
+    leaders = (at for at, event in enumerate(timeline.events) if event.state and event.state.role is Role.StateLeader)
+    assert cursor(browser) == next(leaders)
+    assert drawn(browser, "arrows") > 0
+
+
 def test_a_link_opens_at_its_event(browser: Browser, small: tuple[Timeline, Path]) -> None:
     _, path = small
     browser.open(path, "#event=130")
@@ -280,6 +289,8 @@ def test_a_chip_hides_a_type_and_alone_shows_only_it(browser: Browser, small: tu
         for at, event in enumerate(timeline.events)
         if event.message is not None and timeline.messages[event.message].type.name == "MsgApp"
     ]
+    assert browser.run("document.getElementById('filters').hidden")
+    browser.click("#filters-button")
     browser.click('[data-filter="MsgApp"]')
     assert shown_numbers(browser) == sorted(set(range(len(timeline.events))) - set(of_type))
     browser.click('[data-filter="MsgApp"]')
