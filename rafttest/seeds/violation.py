@@ -1,22 +1,32 @@
-"""Violation: the error that says which law was broken."""
+"""Violation: the error that says which invariant was violated."""
 
 from __future__ import annotations
 
-from pyraft.core.deprecated import renamed_attribute
-
 
 class Violation(Exception):  # noqa: N818
-    """The simulation violated an invariant. `law` is its name (S1, L1, ...), and `detail` says what happened."""
+    """The simulation violated an invariant.
 
-    invariant = renamed_attribute("Violation.invariant", "law")
+    Attributes:
+        invariant: The name of the invariant, such as S1 or L1.
+        detail: What happened.
+    """
 
     def __init__(self, law: str, detail: str) -> None:
         super().__init__(f"{law}: {detail}")
-        self.law = law
+        self.invariant = law
         self.detail = detail
 
+    @property
+    def law(self) -> str:
+        """Another name for `invariant`."""
+        return self.invariant
+
+    @law.setter
+    def law(self, name: str) -> None:
+        self.invariant = name
+
     def __reduce__(self) -> tuple[type, tuple[str, str]]:
-        return (type(self), (self.law, self.detail))
+        return (type(self), (self.invariant, self.detail))
 
 
 def demand(holds: bool, law: str, detail: str) -> None:

@@ -82,7 +82,8 @@ class Promises:
         """Compare what a store shows after a crash. Raises BrokenLawError."""
         self._judge_identity(identity)
         if self.identity is None:
-            demand("groups", not state.groups, "a store that was never opened to its end has groups")
+            law, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
+            demand(law, not state.groups, f"a store that was never opened to its end has {found}")
             return
         self.judge_state(state)
 
@@ -125,8 +126,11 @@ class Promises:
         possible = [owed + position for position, one in enumerate(allowed) if one == found]
         if not possible:
             law = "whole batches" if self._is_half(part, found) else _law_of(part, found, allowed)
+            if law == "groups" and self.identity == NO_IDENTITY:
+                law = "hard state"  # A Storage has no groups: it is empty, or should be.
             expected = " or ".join(_brief(one) for one in allowed)
-            problem = f"{_name(part)}: expected {expected}, got {_brief(found)}{_hidden_difference(found, allowed)}"
+            name = "the storage" if self.identity == NO_IDENTITY else _name(part)
+            problem = f"{name}: expected {expected}, got {_brief(found)}{_hidden_difference(found, allowed)}"
             raise BrokenLawError(law, problem)
         return possible
 

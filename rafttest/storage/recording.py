@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host.log.interface import GroupRecord, Record, Write
+from rafttest.storage.as_log_store import NO_IDENTITY
 from rafttest.storage.disk import ROOT, Cut, Disk, Tree, read_tree
 from rafttest.storage.laws import BrokenLawError
 from rafttest.storage.life import Life, Mark, module_path, to_line
@@ -247,12 +248,15 @@ class Replay:
         if mark.kind == "opening":
             self.promises = promises.opening()
         elif mark.kind == "opened" and mark.identity is not None and mark.state is not None:
-            text = f"opened, incarnation {mark.identity.incarnation}"
+            text = "opened" if mark.identity == NO_IDENTITY else f"opened, incarnation {mark.identity.incarnation}"
             self.size = replace(self.size, opening=self.size.changes)
             promises.after_kill().judge(mark.identity, mark.state)
             self.promises = promises.opened(mark.identity, mark.state)
         elif mark.kind == "begun":
-            text = f"commit {len(promises.versions)}: " + "; ".join(describe(record) for record in mark.batch)
+            if promises.identity == NO_IDENTITY:  # A Storage knows nothing of the group that stands for it.
+                text = f"write {len(promises.versions)}: {describe(mark.batch[-1], names_group=False)}"
+            else:
+                text = f"commit {len(promises.versions)}: " + "; ".join(describe(record) for record in mark.batch)
             self._batch = mark.batch
             self.promises = promises.begun(mark.batch)
         elif mark.kind == "done":
@@ -269,13 +273,13 @@ class Replay:
                 raise BrokenLawError("refusals" if is_open else "opening", f"no call has failed, but: {mark.problem}")
 
 
-def describe(record: Record) -> str:
+def describe(record: Record, *, names_group: bool = True) -> str:
     """Return a record in a few words."""
     if isinstance(record, GroupRecord):
         return f"{'destroy' if record.is_destroyed else 'record'} group {record.group}"
     if not isinstance(record, Write):
         return str(record)
-    parts = [f"group {record.group}"]
+    parts = [f"group {record.group}"] if names_group else []
     if record.snapshot is not None:
         parts.append(f"snapshot at {record.snapshot.metadata.index}")
     if record.entries:

@@ -7,6 +7,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+import warnings
 from pathlib import Path
 from random import Random
 
@@ -125,7 +126,9 @@ def test_a_script_has_its_old_options_and_attributes():
     s.handle(1)
     assert s.story[0] == "campaign 1"
     assert [m.to for m in s.mail] == [2, 3]
-    assert Violation("S1", "two leaders").invariant == "S1"
+    violation = Violation("S1", "two leaders")
+    with warnings.catch_warnings(action="error"):
+        assert violation.invariant == violation.law == "S1"
 
 
 def test_an_input_runs_on_a_node(tmp_path):

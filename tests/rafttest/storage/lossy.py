@@ -166,6 +166,11 @@ class LateVoteNotWritten(FileStorage):
             super().write(name, *arguments)
 
 
+class WritesNothing(FileStorage):
+    def write(self, *call):
+        pass
+
+
 class CompactedTermForgotten(FileStorage):
     def term(self, index):
         return 0 if index == self.first_index() - 1 else super().term(index)

@@ -55,6 +55,17 @@ def test_a_loss_that_shows_after_a_crash_is_found(target, problem):
         check_crashes(f"lossy:{target}", states=1)
 
 
+@pytest.mark.slow
+@needs_recorder
+@pytest.mark.parametrize("target", ["LateVoteNotWritten", "WritesNothing"])
+def test_the_failure_of_a_storage_does_not_speak_of_hosts(target):
+    with pytest.raises(CrashError, match="the storage: expected") as caught:
+        check_crashes(f"lossy:{target}", states=20)
+    assert "write 1: " in caught.value.story
+    assert "group" not in str(caught.value)
+    assert "incarnation" not in str(caught.value)
+
+
 @pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize("storage", [lossy.FileStorage, lossy.CompactsInMemory])
