@@ -59,3 +59,15 @@ def code_of(page, title):
     if count != 1:
         raise LookupError(f"{page} has {count} blocks with the title {title!r}")
     return "".join(block.code for block in blocks)
+
+
+def patched(code, diff):
+    """Return the code as a `diff` block changes it. A line ` ...` separates the hunks."""
+    code = "\n" + code  # A hunk matches whole lines only.
+    for hunk in diff.split("\n ...\n"):
+        lines = hunk.splitlines()
+        old = "\n" + "".join(f"{line[1:]}\n" for line in lines if not line.startswith("+"))
+        new = "\n" + "".join(f"{line[1:]}\n" for line in lines if not line.startswith("-"))
+        assert code.count(old) == 1, f"this hunk must match exactly one place:\n{hunk}"
+        code = code.replace(old, new)
+    return code[1:]

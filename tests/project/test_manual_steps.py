@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from code_blocks import ROOT, blocks_in, code_of
+from code_blocks import ROOT, blocks_in, code_of, patched
 
 from pyraft.processes import free_ports
 
@@ -31,17 +31,6 @@ def with_free_ports(page):
         free = dict(zip(shown, free_ports(len(shown)), strict=True))
         text = re.sub("|".join(shown), lambda match: str(free[match[0]]), text)
     return text
-
-
-def patched(code, diff):
-    code = "\n" + code  # A hunk matches whole lines only.
-    for hunk in diff.split("\n ...\n"):
-        lines = hunk.splitlines()
-        old = "\n" + "".join(f"{line[1:]}\n" for line in lines if not line.startswith("+"))
-        new = "\n" + "".join(f"{line[1:]}\n" for line in lines if not line.startswith("-"))
-        assert code.count(old) == 1, f"this hunk must match exactly one place:\n{hunk}"
-        code = code.replace(old, new)
-    return code[1:]
 
 
 def is_as_shown(output, expected):

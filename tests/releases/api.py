@@ -1,9 +1,10 @@
 """Check that programs written against a release still find their API: `python tests/releases/api.py`.
 
 Each release is taken from git history. Its API is what its packages export, what its manual imports, the modules that
-its page `INDEX` lists, and its commands with their flags. If it has no such page, every import path that its manual
-names counts. griffe compares the signatures. A deprecated alias counts if it is there when the code runs. The only
-breaks allowed are those in `EXCUSES`, which earlier releases have shipped. That list only shrinks.
+its page `INDEX` lists, what it has of `OWN_LOOP`, and its commands with their flags. If it has no such page, every
+import path that its manual names counts. griffe compares the signatures. A deprecated alias counts if it is there when
+the code runs. The only breaks allowed are those in `EXCUSES`, which earlier releases have shipped. That list only
+shrinks.
 """
 
 from __future__ import annotations
@@ -25,6 +26,12 @@ from released_code import FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, unpack
 LIBRARY = ("raftpb", "pyraft", "rafttest")
 PACKAGES = (*LIBRARY, "examples")
 INDEX = "docs/api/index.md"
+OWN_LOOP = (
+    "examples.own_loop.startup.running_node",
+    "examples.own_loop.pending.UnavailableError",
+    *(f"examples.own_loop.node.Node.{name}" for name in ("put", "get", "add_member", "remove_member")),
+)
+"""The public names of an example that exports nothing, and that the manual imports only from a copy."""
 
 Break = tuple[str, str]
 """What is broken, as its import path or command, and the kind of break."""
@@ -98,7 +105,7 @@ def promised(tree: Path) -> set[str]:
         named = [*_NAMED.findall(" ".join(listed)), *_WHOLE.findall(text)]
     else:
         named = _NAMED.findall(text)
-    return {re.sub(r"^pyraft\.(?=examples\b)", "", path) for path in (*named, *imported(text))}
+    return {re.sub(r"^pyraft\.(?=examples\b)", "", path) for path in (*named, *imported(text), *OWN_LOOP)}
 
 
 def public_modules(modules: griffe.ModulesCollection, named: set[str]) -> set[str]:

@@ -7,8 +7,8 @@ have is listed for the newest. test_manuals.py checks that none is left out.
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from manuals import blocks_of, fences_of
-from released_code import FIFTH, FIRST, FOURTH, SECOND, THIRD
+from manuals import blocks_of, fences_of, text_of
+from released_code import FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD
 
 
 @dataclass
@@ -50,15 +50,26 @@ class Steps(Code):
         return [block.code for block in fences_of(self.release, self.page, "python") if block.title]
 
 
-STEPS = [
-    Steps(FIFTH, f"docs/{name}.md")
-    for name in (
-        *("admin", "changing-a-model", "commands", "differences", "event-loops", "guide/testing-with-traces", "host"),
-        *("jobs", "keys", "locks", "members", "membership", "other-libraries", "reads", "recording"),
-        *("reference/simulators", "simulator", "snapshots", "state-machines", "streams", "tables"),
-        *("testing-a-service", "testing", "threads"),
-    )
-]
+@dataclass
+class File(Code):
+    """A file of Python that a page links to."""
+
+    def blocks(self):
+        return [text_of(self.release, self.page)]
+
+
+_PAGES_IN_STEPS = {
+    SIXTH: (
+        *("admin", "changing-a-model", "commands", "contributing/simulators", "differences", "event-loops"),
+        *("guide/testing-with-traces", "host", "jobs", "keys", "locks", "members", "membership", "reads", "recording"),
+        *("simulator", "snapshots", "state-machines", "streams", "tables", "testing-a-service", "testing", "threads"),
+    ),
+    FIFTH: (
+        *("changing-a-model", "commands", "event-loops", "host", "jobs", "keys", "locks", "members", "other-libraries"),
+        *("reads", "snapshots", "state-machines", "tables", "testing-a-service", "threads"),
+    ),
+}
+STEPS = [Steps(release, f"docs/{name}.md") for release, names in _PAGES_IN_STEPS.items() for name in names]
 
 _WORDS = "{1: ['hello'], 2: ['hello'], 3: ['hello']}\n"
 _HOST = """
@@ -131,6 +142,34 @@ words.close()
 """
 
 PROGRAMS = [
+    Program(SIXTH, "README.md", (0,), prints=_WORDS),
+    Program(
+        SIXTH,
+        "docs/guide/fastapi.md",
+        (),
+        after=_WEB_OF_0_4,
+        saved={"data.py": 0, "shop.py": 1, "web.py": 2},
+        prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
+    ),
+    Program(SIXTH, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
+    Program(SIXTH, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
+    Program(SIXTH, "docs/security.md"),
+    Program(
+        SIXTH,
+        "docs/snapshots.md",
+        (2,),
+        before=_LOOP,
+        follows=Code(SIXTH, "docs/ready.md", (0,)),
+        after=_COMPACT,
+        prints="b'hello' b'read' (1, 2, 3) b'state' True\n",
+    ),
+    Program(
+        SIXTH, "docs/state-machines.md", (5,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
+    ),
+    Program(SIXTH, "docs/storage.md", after=_RESTART, prints="1\n"),
+    Program(SIXTH, "docs/traces.md"),
+    Program(SIXTH, "docs/transport.md"),
+    Program(SIXTH, "docs/releases/older.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
     Program(FIFTH, "README.md", (0,), prints=_WORDS),
     Program(
         FIFTH,
@@ -140,25 +179,7 @@ PROGRAMS = [
         saved={"data.py": 0, "shop.py": 1, "web.py": 2},
         prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
     ),
-    Program(FIFTH, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
-    Program(FIFTH, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
-    Program(FIFTH, "docs/security.md"),
-    Program(
-        FIFTH,
-        "docs/snapshots.md",
-        (2,),
-        before=_LOOP,
-        follows=Code(FIFTH, "docs/ready.md", (0,)),
-        after=_COMPACT,
-        prints="b'hello' b'read' (1, 2, 3) b'state' True\n",
-    ),
-    Program(
-        FIFTH, "docs/state-machines.md", (4,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
-    ),
-    Program(FIFTH, "docs/storage.md", after=_RESTART, prints="1\n"),
     Program(FIFTH, "docs/traces.md", after="test_election()"),
-    Program(FIFTH, "docs/transport.md"),
-    Program(FIFTH, "docs/upgrading.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
     Program(FOURTH, "README.md", (0,), prints=_WORDS),
     Program(FOURTH, "docs/admin.md", (0,), before=_HOST),
     Program(
@@ -244,26 +265,30 @@ PROGRAMS = [
 # Programs of several processes, each kind with a test of its own.
 COUNTERS = [Code(THIRD, "README.md", (1,)), Code(SECOND, "README.md", (0,))]
 BACKUPS = [
-    Code(FIFTH, "docs/operating.md", (3,)),
+    Code(SIXTH, "docs/operating.md", (3,)),
     *(Code(release, "docs/guide/backup.md") for release in (FOURTH, THIRD, SECOND)),
 ]
 FIRST_SERVICE = Code(FOURTH, "docs/guide/first-service.md")
-FIRST_SERVICE_IN_STEPS = Code(FIFTH, "docs/guide/first-service.md")
-OWN_LOOPS = [Code(FIFTH, "docs/guide/own-loop.md", (7,)), Code(FOURTH, "docs/guide/own-loop.md", (0,))]
-OWN_LOOP_IN_STEPS = Code(FIFTH, "docs/guide/own-loop.md", tuple(range(7)))
-WORKERS = [Code(release, "README.md", (1,)) for release in (FIFTH, FOURTH)]
-CLIENTS = [Code(FIFTH, "docs/clients.md"), Code(FIFTH, "docs/deploying.md")]
-CLIENT_OF_THE_STORE = Code(FIFTH, "docs/raftexample.md")
+FIRST_SERVICE_IN_STEPS = Code(SIXTH, "docs/guide/first-service.md")
+OWN_LOOPS = [
+    File(SIXTH, "docs/guide/node.py"),
+    Code(FIFTH, "docs/guide/own-loop.md", (7,)),
+    Code(FOURTH, "docs/guide/own-loop.md", (0,)),
+]
+OWN_LOOPS_IN_STEPS = [Code(release, "docs/guide/own-loop.md", tuple(range(7))) for release in (SIXTH, FIFTH)]
+WORKERS = [Code(release, "README.md", (1,)) for release in (SIXTH, FOURTH)]
+CLIENTS = [Code(SIXTH, "docs/clients.md"), Code(SIXTH, "docs/deploying.md")]
+CLIENT_OF_THE_STORE = Code(SIXTH, "docs/raftexample.md")
 SHOP = Code(FOURTH, "docs/service.md", (1,))
 CLIENTS_OF_THE_SHOP = [Code(FOURTH, "docs/service.md", (0,)), Code(THIRD, "docs/service.md", (1,))]
 TESTS_OF_STORAGES = [
-    Code(FIFTH, "docs/storage.md", (2,)),
+    Code(SIXTH, "docs/storage.md", (2,)),
     Code(FOURTH, "docs/storage.md", (1,)),
     *(Code(THIRD, "docs/storage.md", (one,)) for one in (0, 1)),
 ]
 TEST_OF_THE_SHOP = Code(FOURTH, "docs/service.md", (3,))
 WITH_OWN_TESTS = [
-    *(*STEPS, *COUNTERS, *BACKUPS, FIRST_SERVICE, FIRST_SERVICE_IN_STEPS, *OWN_LOOPS, OWN_LOOP_IN_STEPS),
+    *(*STEPS, *COUNTERS, *BACKUPS, FIRST_SERVICE, FIRST_SERVICE_IN_STEPS, *OWN_LOOPS, *OWN_LOOPS_IN_STEPS),
     *(*WORKERS, *CLIENTS, CLIENT_OF_THE_STORE, SHOP, *CLIENTS_OF_THE_SHOP, TEST_OF_THE_SHOP),
 ]
 
@@ -278,7 +303,7 @@ class Fragment(Code):
 
 FRAGMENTS = [
     Fragment(FOURTH, "docs/admin.md", (1,), own="token"),
-    Fragment(FIFTH, "docs/operating.md", (0, 5)),
+    Fragment(SIXTH, "docs/operating.md", (0, 5)),
     Fragment(
         FOURTH,
         "docs/streams.md",

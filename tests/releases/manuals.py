@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 
-from code_blocks import blocks_in
+from code_blocks import blocks_in, patched
 from released_code import ROOT, source_of
 
 from pyraft.processes import free_ports
@@ -18,7 +18,7 @@ from pyraft.processes import free_ports
 SECONDS = 120
 RUNNER = Path(__file__).parent / "programs" / "awaiting.py"
 
-_TENS = ("710", "800", "802", "810", "900", "902", "912", "922")
+_TENS = ("710", "720", "800", "802", "810", "820", "900", "902", "912", "922")
 """The ports of the manuals, without their last digit, which is often computed from a node's id."""
 _PORT = re.compile(rf"\b(?:{'|'.join(_TENS)}|910)(?=\d\b|\{{)")
 
@@ -35,6 +35,12 @@ def fences_of(release, page, *languages):
 def blocks_of(release, page):
     """Return the code of a page's blocks of Python."""
     return [textwrap.dedent(block.code) for block in fences_of(release, page, "python", "py")]
+
+
+def blocks_used_by(release, page):
+    """Return the blocks of other pages that a page names in lines `<!-- uses: PAGE TITLE -->`."""
+    used = re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text_of(release, page), re.MULTILINE)
+    return [block for other, title in used for block in fences_of(release, f"docs/{other}") if block.title == title]
 
 
 def commands_in(console):
@@ -66,6 +72,7 @@ class Reader(ExitStack):
             "802"
         ]  # the tutorial's first node serves clients where the others' only one does
         self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+        self._environment["CHECKOUT"] = str(ROOT)
         self._environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         for name, port in (("LISTEN", 9021), ("CLIENT_LISTEN", 8021), ("ADDRESSES", 8021)):  # in place of the defaults
             self._environment[f"PYRAFT_{name}"] = self.here(f"127.0.0.1:{port}")
@@ -81,7 +88,11 @@ class Reader(ExitStack):
             (self.folder / "examples").symlink_to(ROOT / "examples")
 
     def save_block(self, block):
-        """Save a block as the file that its title names, or add it to that file."""
+        """Save a block as the file that its title names, add it to that file, or change the file as a `diff` says."""
+        if block.language == "diff":
+            path = self.folder / block.title.removesuffix(" (changes)")
+            path.write_text(patched(path.read_text(), self.here(block.code)))
+            return
         with (self.folder / block.title).open("a" if block.is_continued else "w") as file:
             file.write("\n\n" * block.is_continued + self.here(block.code))
 

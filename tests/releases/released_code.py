@@ -14,7 +14,8 @@ SECOND = "1069777"
 THIRD = "bcd9ed3"
 FOURTH = "ca95568"
 FIFTH = "f6ac69f"
-RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
+SIXTH = "69813da"
+RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
 TODAY = "today"
 
 extended = partial(pytest.param, marks=pytest.mark.extended)

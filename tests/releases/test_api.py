@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from api import EXCUSES, complaints
-from released_code import FIFTH, FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, THIRD, source_of
+from released_code import FIFTH, FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, SIXTH, THIRD, source_of
 
 PAGE = (ROOT / "docs/api/index.md").read_text()
 ROWS = [
@@ -117,6 +117,20 @@ PLANTED = [
     ("pyraft/io/transport.py", "def wake(", "def rouse(", f"{FOURTH}: pyraft.io.Transport.wake: public"),
     ("pyraft/io/storage.py", "int = SNAPSHOT_ENTRIES", "int = 9", f"{FIFTH}: pyraft.io.SqliteStorage.needs_snap"),
     ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{FIFTH}: pyraft backup --stale: flag removed"),
+    ("pyraft/io/storage.py", "def claim(", "def own(", f"{SIXTH}: pyraft.io.SqliteStorage.claim: public"),
+    ("examples/own_loop/__main__.py", '"--record"', '"--tape"', f"{SIXTH}: examples.own_loop --record: flag removed"),
+    (
+        "examples/own_loop/startup.py",
+        "join: bool = False",
+        "join: bool = True",
+        f"{SIXTH}: examples.own_loop.startup.running_node(join)",
+    ),
+    (
+        "examples/own_loop/node.py",
+        "def remove_member(",
+        "def remove(",
+        f"{SIXTH}: examples.own_loop.node.Node.remove_member: removed",
+    ),
     (
         "pyraft/core/config.py",
         "max_inflight_bytes: int | None = None",

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import manual_programs as listed
 import pytest
-from manuals import RUNNER, SECONDS, Reader, blocks_of, commands_in, essence, fences_of, pages_of
-from released_code import FIFTH, RELEASES, extended
+from manuals import RUNNER, SECONDS, Reader, blocks_of, blocks_used_by, commands_in, essence, fences_of, pages_of
+from released_code import FOURTH, RELEASES, SIXTH, extended
 from waiting import blocking_until
 
 import pyraft.admin
@@ -48,7 +48,7 @@ def test_no_block_is_left_out():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert (len(blocks), len(run), len(checked)) == (312, 213, 8)
+    assert (len(blocks), len(run), len(checked)) == (421, 235, 8)
 
 
 def test_the_reader_has_the_package_that_the_tests_have(reader):
@@ -61,7 +61,7 @@ def test_a_program(reader, program):
         pytest.importorskip(program.needs)
     for name, number in program.saved.items():
         reader.save(name, blocks_of(program.release, program.page)[number])
-    if program.page == "docs/traces.md":
+    if program.page == "docs/traces.md" and program.release != SIXTH:
         reader.save("election.txt", fences_of(program.release, program.page, "text")[0].code)
     earlier = program.follows.blocks() if program.follows else []
     reader.save("program.py", "\n".join([program.before, *earlier, *program.blocks(), program.after]))
@@ -73,7 +73,7 @@ def test_a_program(reader, program):
 def test_each_step_prints_what_the_page_shows(reader, steps):
     """`...` stands for any text. A command must succeed, unless it ends with the comment `# fails`."""
     assert fences_of(steps.release, steps.page, "console")
-    for block in fences_of(steps.release, steps.page):
+    for block in [*blocks_used_by(steps.release, steps.page), *fences_of(steps.release, steps.page)]:
         if block.title:
             reader.save_block(block)
         elif block.language == "console":
@@ -98,7 +98,8 @@ def test_the_commands_of_the_guide_to_backups_print_what_it_says(reader, code):
         return re.sub(r"index \d+, \d+ bytes", "", text)
 
     reader.save("sums.py", *code.blocks())
-    consoles = "".join(block.code for block in fences_of(code.release, code.page, "console"))
+    blocks = fences_of(code.release, code.page, "console")
+    consoles = "".join(block.code for block in blocks if "replica" not in block.code)  # those continue another page
     commands = list(commands_in(reader.here(consoles)))
     assert len(commands) >= 6
     for line, expected in commands:
@@ -137,8 +138,9 @@ def ask_until_ok(reader, nodes, id, command):
     return blocking_until(ask, every=0.1, explain=lambda: command)
 
 
-def test_the_first_steps_of_the_own_loop(reader):
-    reader.save_files(listed.OWN_LOOP_IN_STEPS)
+@pytest.mark.parametrize("code", variants(listed.OWN_LOOPS_IN_STEPS), ids=str)
+def test_the_first_steps_of_the_own_loop(reader, code):
+    reader.save_files(code)
     assert reader.run("one_node.py").endswith("the state is {'color': 'red'}\n")
     reader.run("on_disk.py", "color", "red")
     assert reader.run("on_disk.py", "size", "large").endswith("the state is {'color': 'red', 'size': 'large'}\n")
@@ -153,7 +155,7 @@ def test_the_own_loop_replaces_a_member_and_outlives_a_kill(reader, code):
         return ask_until_ok(reader, nodes, id, command)
 
     reader.save("node.py", *code.blocks())
-    first_start = "--first-start" if code.release == FIFTH else "new"
+    first_start = "new" if code.release == FOURTH else "--first-start"
     nodes = {id: reader.start("node.py", id, first_start) for id in (1, 2, 3, 4)}
     for number in range(1, 21):
         retry(1, f"set key{number} {number}")
