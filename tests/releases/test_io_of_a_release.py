@@ -10,10 +10,10 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from released_code import FIFTH, FOURTH, TODAY, extended, run, start
+from released_code import FIFTH, FOURTH, SIXTH, TODAY, extended, run, start
 
 from pyraft.host import Secret
-from pyraft.io import SqliteStorage, StorageDamagedError
+from pyraft.io import SqliteStorage, StorageDamagedError, StorageMismatchError
 from pyraft.processes import free_ports
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 
@@ -35,8 +35,13 @@ def snapshot_of(size):
 
 @pytest.fixture(
     scope="module",
-    params=[(FOURTH, 25_600, 0), (FIFTH, 256 << 10, 0), (FIFTH, 3 << 20, 1)],
-    ids=["format-1", "format-2-inline", "format-2-snapshot-file"],
+    params=[
+        pytest.param((FOURTH, 25_600, 0), id="format-1"),
+        extended((FIFTH, 256 << 10, 0), id="format-2-inline"),
+        pytest.param((FIFTH, 3 << 20, 1), id="format-2-snapshot-file"),
+        pytest.param((SIXTH, 256 << 10, 0), id="format-3-inline"),
+        pytest.param((SIXTH, 3 << 20, 1), id="format-3-snapshot-file"),
+    ],
 )
 def written(request, tmp_path_factory):
     """The folder with a closed log and a killed one, and the snapshot that both have."""
@@ -87,12 +92,22 @@ assert said.startswith(sys.argv[2]) and sys.argv[3] in said, said
 """
 
 
-def test_a_file_of_format_2_goes_back_to_its_release(tmp_path):
-    run(FIFTH, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
+@pytest.mark.parametrize("release", [extended(FIFTH), SIXTH])
+def test_a_file_goes_back_to_its_release(tmp_path, release):
+    run(release, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
     with SqliteStorage(tmp_path / "log.db", create=False) as log:
         log.claim(1, "orders")
         log.save(SimpleNamespace(entries=[Entry(EntryType.EntryNormal, 4, 31, b"")], hard_state=None, snapshot=None))
-    run(FIFTH, "-c", OPEN, tmp_path / "log.db", "31", "")
+    run(release, "-c", OPEN, tmp_path / "log.db", "31", "")
+
+
+def test_a_file_keeps_the_owner_that_the_release_has_recorded(tmp_path):
+    run(SIXTH, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
+    with SqliteStorage(tmp_path / "log.db", create=False, strict=True) as log:
+        for other in ((2, "orders"), (1, "users")):
+            with pytest.raises(StorageMismatchError, match="belongs to node 1 of group 'orders'"):
+                log.claim(*other)
+        log.claim(1, "orders")
 
 
 @pytest.mark.parametrize("release", [FOURTH, FIFTH])
@@ -118,7 +133,11 @@ def test_a_file_that_has_lost_its_write_ahead_log_is_refused(written, tmp_path):
 @pytest.mark.parametrize("has_secret", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["secret", "open"])
 @pytest.mark.parametrize(
     "versions",
-    [extended((FOURTH, TODAY)), extended((TODAY, FOURTH)), (FIFTH, TODAY), (TODAY, FIFTH)],
+    [
+        *(extended(pair) for one in (FOURTH, FIFTH) for pair in ((one, TODAY), (TODAY, one))),
+        (SIXTH, TODAY),
+        (TODAY, SIXTH),
+    ],
     ids="-leads-".join,
 )
 def test_a_snapshot_goes_one_way_and_a_proposal_the_other(versions, has_secret):
@@ -174,14 +193,15 @@ class Members(ExitStack):
         assert self.ask(id, self.written[-1])["snapshots"] > 0
 
 
-def test_a_group_of_three_versions_is_upgraded_node_by_node(tmp_path):
+@pytest.mark.parametrize(("older", "newer"), [extended(FOURTH, FIFTH), (FIFTH, SIXTH)])
+def test_a_group_of_three_versions_is_upgraded_node_by_node(tmp_path, older, newer):
     with Members(tmp_path) as members:
-        for id, version in enumerate((FOURTH, FIFTH, TODAY), 1):
+        for id, version in enumerate((older, newer, TODAY), 1):
             members.run(version, id)
         members.write_at_each()
-        members.restart_behind(1, FOURTH, leader=3)
-        members.restart_behind(2, FIFTH, leader=3)
+        members.restart_behind(1, older, leader=3)
+        members.restart_behind(2, newer, leader=3)
         members.restart_behind(3, TODAY, leader=1)
-        members.restart_behind(1, FIFTH, leader=2)  # the release converts the file that today's code opens below
+        members.restart_behind(1, newer, leader=2)  # today's code opens a file that two releases have written
         members.restart_behind(2, TODAY, leader=1)
         members.restart_behind(1, TODAY, leader=2)

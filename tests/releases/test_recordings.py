@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from released_code import FIFTH, FIRST, FOURTH, REPOSITORY, SECOND, THIRD, extended, run, source_of
+from released_code import FIFTH, FIRST, FOURTH, REPOSITORY, SECOND, SIXTH, THIRD, extended, run, source_of
 
 from pyraft import SnapshotStatus
 from rafttest.__main__ import main
@@ -115,7 +115,14 @@ _RECORD = """if True:
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("release", "settings"),
-    [(FIRST, ["safe", "asynchronous", "reference"]), (SECOND, []), (THIRD, []), extended(FOURTH, []), (FIFTH, [])],
+    [
+        (FIRST, ["safe", "asynchronous", "reference"]),
+        (SECOND, []),
+        (THIRD, []),
+        extended(FOURTH, []),
+        extended(FIFTH, []),
+        (SIXTH, []),
+    ],
 )
 def test_random_histories_that_the_release_records_now_replay(release, settings, tmp_path, capsys):
     source_of(release)  # skips without history

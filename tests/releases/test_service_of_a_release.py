@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import FIFTH, FOURTH, THIRD, TODAY, extended, run, start
+from released_code import FIFTH, FOURTH, SIXTH, THIRD, TODAY, extended, run, start
 
 from pyraft import __version__
 from pyraft.admin import AdminClient, AdminError, UnavailableError
@@ -111,7 +111,8 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
         assert nodes.alarms() == []
 
 
-def test_status_shows_the_progress_of_an_upgrade(tmp_path):
+@pytest.mark.parametrize(("release", "old"), [extended(FIFTH, "0.4.0"), (SIXTH, "0.5.0")])
+def test_status_shows_the_progress_of_an_upgrade(tmp_path, release, old):
     def releases(version, id):
         """Return the releases in the table that the command of a version prints for node `id`."""
         asyncio.run(nodes.status(id))
@@ -119,13 +120,13 @@ def test_status_shows_the_progress_of_an_upgrade(tmp_path):
             r"^\d +127\.0\.0\.1:\d+ .* (\d+\.\d+\.\d+)", nodes.pyraft(version, id, "status"), re.MULTILINE
         )
 
-    assert __version__ != "0.4.0"
+    assert __version__ != old
     with ShopNodes(tmp_path, 2) as nodes:
-        nodes.run(FIFTH, 1, 2)
-        assert releases(TODAY, 1) == ["0.4.0", "0.4.0"]
+        nodes.run(release, 1, 2)
+        assert releases(TODAY, 1) == [old, old]
         asyncio.run(nodes.end("stop", 1))
         nodes.run(TODAY, 1)
-        assert releases(TODAY, 2) == releases(FIFTH, 1) == [__version__, "0.4.0"]
+        assert releases(TODAY, 2) == releases(release, 1) == [__version__, old]
         asyncio.run(nodes.end("stop", 2))
         nodes.run(TODAY, 2)
         assert releases(TODAY, 1) == [__version__, __version__]
@@ -168,7 +169,7 @@ class Load:
             assert client.wait(SECONDS) == 0, path.read_text()[-3000:]
 
 
-@pytest.mark.parametrize(("release", "level"), [extended(FOURTH, 2), (FIFTH, 3)])
+@pytest.mark.parametrize(("release", "level"), [extended(FOURTH, 2), extended(FIFTH, 3), (SIXTH, 3)])
 def test_one_with_tables_and_a_secret_is_upgraded_node_by_node_under_load(tmp_path, monkeypatch, release, level):
     with ShopNodes(tmp_path, 3, snapshot_entries=60) as nodes, ExitStack() as stack:
         made = "from pyraft.host import Secret; print(text := Secret.generate(), Secret(text).credential())"
@@ -176,11 +177,11 @@ def test_one_with_tables_and_a_secret_is_upgraded_node_by_node_under_load(tmp_pa
         monkeypatch.setenv("PYRAFT_CREDENTIAL", credential)
         nodes.run(release, 1, 2, 3)
         asyncio.run(nodes.status())
-        asyncio.run(upgrade_from_0_4(nodes, Load(nodes, stack, release, "tables"), release, level))
+        asyncio.run(upgrade_with_tables(nodes, Load(nodes, stack, release, "tables"), release, level))
         assert nodes.alarms() == []
 
 
-async def upgrade_from_0_4(nodes, load, release, level):
+async def upgrade_with_tables(nodes, load, release, level):
     async def restart(id, how):
         """The others go on meanwhile, so that it needs the leader's snapshot."""
         await nodes.end(how, id)

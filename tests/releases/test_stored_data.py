@@ -1,7 +1,8 @@
 """What real processes of the releases have stored opens today, whole, whether they were stopped or killed.
 
 The data of ae89cbd is in test_convert.py; services and priorities are in test_service_of_a_release.py and
-test_stored_service.py; `pyraft.io` is in test_io_of_a_release.py.
+test_stored_service.py; `pyraft.io` is in test_io_of_a_release.py, and `examples.own_loop` in
+test_own_loop_of_a_release.py.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import FIFTH, FOURTH, SECOND, THIRD, TODAY, extended, run, start
+from released_code import FIFTH, FOURTH, SECOND, SIXTH, THIRD, TODAY, extended, run, start
 
 from examples.raftexample.client import Client, Once, write_all
 from examples.shardkv.client import ShardClient
@@ -83,9 +84,9 @@ def read_host_data(folder, log, *groups):
 @pytest.mark.parametrize(
     ("release", "how"),
     [
-        *product([SECOND, FIFTH], ["kill"]),
-        *(extended(one, "kill") for one in (THIRD, FOURTH)),
-        *(extended(one, "stop") for one in (SECOND, THIRD, FOURTH, FIFTH)),
+        *product([SECOND, SIXTH], ["kill"]),
+        *(extended(one, "kill") for one in (THIRD, FOURTH, FIFTH)),
+        *(extended(one, "stop") for one in (SECOND, THIRD, FOURTH, FIFTH, SIXTH)),
     ],
 )
 def test_a_host(copy_host_data, tmp_path, release, log, how):
@@ -98,7 +99,7 @@ def test_a_host(copy_host_data, tmp_path, release, log, how):
         assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1", "bank reader 1")
 
 
-@pytest.mark.parametrize("release", [SECOND, extended(THIRD), extended(FOURTH), FIFTH])
+@pytest.mark.parametrize("release", [SECOND, extended(THIRD), extended(FOURTH), extended(FIFTH), SIXTH])
 def test_backups_of_groups(copy_host_data, tmp_path, release):
     copy_host_data(release, tmp_path, "sqlite", "kill")
     for group in GROUPS:
@@ -118,7 +119,7 @@ _RESTORE_HALF = """if True:
 """
 
 
-@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+@pytest.mark.parametrize("release", [extended(FOURTH), extended(FIFTH), SIXTH])
 def test_a_set_of_backups_and_a_directory_that_the_release_has_half_restored(copy_host_data, tmp_path, release):
     copy_host_data(release, tmp_path, "sqlite", "kill")
     backups, folder = tmp_path / "set", tmp_path / "restored"
@@ -134,17 +135,18 @@ def test_a_set_of_backups_and_a_directory_that_the_release_has_half_restored(cop
     assert pyraft(["verify", str(backups)]) == 1, "the list says that a file is missing"
 
 
-def test_a_directory_that_the_release_has_restored_takes_the_log_of_its_first_start(copy_host_data, tmp_path):
-    copy_host_data(FIFTH, tmp_path, "sqlite", "kill")
+@pytest.mark.parametrize("release", [extended(FIFTH), SIXTH])
+def test_a_directory_that_the_release_has_restored_takes_the_log_of_its_first_start(copy_host_data, tmp_path, release):
+    copy_host_data(release, tmp_path, "sqlite", "kill")
     folder = tmp_path / "restored"
     place = [folder / "data", "--name", "bank", "--node", 1, "1=127.0.0.1:1"]
-    run(FIFTH, "-m", "pyraft", "restore", tmp_path / "set", *place)
+    run(release, "-m", "pyraft", "restore", tmp_path / "set", *place)
     assert not (folder / "data" / "raft.db").exists()
     assert read_host_data(folder, "sqlite", *GROUPS) == state_after(30, "bank reader 1")
     assert (folder / "data" / "raft.db").exists()
 
 
-@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+@pytest.mark.parametrize("release", [extended(FOURTH), extended(FIFTH), SIXTH])
 def test_logged_sql_keeps_its_results(tmp_path, release):
     def tables(version, mode, state):
         return json.loads(run(version, PROGRAMS / "sql_requests.py", mode, tmp_path, state).splitlines()[-1])
@@ -230,10 +232,9 @@ async def retry(nodes, retries):
         (THIRD, 5, "kill"),
         *(extended(SECOND, level, "stop") for level in (3, 4)),
         *(extended(THIRD, level, "stop") for level in (4, 5)),
-        extended(FOURTH, 6, "stop"),
-        extended(FOURTH, 6, "kill"),
-        extended(FIFTH, 6, "stop"),
-        (FIFTH, 6, "kill"),
+        *(extended(one, 6, how) for one in (FOURTH, FIFTH) for how in ("stop", "kill")),
+        extended(SIXTH, 6, "stop"),
+        (SIXTH, 6, "kill"),
     ],
 )
 def test_raftexample(tmp_path, release, level, how):
@@ -254,7 +255,8 @@ def test_raftexample(tmp_path, release, level, how):
         assert nodes.errors() == []
 
 
-def test_a_store_that_is_recovered_from_a_directory_of_the_release_skips_the_lost_revisions(tmp_path):
+@pytest.mark.parametrize("release", [extended(FIFTH), SIXTH])
+def test_a_store_that_is_recovered_from_a_directory_of_the_release_skips_the_lost_revisions(tmp_path, release):
     """The node notices the recovery by the release's file `store-origin`."""
 
     async def write():
@@ -262,7 +264,7 @@ def test_a_store_that_is_recovered_from_a_directory_of_the_release_skips_the_los
             return await nodes.until("a write", partial(client.put, 1, "key", b"value"))
 
     with Nodes(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
-        nodes.run(FIFTH, 1, 2)
+        nodes.run(release, 1, 2)
         before = asyncio.run(write())
         asyncio.run(nodes.until("the origin", (nodes.nodes[1].data / "store-origin").exists))
         asyncio.run(nodes.end("kill", 1, 2))
@@ -277,7 +279,7 @@ async def read_pairs(nodes):
         return (await nodes.until("the keys", partial(client.read_all, 1)))[1]
 
 
-@pytest.mark.parametrize("release", [SECOND, extended(THIRD), extended(FOURTH), FIFTH])
+@pytest.mark.parametrize("release", [SECOND, extended(THIRD), extended(FOURTH), extended(FIFTH), SIXTH])
 def test_a_file_of_ctl_backup(tmp_path, release):
     pairs = []
     for version, command in ((release, "backup"), (TODAY, "restore")):
@@ -316,7 +318,7 @@ def test_shardkv(tmp_path, how):
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("state", ["memory", "sqlite", ROCKSDB])
-@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH])
 @pytest.mark.extended
 def test_shardkv_with_each_kind_of_state(tmp_path, release, state, how):
     with ShardNodes(tmp_path, 2) as nodes:
@@ -326,9 +328,12 @@ def test_shardkv_with_each_kind_of_state(tmp_path, release, state, how):
         assert nodes.errors() == []
 
 
-@pytest.mark.parametrize(("release", "restorer"), [(FOURTH, TODAY), extended(FIFTH, TODAY), (FIFTH, FIFTH)])
+@pytest.mark.parametrize(
+    ("release", "restorer"),
+    [(FOURTH, TODAY), extended(FIFTH, TODAY), extended(FIFTH, FIFTH), extended(SIXTH, TODAY), (SIXTH, SIXTH)],
+)
 def test_shardkv_and_its_backup_file(tmp_path, release, restorer):
-    """The shards of ca95568 are at level 2, and those of f6ac69f at level 3."""
+    """The shards of ca95568 are at level 2, and those of later releases at level 3."""
     backup = tmp_path / "store.backup"
 
     def back_up():

@@ -4,11 +4,11 @@ import json
 import subprocess
 import sys
 from contextlib import ExitStack
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
-from released_code import FIFTH, FOURTH, TODAY, start
+from released_code import FIFTH, FOURTH, SIXTH, TODAY, extended, start
 
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import connect
@@ -17,9 +17,10 @@ pytest.importorskip("pydantic")
 pytestmark = pytest.mark.long
 
 WORKER = Path(__file__).parent / "programs" / "table_worker.py"
-each_release = pytest.mark.parametrize("release", [FOURTH, FIFTH])
+each_release = pytest.mark.parametrize("release", [FOURTH, extended(FIFTH), SIXTH])
 either_first = pytest.mark.parametrize(
-    ("first", "second"), [(FOURTH, TODAY), (TODAY, FOURTH), (FIFTH, TODAY), (TODAY, FIFTH)]
+    ("first", "second"),
+    [(FOURTH, TODAY), (TODAY, FOURTH), extended(FIFTH, TODAY), extended(TODAY, FIFTH), (SIXTH, TODAY), (TODAY, SIXTH)],
 )
 
 
@@ -44,10 +45,18 @@ def address(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def workers(address):
-    with ExitStack() as stack:
+    """By version, a function that asks its worker. A worker starts at its first request."""
+
+    @cache
+    def process_of(version):
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        processes = {one: stack.enter_context(start(one, [WORKER, address], **pipes)) for one in (FOURTH, FIFTH, TODAY)}
-        yield {version: partial(ask, process) for version, process in processes.items()}
+        return stack.enter_context(start(version, [WORKER, address], **pipes))
+
+    def ask_worker(version, *request):
+        return ask(process_of(version), *request)
+
+    with ExitStack() as stack:
+        yield {version: partial(ask_worker, version) for version in (FOURTH, FIFTH, SIXTH, TODAY)}
 
 
 @pytest.fixture(scope="module")

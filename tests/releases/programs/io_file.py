@@ -24,6 +24,8 @@ def entries(term, first, last):
 
 
 log = SqliteStorage(sys.argv[1])
+if hasattr(log, "claim"):
+    log.claim(1, "orders")
 save([Entry(EntryType.EntryNormal, 1, 1, b"replaced by the leader's snapshot")], HardState(1, 1, 0))
 save(entries(2, 6, 12), HardState(2, 2, 10), Snapshot(b"received", SnapshotMetadata(ConfState((1, 2)), 5, 2)))
 log.keep_snapshot(9, ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True), Random(1).randbytes(int(sys.argv[3])), keep=2)
