@@ -8,7 +8,7 @@ import typing
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
-from released_code import FIFTH, FOURTH, TODAY, run, source_of
+from released_code import FIFTH, FOURTH, SIXTH, TODAY, run, source_of
 
 from pyraft import service
 from pyraft.moved import NEW_PATHS
@@ -65,7 +65,7 @@ def test_each_old_path_is_the_same_module():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [FOURTH, FIFTH])
+@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH])
 def test_each_module_of_0_4_can_be_imported(release):
     """Also the internal ones. Of the earlier releases, `api.py` checks the public ones."""
     source = source_of(release)
@@ -91,7 +91,7 @@ assert len({module.__file__ for module in loaded}) == len(loaded), "a file was l
 
 @pytest.mark.slow
 def test_each_module_of_the_test_kit_of_0_5_is_imported_once():
-    source = source_of("69813da")
+    source = source_of(SIXTH)
     paths = [path.relative_to(source).with_suffix("") for path in (source / "rafttest").rglob("*.py")]
     names = sorted(".".join(path.parts).removesuffix(".__init__") for path in paths)
     assert len(names) > 250
