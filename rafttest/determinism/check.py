@@ -129,11 +129,11 @@ def check_replay(
     for answer in (first, second):
         if isinstance(answer, str):
             raise _not_importable(cls, answer)
-    for request, one, other in zip(requests, first, second, strict=False):
+    for number, (request, one, other) in enumerate(zip(requests, first, second, strict=False), 1):
         if difference := _difference(one, other):
             cause = "The state machine depends on a clock, on random numbers or on the order of a set"
             if snapshots:
-                check_replay(make_machine, cls, requests, describe=describe)  # raises if that is the cause
+                check_replay(make_machine, cls, requests[:number], describe=describe)  # raises if that is the cause
                 cause = (
                     "The state machine depends on something that a snapshot does not keep: `capture` must copy the "
                     "whole state before it returns, and `install` must restore all of it"

@@ -149,7 +149,7 @@ class Simulation:
         self.counts[what] = self.counts.get(what, 0) + many
 
     def meet(self, kind: str, group: str) -> None:
-        """Take note that something of `meetings.KINDS` happens in a group."""
+        """Take note that something of `feature_pairs.KINDS` happens in a group."""
         self.meetings.note(kind, group, self.loop.now)
 
     def report(self, law: str, detail: str) -> None:

@@ -90,7 +90,7 @@ class World(ABC):
         """Count a coverage point."""
 
     def meet(self, kind: str, group: str) -> None:  # noqa: B027
-        """Take note that something of `meetings.KINDS` happens in a group."""
+        """Take note that something of `feature_pairs.KINDS` happens in a group."""
 
     def note(self, text: str) -> None:  # noqa: B027
         """Add an event to the trace."""

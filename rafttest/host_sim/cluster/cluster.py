@@ -121,7 +121,7 @@ class Cluster(World):
             )
 
     def note_states(self) -> None:
-        """Take note of those `meetings.KINDS` that last for a while."""
+        """Take note of those `feature_pairs.KINDS` that last for a while."""
         sim = self.sim
         for node in self.up():
             if node.disk.slow_seconds:

@@ -283,7 +283,7 @@ class Node:
         return self.program.machine(group) if self.program is not None else None
 
     def meet(self, kind: str) -> None:
-        """Take note that something of `meetings.KINDS` happens in each group of which it is a member."""
+        """Take note that something of `feature_pairs.KINDS` happens in each group of which it is a member."""
         for name, facts in self.world.groups.items():
             if self.id in facts.members.ids:
                 self.sim.meet(kind, name)

@@ -13,6 +13,7 @@ import pytest
 
 import rafttest.host_sim as hosts
 from pyraft.host import Group
+from rafttest import virtual
 from rafttest.__main__ import main
 from rafttest.host_sim import HostResult, Ledger, draw, run
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
@@ -96,7 +97,8 @@ def test_what_once_failed_does_not_fail_again(case: HostCase) -> None:
 
 
 def test_every_coverage_point_is_counted_somewhere() -> None:
-    sources = [path for path in Path(hosts.__file__).parent.rglob("*.py") if path.stem != "coverage_points"]
+    folders = [Path(package.__file__).parent for package in (hosts, virtual)]
+    sources = [path for folder in folders for path in folder.rglob("*.py") if path.stem != "coverage_points"]
     text = "".join(path.read_text() for path in sources)
     composed = reload_points("bytes", "files", "durable")  # test_thresholds.py reaches each of these.
     assert [name for name in COVERAGE_POINTS if f'"{name}"' not in text and name not in composed] == []
