@@ -87,3 +87,4 @@ def keep_old_paths(package: str) -> None:
     for old, new in _NEW_PATHS.items():
         if old.rpartition(".")[0] == package and new in sys.modules:
             import_module(old)  # Programs use a loaded module as an attribute of its package, without importing it.
+    import_module("rafttest.sim.checker.violation")  # They use this public path in the same way.

@@ -15,9 +15,11 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from threading import Event
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -29,6 +31,8 @@ _MOST_PASSING: Final = 3
 """The most requests between a capture and its encoding. The number varies: if each request counted exactly twice, a
 state such as a balance would only be scaled, and give the same replies.
 """
+_PASSING_SECONDS: Final = 0.02
+"""How long the encoding waits for those requests. They may in turn wait for it, if `capture` has taken a lock."""
 
 
 class Source(NamedTuple):
@@ -99,11 +103,19 @@ def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
 
 def _snapshot(machine: Any, later: list[tuple[int, int, bytes]]) -> bytes:
     """Take a snapshot as a host does, which applies `later` requests between the capture and its encoding."""
-    encode = machine.capture()
-    for request in later:
-        with suppress(Exception):  # The replay reports the error when it reaches this request.
-            machine.apply([Request(*request)])
-    return bytes(memoryview(encode()))
+    encode, have_passed = machine.capture(), Event()
+
+    def encode_late() -> bytes:
+        have_passed.wait(_PASSING_SECONDS)
+        return bytes(memoryview(encode()))
+
+    with ThreadPoolExecutor(1) as thread:
+        data = thread.submit(encode_late)
+        for request in later:
+            with suppress(Exception):  # The replay reports the error when it reaches this request.
+                machine.apply([Request(*request)])
+        have_passed.set()
+    return data.result()
 
 
 def _load(source: Source) -> None:

@@ -48,6 +48,8 @@ class Simulation:
         self.loop.job_delay = self._encoding_delay
         self.violation: Violation | None = None
         self.unchecked: list[str] = []
+        self.last_machine: object = None
+        """The state machine that the application has made last."""
         self.ended: asyncio.Future[None] = self.loop.create_future()
         """Done when the run is over, or a law was broken."""
         self.counts: dict[str, int] = {}

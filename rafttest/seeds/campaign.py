@@ -137,7 +137,8 @@ class _Kept:
 
     def line(self) -> str:
         """Return it as a line of JSON."""
-        return json.dumps({name: getattr(self, name) for name in self.__slots__}) + "\n"
+        names = [name for name in self.__slots__ if name != "unchecked" or self.unchecked]
+        return json.dumps({name: getattr(self, name) for name in names}) + "\n"
 
 
 def _is_cut_short(line: str) -> bool:

@@ -144,13 +144,14 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
 
 
 def begins_as_trace(path: str) -> bool:
-    """Return True if the first command of a file is one of a trace, whatever follows it. Raises OSError."""
+    """Return True if the first command of a file is one of a trace, and a separator follows somewhere. Raises OSError."""
     with open(path, "rb") as file:
         head = file.read(_HEAD_BYTES)
     # Commands are ASCII. Dropping zeros and byte order marks reads them in any encoding, even a wrong one.
-    lines = (line.split() for line in re.sub(rb"[\0\x80-\xff]", b"", head).decode().splitlines())
+    text = re.sub(rb"[\0\x80-\xff]", b"", head).decode()
+    lines = (line.split() for line in text.splitlines())
     first = next((words[0] for words in lines if words and not words[0].startswith("#")), "")
-    return any(first in commands for commands, _ in _ENVIRONMENTS)
+    return SEPARATOR in text and any(first in commands for commands, _ in _ENVIRONMENTS)
 
 
 def check_rewritable(trace: Trace) -> None:

@@ -2,6 +2,7 @@
 
 import os
 import random
+import threading
 import time
 
 import pytest
@@ -84,6 +85,28 @@ def test_a_capture_without_a_copy_is_found():
     requests = [Request(index, 1, b"fine") for index in (1, 2)]
     with pytest.raises(DeterminismError, match="`capture` must copy"):
         check_replay(MakesNoCopy, MakesNoCopy, requests, snapshots=True)
+
+
+class LocksUntilEncoded(Machine):
+    lock = threading.Lock()
+
+    def apply(self, requests):
+        with self.lock:
+            return super().apply(requests)
+
+    def capture(self):
+        def encode():
+            data = self.digest()
+            self.lock.release()
+            return data
+
+        self.lock.acquire()
+        return encode
+
+
+def test_a_capture_may_hold_up_apply_until_it_is_encoded():
+    requests = [Request(index, 1, b"fine") for index in (1, 2)]
+    check_replay(LocksUntilEncoded, LocksUntilEncoded, requests, snapshots=True)
 
 
 def test_a_clock_is_not_blamed_on_snapshots():

@@ -21,7 +21,7 @@ _WARNED: Final[set[type]] = set()
 
 def replay_elsewhere(sim: Simulation) -> None:
     """Report a violation of H1 if the two processes disagree. One of them restores a snapshot after each request."""
-    cls, machine = type(sim.application), sim.application.make_machine()
+    cls, machine = type(sim.application), sim.last_machine
     name = type(machine).__name__
     if not isinstance(machine, HasDigest):
         sim.note_unchecked(f"{name} has no digest(), so only its replies to writes were compared, and not its states.")

@@ -142,6 +142,7 @@ class Program(Site):
             machine: Watched = self._make_waiting(name, history, uses_files)
         else:
             machine = watch(sim.application.make_machine(), history, self.process, database, uses_files)
+        sim.last_machine = machine.inner
         machine.on_use = partial(self._note_use, machine, name)
         machine.on_applied = partial(self._note_applied, machine, name)
         machine.on_upgrade = partial(sim.meet, "upgrade", name)

@@ -539,13 +539,17 @@ def test_command_lines_that_make_no_sense(
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(
     ("text", "expected"),
-    [("# é\r\n\r\nvote\r\n----\r\nVoteWon\r\n", 0), ("vote\n----\nVoteLost\n", 1), ("vote\nno separator\n", 2)],
+    [
+        ("# é\r\n\r\nvote\r\n----\r\nVoteWon\r\n", 0),
+        ("vote\n----\nVoteLost\n", 1),
+        ("vote\n----\nVoteWon\n\nvote\n", 2),
+    ],
     ids=["matches", "differs", "malformed"],
 )
 def test_traces_beside_recordings_are_replayed_and_other_files_named(text, expected, encoding, tmp_path, capsys):
     RecordingNode(Config(id=1, storage=MemoryStorage()), tmp_path / "recordings").close()
     (tmp_path / "trace.txt").write_bytes(text.encode(encoding))
-    (tmp_path / "notes.txt").write_text("Notes on the vote\n----\n")
+    (tmp_path / "notes.txt").write_text("status of node 1: fine\n")
     (tmp_path / "raft.db").write_bytes(bytes(range(256)))
     code, out, err = replay(capsys, tmp_path)
     assert code == expected
