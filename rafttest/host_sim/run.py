@@ -8,7 +8,7 @@ import hashlib
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from rafttest.host_sim.application import Application, Call, Ledger, UnsupportedMachineError, check_ledger
@@ -58,7 +58,7 @@ class HostResult:
     counts: dict[str, int]
     violation: Violation | None
     last_events: tuple[str, ...]
-    unchecked: tuple[str, ...] = ()
+    unchecked: list[str] = field(default_factory=list)
 
     def __bool__(self) -> bool:
         """Return True if no invariant was violated, so that you can write `assert run(seed)`."""
@@ -143,9 +143,7 @@ def _run(options: Options, application: Application, keeps_all: bool, observer: 
     if sim.violation is None and type(application) is not Ledger:
         replay_elsewhere(sim)
     counts = {name: count for name, count in sorted(sim.counts.items()) if count}
-    return HostResult(
-        sim.options, sim.events, trace_hash, counts, sim.violation, tuple(sim.recent), tuple(sim.unchecked)
-    )
+    return HostResult(sim.options, sim.events, trace_hash, counts, sim.violation, tuple(sim.recent), sim.unchecked)
 
 
 def _check_calls(sim: Simulation, calls: list[Call]) -> str:

@@ -144,7 +144,7 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
 
 
 def begins_as_trace(path: str) -> bool:
-    """Return True if the first command of a file is one of a trace, and a separator follows somewhere. Raises OSError."""
+    """Return True if a file begins with a command of a trace, and has a separator. Raises OSError."""
     with open(path, "rb") as file:
         head = file.read(_HEAD_BYTES)
     # Commands are ASCII. Dropping zeros and byte order marks reads them in any encoding, even a wrong one.

@@ -75,7 +75,7 @@ def test_a_wrong_snapshot_is_found_even_without_a_digest(machine, seed):
 @pytest.mark.parametrize("machine", [WithDigest, EncodesAView])
 def test_a_right_machine_passes_and_all_is_compared(machine):
     result = run(1, application=Bank(machine))
-    assert (result.violation, result.unchecked) == (None, ())
+    assert (result.violation, result.unchecked) == (None, [])
     assert result.counts["snapshots that were encoded late"]
 
 
