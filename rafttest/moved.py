@@ -37,6 +37,8 @@ _RENAMES: Final = {
     "service.judged": "sim.service.checked_run",
     "service.replay": "service.history",
     "service.replicas": "sim.deployment.cluster",
+    "view.from_host_seed": "host_sim.timeline",
+    "view.from_seed": "sim.core.timeline",
     # A renamed module of a moved package is listed under the package's new path, and so is found in two steps.
     # `from rafttest.mixed import laws` looks for it there too.
     "etcd.interop.laws": "etcd.interop.invariants",

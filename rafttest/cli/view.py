@@ -18,11 +18,11 @@ from typing import Final
 from pyraft.user_input import argument, typed_path
 from rafttest.cli.recordings import recordings_in
 from rafttest.record.format import RecordingError, is_recording
+from rafttest.sim.core.timeline import timeline_of_seed
 from rafttest.trace.comparison import visible
 from rafttest.trace.file import MalformedTraceError
 from rafttest.trace.paths import files_below
 from rafttest.view.from_recording import timeline_of_recording
-from rafttest.view.from_seed import timeline_of_seed
 from rafttest.view.from_trace import timeline_of_trace
 from rafttest.view.page import page
 from rafttest.view.timeline import Timeline
@@ -126,7 +126,7 @@ def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Tim
         raise _UsageError("give either a file or --seed, or --host-seed")
     if host_seed is not None:
         from rafttest.host_sim.seeded_run import SeededRun  # here: the host needs POSIX
-        from rafttest.view.from_host_seed import timeline_of_host_seed
+        from rafttest.host_sim.timeline import timeline_of_host_seed
 
         return timeline_of_host_seed(SeededRun(host_seed))[0]
     if seed is not None:

@@ -21,7 +21,7 @@ from rafttest.host_sim.checker.reloads import reload_points
 from rafttest.host_sim.corpus import HOST_CORPUS, HostCase
 from rafttest.host_sim.options import FAULTS
 from rafttest.host_sim.seeded_run import SeededRun, shrink, simulate
-from rafttest.view.from_host_seed import timeline_of_host_seed
+from rafttest.host_sim.timeline import timeline_of_host_seed
 from rafttest.view.timeline import Kind
 
 SEEDS = range(1, 7)

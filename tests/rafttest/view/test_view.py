@@ -22,11 +22,11 @@ from rafttest.record import RecordingNode, calls, output
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker.safety import Checker
 from rafttest.sim.core.run import SimResult, run
+from rafttest.sim.core.timeline import timeline_of_seed
 from rafttest.trace.file import MalformedTraceError
 from rafttest.trace.interaction.node import InteractionNode
 from rafttest.view.encoding import FIELDS, encode
 from rafttest.view.from_recording import timeline_of_recording
-from rafttest.view.from_seed import timeline_of_seed
 from rafttest.view.from_trace import timeline_of_trace
 from rafttest.view.log import SharedLog
 from rafttest.view.page import page

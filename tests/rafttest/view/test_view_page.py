@@ -15,7 +15,7 @@ from raftpb.enums import MSG_APP, MSG_APP_RESP
 from raftpb.message import Entry, Message
 from rafttest.__main__ import main
 from rafttest.cli.view import find_chromium
-from rafttest.view.from_seed import timeline_of_seed
+from rafttest.sim.core.timeline import timeline_of_seed
 from rafttest.view.from_trace import timeline_of_trace
 from rafttest.view.log import SharedLog
 from rafttest.view.page import page
