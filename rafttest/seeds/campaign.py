@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from pyraft.user_input import InputError, argument, parse_json, read_lines, typed_list, typed_path, typed_text
 from rafttest.progress_bar import ProgressBar
@@ -106,6 +106,8 @@ class Simulator(Generic[R]):
     """Runs a seed; True: with the whole trace."""
     shrink: Callable[[R, str], R]
     """Returns the smallest run that breaks the same law."""
+    explain: Callable[[R, Any], str] | None = None
+    """Returns a further line about a shrunk run and its result."""
     coverage_points: Mapping[str, str]
     shown: Sequence[str]
     """The counts that the last line has."""
@@ -405,21 +407,24 @@ class Campaign(Generic[R]):
 
     def _show_shrunk(self, one: R, law: str, events: int) -> None:
         simulator = self.simulator
-        shrink = partial(_shrink, simulator.shrink, simulator.simulate, law)
+        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law)
         found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
         if not found:
             print("  not shrunk, because the time is over; that command shrinks it")
             return
-        smaller, ends = found[0]
+        smaller, ends, explanation = found[0]
         print(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
         print(f"  again: {simulator.command} {smaller.arguments()} --trace")
+        if explanation:
+            print(f"  {explanation}")
 
     def _show_counts(self) -> None:
         points = self.simulator.coverage_points
         for name, number in sorted(self.counts.items()):
             if name not in points:
                 print(f"{number:>10}  {name}")
-        print("coverage points:")
+        if points:
+            print("coverage points:")
         for name, meaning in points.items():
             print(f"{self.counts.get(name, 0):>10}  {name}: {meaning}")
 
@@ -461,9 +466,16 @@ def _simulate(simulate: Callable[[R, bool], Result], traces: bool, one: R) -> tu
     return one, simulate(one, traces)
 
 
-def _shrink(shrink: Callable[[R, str], R], simulate: Callable[[R, bool], Result], law: str, one: R) -> tuple[R, Result]:
+def _shrink(
+    shrink: Callable[[R, str], R],
+    simulate: Callable[[R, bool], Result],
+    explain: Callable[[R, Any], str] | None,
+    law: str,
+    one: R,
+) -> tuple[R, Result, str]:
     smaller = shrink(one, law)
-    return smaller, simulate(smaller, False)
+    result = simulate(smaller, False)
+    return smaller, result, "" if explain is None else explain(smaller, result)
 
 
 def _commit() -> str:

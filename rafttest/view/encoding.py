@@ -9,7 +9,7 @@ The fields of each list are named in `FIELDS`, which goes along, so that the pag
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from pyraft.core.describe import describe_entry, describe_snapshot, quote
@@ -35,7 +35,7 @@ _SHOWN: Final = 200
 
 def encode(timeline: Timeline) -> dict[str, Json]:
     """Encode a timeline as the JSON that the page reads."""
-    return _Encoder().timeline(timeline)
+    return _Encoder(timeline.describe_data).timeline(timeline)
 
 
 class _Table:
@@ -54,7 +54,8 @@ class _Table:
 
 
 class _Encoder:
-    def __init__(self) -> None:
+    def __init__(self, describe_data: Callable[[bytes], str]) -> None:
+        self._describe_data = describe_data
         self.strings = _Table()
         self.entries = _Table()
         self.states: dict[int, int] = {}
@@ -72,6 +73,7 @@ class _Encoder:
             "unit": timeline.unit,
             "witness": timeline.witness,
             "momentsPerTick": timeline.moments_per_tick,
+            "spacesEvenly": timeline.spaces_evenly,
             "facts": [[name, value] for name, value in timeline.facts],
             "nodes": list(timeline.nodes),
             "fields": {name: list(fields.split(" ")) for name, fields in FIELDS.items()},
@@ -140,7 +142,8 @@ class _Encoder:
 
     def _entry(self, entry: Entry) -> int:
         key = (entry.term, entry.index, entry.type, entry.data)
-        return self.entries.number(key, [entry.term, entry.index, self._text(str(entry.type)), _payload(entry)])
+        text = _payload(entry, self._describe_data)
+        return self.entries.number(key, [entry.term, entry.index, self._text(str(entry.type)), text])
 
     def _message(self, m: Message) -> Json:
         snapshot = "" if m.snapshot is None else describe_snapshot(m.snapshot)
@@ -161,9 +164,9 @@ class _Encoder:
         ]
 
 
-def _payload(entry: Entry) -> str:
+def _payload(entry: Entry, describe_data: Callable[[bytes], str]) -> str:
     if entry.type is ENTRY_NORMAL:
-        return _short(quote(entry.data)) if entry.data else ""
+        return _short(describe_data(entry.data)) if entry.data else ""
     return describe_entry(entry).split(" ", 2)[-1] if entry.data else ""
 
 

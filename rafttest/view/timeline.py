@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Final
 
 from pyraft import Role
+from pyraft.core.describe import quote
 from raftpb import codec
 from raftpb.message import Message
 from rafttest.view.log import SharedLog
@@ -114,13 +115,16 @@ class Timeline:
     """Data that the viewer shows.
 
     `unit`: the unit of moments, or of `moments_per_tick` moments; 0: of each one. `witness`: the node that saw
-    everything here; 0 unless there is only one.
+    everything here; 0 unless there is only one. `spaces_evenly`: the page opens with an axis of events, and not of
+    time. `describe_data` returns the text for the data of a normal entry.
     """
 
     title: str
     unit: str = "command"
     moments_per_tick: int = 0
     witness: int = 0
+    spaces_evenly: bool = False
+    describe_data: Callable[[bytes], str] = quote
     facts: list[tuple[str, str]] = field(default_factory=list)
     nodes: list[int] = field(default_factory=list)
     """Ids of all nodes, ascending."""

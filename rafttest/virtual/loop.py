@@ -276,7 +276,8 @@ class VirtualLoop(_Loop):
             except BaseException as error:
                 if process is None:
                     raise
-                self.call_exception_handler({"message": f"a callback has failed: {call!r}", "exception": error})
+                message = f"a callback has failed: {call!r}"
+                self.call_exception_handler({"message": message, "exception": error, "process": process})
 
     def _pass_time(self) -> None:
         """Let it be the time of the next timer, unless real threads have steps. Raises RuntimeError if none is left."""

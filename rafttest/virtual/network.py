@@ -120,6 +120,7 @@ class End(asyncio.Transport):
         self.process = process
         self.other: End = self
         self.protocol: Any = None
+        self.extra_info: dict[str, Any] = {}
         self.unsent = 0
         """Bytes that have not arrived."""
         self.last_arrival = 0.0
@@ -149,8 +150,8 @@ class End(asyncio.Transport):
     # -- for the protocol
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return nothing."""
-        return default
+        """Return an item of `extra_info`."""
+        return self.extra_info.get(name, default)
 
     def is_closing(self) -> bool:
         """As asyncio."""

@@ -32,6 +32,8 @@ class Process:
         """Steps of the loop that it has had."""
         self.held: deque[Any] = deque()
         """Steps that wait for the end of a pause."""
+        self.before_step: Callable[[], None] | None = None
+        """Is called before each of its steps."""
         self.context = Context()
         self.context.run(PROCESS.set, self)
         self._last_step = -1
@@ -55,6 +57,8 @@ class Process:
         """Count a step; return False if it is not done: the process is dead, dies now, or is paused."""
         if not self.is_alive or self.is_paused:
             return False
+        if self.before_step is not None:
+            self.before_step()
         self.steps += 1
         if self.steps == self._last_step:
             self.die()

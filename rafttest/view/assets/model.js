@@ -24,6 +24,7 @@ class Timeline {
     /** The only node that saw anything, or 0. @type {number} */
     this.witness = data.witness;
     this.momentsPerTick = data.momentsPerTick;
+    this.spacesEvenly = data.spacesEvenly;
     /** @type {[string, string][]} */
     this.facts = data.facts;
     /** @type {number[]} */

@@ -360,7 +360,7 @@ function begin() {
   document.title = timeline.title;
   byId("title").textContent = timeline.title;
   byId("axis").hidden = timeline.momentsPerTick === 0;
-  axis.byTime = timeline.momentsPerTick > 0;
+  axis.byTime = timeline.momentsPerTick > 0 && !timeline.spacesEvenly;
   axis.place();
   byId("axis").textContent = axis.byTime ? "Axis: time" : "Axis: events";
   byId("axis").addEventListener("click", toggleAxis);

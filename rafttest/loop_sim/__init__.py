@@ -1,0 +1,18 @@
+"""For users: run your own Ready loop, unchanged, in one thread under virtual time and random faults.
+
+Describe your program in a subclass of `Program`, and pass an instance to `run`. To search many seeds, name the class in
+`python -m rafttest sim-loop module:Program`. One seed decides everything, so a failure can be repeated exactly.
+
+Example:
+    ```python
+    def test_my_loop_survives_faults():
+        result = run(1, program=MyProgram())
+        assert result, str(result)
+        assert result.unchecked == []
+    ```
+"""
+
+from rafttest.loop_sim.program import Place, Program
+from rafttest.loop_sim.run import Result, run
+
+__all__ = ["Place", "Program", "Result", "run"]

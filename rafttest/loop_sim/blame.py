@@ -1,0 +1,39 @@
+"""Finds the user's line behind a failure."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from collections.abc import Iterable
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+_LIBRARIES: Final = frozenset({"pyraft", "raftpb", "rafttest", *sys.stdlib_module_names})
+
+
+def line_of_error(error: BaseException) -> str:
+    """Return ` at file:line` for the user's innermost frame in the traceback of `error`, or an empty string."""
+    return _users_line(reversed(list(traceback.walk_tb(error.__traceback__))))
+
+
+def line_of_call() -> str:
+    """Return ` at file:line` for the user's innermost frame in the running step of the loop, or an empty string."""
+    frames = []
+    for frame, line in traceback.walk_stack(sys._getframe()):
+        if frame.f_globals.get("__name__") == "rafttest.virtual.loop":
+            break  # The user's test is further out, and is not to blame.
+        frames.append((frame, line))
+    return _users_line(frames)
+
+
+def _users_line(innermost_first: Iterable[tuple[FrameType, int]]) -> str:
+    lines = [(Path(frame.f_code.co_filename), line) for frame, line in innermost_first if not _is_library(frame)]
+    # An installed package is more likely a dependency than the program itself.
+    lines.sort(key=lambda found: "site-packages" in found[0].parts)
+    return f" at {lines[0][0].name}:{lines[0][1]}" if lines else ""
+
+
+def _is_library(frame: FrameType) -> bool:
+    module: str = frame.f_globals.get("__name__", "")
+    return module.partition(".")[0] in _LIBRARIES and not module.startswith("pyraft.examples.")

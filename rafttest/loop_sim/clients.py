@@ -1,0 +1,169 @@
+"""Clients: they make the program's calls at random members, and keep the history of what they were told."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any, Final
+
+from rafttest.linearizability import Operation, Verdict, check
+from rafttest.loop_sim.cluster import Cluster
+from rafttest.loop_sim.node import NodeProcess
+from rafttest.loop_sim.simulation import Simulation
+from rafttest.loop_sim.states import short
+from rafttest.view.timeline import Kind
+
+TIMEOUT_SECONDS: Final = 6.0
+"""The longest time that a client waits for one answer."""
+_SEARCH_STEPS: Final = 100_000
+"""The budget of the search for a linearization, for each key."""
+_PAUSE_SECONDS: Final = 0.12
+"""The time between two calls of one client, on average."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """How a request has ended. If it is neither answered nor refused, it may or may not take effect."""
+
+    is_answered: bool = False
+    is_refused: bool = False
+    """It has certainly had no effect."""
+    result: Any = None
+    problem: str = "no answer in time"
+
+
+async def ask(node: NodeProcess, request: Callable[[Any], Awaitable[Any]], seconds: float) -> Outcome:
+    """Make a request in the process of `node`. After `seconds` the client gives up, but the request goes on."""
+    program = node.sim.program
+    ended: asyncio.Future[Outcome] = node.sim.loop.create_future()
+
+    def end(outcome: Outcome) -> None:
+        if not ended.done():
+            ended.set_result(outcome)
+
+    async def serve() -> None:
+        try:
+            outcome = Outcome(is_answered=True, result=deepcopy(await request(node.handle)))
+        except program.errors as error:
+            outcome = Outcome(is_refused=program.has_no_effect(error), problem=f"{type(error).__name__}: {error}")
+        except Exception as error:
+            if not node.is_stopping:  # A real server would have closed its port before its storage.
+                node.fail(error, "If a call may fail in this way, add the exception to Program.errors.")
+            return
+        end(outcome)
+
+    node.process.when_dead(lambda: end(Outcome(problem="the process has ended")))
+    node.start_task(serve())
+    await asyncio.wait([ended], timeout=seconds)
+    return ended.result() if ended.done() else Outcome()
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    """Where a call was answered: the call's number, the node, and the position of the event in the trace."""
+
+    number: int
+    node: int
+    event: int
+
+
+class Clients:
+    """The clients live outside all processes, so they outlast the death of a node."""
+
+    def __init__(self, sim: Simulation, cluster: Cluster) -> None:
+        self.favourite: NodeProcess | None = None
+        """A node that a fault has left behind. The next calls go there, because its answers could be stale."""
+        self._sim = sim
+        self._cluster = cluster
+        self._calls = 0
+        self._history: dict[int, Operation[Any, Any]] = {}
+        self._answers: dict[int, _Answer] = {}
+        """By the `id` of an operation."""
+
+    async def keep_calling(self) -> None:
+        """Be one client, which makes one call after the other until the faults end."""
+        sim = self._sim
+        while sim.has_faults:
+            await asyncio.sleep(sim.random.expovariate(1 / _PAUSE_SECONDS))
+            if (node := self._choose_node()) is not None:
+                seconds = sim.random.choice(
+                    (0.3, 0.3, 1.0, 1.0, TIMEOUT_SECONDS) if sim.program.retries else (1.0, 3.0)
+                )
+                # A client that cannot retry goes on, but the history still gets the outcome of its call.
+                call = sim.start_task(self.call(node, seconds if sim.program.retries else TIMEOUT_SECONDS))
+                await asyncio.wait([call], timeout=None if sim.program.retries else seconds)
+                if call.done() and not call.result().is_answered:
+                    await asyncio.sleep(sim.random.random())
+
+    def _choose_node(self) -> NodeProcess | None:
+        serving, random = self._cluster.serving(), self._sim.random
+        if (favourite := self.favourite) in serving:
+            self.favourite = favourite if random.random() < 0.7 else None
+            return favourite
+        return random.choice(serving) if serving else None
+
+    async def call(self, node: NodeProcess, seconds: float) -> Outcome:
+        """Make a new call. If the program allows it, repeat the call at other nodes for as long as the faults last."""
+        sim, random = self._sim, self._sim.random
+        self._calls = number = self._calls + 1
+        call, begin = sim.program.make_call(random, number), sim.loop.now
+        self._history[number] = Operation(call, None, begin)
+        may_take_effect = False
+        while True:
+            sim.report.note(Kind.REQUEST, node.id, f"gets call {number}", f": {short(call)}")
+            outcome = await ask(node, lambda handle: sim.program.call(handle, call), seconds)
+            may_take_effect |= not outcome.is_refused
+            may_retry = sim.program.retries and sim.has_faults
+            if outcome.is_answered and may_retry and random.random() < 0.1:
+                outcome = Outcome(problem="the answer is lost")
+            if outcome.is_answered:
+                self._note_answer(number, node, Operation(call, outcome.result, begin, sim.loop.now))
+                return outcome
+            sim.report.note(Kind.ANSWER, node.id, f"fails call {number}", f": {outcome.problem}")
+            if not may_retry:
+                break
+            await asyncio.sleep(random.choice((0.1, 1.0)) * random.random())
+            while (node := self._choose_node()) is None:  # type: ignore[assignment]
+                await asyncio.sleep(_PAUSE_SECONDS)
+            sim.report.count("retries")
+        if not may_take_effect:
+            del self._history[number]
+            sim.report.count("calls refused")
+        return outcome
+
+    def _note_answer(self, number: int, node: NodeProcess, operation: Operation[Any, Any]) -> None:
+        report = self._sim.report
+        detail = f": {short(operation.call)} returns {short(operation.result)}"
+        event = report.note(Kind.ANSWER, node.id, f"answers call {number}", detail)
+        report.count("calls answered")
+        self._history[number] = operation
+        self._answers[id(operation)] = _Answer(number, node.id, event)
+
+    def check_history(self) -> None:
+        """Check that the program's model explains all answers."""
+        model, report = self._sim.program.model, self._sim.report
+        if model is None:
+            report.note_unchecked("The results of calls were not checked, because the Program has no model.")
+            return
+        finding = check(model, self._history.values(), _SEARCH_STEPS)
+        if finding.verdict is Verdict.UNDECIDED:
+            report.note_unchecked(
+                "There is no verdict on linearizability, because the search gave up. It is easier with more keys, and "
+                "with fewer calls of unknown outcome: see Program.retries and Program.has_no_effect."
+            )
+        elif finding.verdict is Verdict.ILLEGAL:
+            stuck = finding.stuck[0]
+            answer = self._answers[id(stuck)]
+            sentence = (
+                f"Node {answer.node} answers call {answer.number}, {short(stuck.call)}, with {short(stuck.result)} at "
+                f"{stuck.end:.2f} s, and no order of the calls explains that."
+            )
+            if fitting := [one for one in finding.done if not one.is_open()]:
+                last = fitting[-1]
+                sentence += (
+                    f" The last answer that fits is {short(last.result)} to call {self._answers[id(last)].number}, "
+                    f"{short(last.call)}, at {last.end:.2f} s."
+                )
+            report.fail("linearizable", sentence, answer.node, answer.event)

@@ -1,0 +1,113 @@
+"""Cluster: the machines of a run, and the supervisor that restarts their processes."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from rafttest.loop_sim.disk import Disk
+from rafttest.loop_sim.network import LOOPBACK
+from rafttest.loop_sim.node import NodeProcess
+from rafttest.loop_sim.program import Place
+from rafttest.loop_sim.simulation import Simulation
+from rafttest.view.timeline import Kind
+from rafttest.virtual.machine import VirtualMachine
+
+_FIRST_PORT: Final = 7100
+_MOST_CANCELLATIONS: Final = 20
+"""How often a task is cancelled after the run, if it goes on to await something else."""
+
+
+def address_of(id: int) -> str:
+    """Return the address at which the other nodes reach node `id`."""
+    return f"{LOOPBACK}:{_FIRST_PORT + id}"
+
+
+class Cluster:
+    """Every process that ends is restarted, unless its node was removed and has exited by itself.
+
+    A removed node that does not exit keeps running, as it does until an operator stops it.
+    """
+
+    def __init__(self, sim: Simulation, home: Path) -> None:
+        self.machines: dict[int, VirtualMachine] = {}
+        self.running: dict[int, NodeProcess] = {}
+        self._sim = sim
+        self._home = home
+        self._empty_states: list[Any] = []
+
+    def add_machine(self) -> int:
+        """Start a new node with an empty disk, and return its id."""
+        id = len(self.machines) + 1
+        disk = Disk(self._sim, self._home / f"node-{id}")
+        self.machines[id] = VirtualMachine(self._sim.network, id, disk)
+        self.machines[id].on_death = partial(self._on_death, id)
+        self._start(id, disk, is_first_start=True)
+        return id
+
+    def _start(self, id: int, disk: Disk, *, is_first_start: bool) -> None:
+        size = self._sim.options.size
+        peers = {peer: address_of(peer) for peer in range(1, max(id, size) + 1)}
+        place = Place(id, peers, disk.directory, joins=id > size, is_first_start=is_first_start)
+        self.running[id] = NodeProcess(self._sim, self.machines[id].start(), place, disk, self._empty_states)
+        self._sim.report.note(Kind.START, id, "starts")
+
+    def _on_death(self, id: int) -> None:
+        node, report = self.running.pop(id), self._sim.report
+        if node.process.loses_power:
+            point, text = "power losses", "loses power"
+        elif node.is_stopping or node.has_exited:
+            point, text = "orderly stops", "has exited"
+        else:
+            point, text = "kills", "is killed"
+        report.count(point)
+        report.note(Kind.CRASH, id, text)
+        node.disk.copy_at_death()
+        self._sim.start_task(self._restart(node))
+
+    async def _restart(self, node: NodeProcess) -> None:
+        random = self._sim.random
+        await asyncio.sleep(3.0 if node.has_exited else random.choice((0.02, 0.5, 3.0)) * random.random())
+        if not node.has_exited or node.id in self.members():
+            node.disk.prepare_restart()
+            self._start(node.id, node.disk, is_first_start=False)
+
+    def members(self) -> list[int]:
+        """Return the voters and learners, as the node that has applied most knows them."""
+        return [id for id in self._sim.checker.members if id in self.machines]
+
+    def serving(self) -> list[NodeProcess]:
+        """Return the members that take calls."""
+        return [node for id in self.members() if (node := self.running.get(id)) is not None and node.is_serving]
+
+    def leader(self) -> NodeProcess | None:
+        """Return the running leader with the highest term, if there is one."""
+        term, id = max(((node.view_core().leader_term, id) for id, node in self.running.items()), default=(0, 0))
+        return self.running[id] if term else None
+
+    def unwind(self) -> None:
+        """After the verdict, run the `finally` blocks of all processes, and close their logs."""
+        sim = self._sim
+        sim.report.end()
+        for node in sim.nodes.values():
+            node.process.is_alive = False
+        asyncio._set_running_loop(sim.loop)
+        try:
+            for node in sim.nodes.values():
+                for task in reversed(sim.loop.tasks_of(node.process)):
+                    node.process.context.copy().run(_cancel_now, task)
+        finally:
+            sim.loop.end()
+            for node in sim.nodes.values():
+                node.disk.close_files()
+
+
+def _cancel_now(task: asyncio.Task[Any]) -> None:
+    """Cancel a task without the loop. Closing its coroutine would not end one that awaits in a `finally` block."""
+    coroutine: Any = task.get_coro()
+    with suppress(BaseException):
+        for _ in range(_MOST_CANCELLATIONS):
+            coroutine.throw(asyncio.CancelledError())

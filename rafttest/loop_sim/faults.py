@@ -1,0 +1,134 @@
+"""Faults: the common ones of all simulators, and those that need to know a Ready loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, Final
+
+from rafttest.loop_sim.clients import TIMEOUT_SECONDS, Clients, Outcome, ask
+from rafttest.loop_sim.cluster import Cluster, address_of
+from rafttest.loop_sim.program import defines
+from rafttest.loop_sim.simulation import Simulation
+from rafttest.view.timeline import WORLD, Kind
+from rafttest.virtual.fault_loop import FaultLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import directions_between
+
+_MOST_NEW_NODES: Final = 3
+_STOP_SECONDS: Final = 15.0
+"""A process that takes longer to stop is killed, as a supervisor would do."""
+
+
+class Faults(FaultLoop):
+    """`options.FAULT_SHARES` says how many seeds have each kind. Membership changes count as faults."""
+
+    def __init__(self, sim: Simulation, cluster: Cluster, clients: Clients) -> None:
+        super().__init__(sim.network, sim.random)
+        self._sim = sim
+        self._cluster = cluster
+        self._clients = clients
+        self.add("stop", self.stop, 3.0)
+        self.add("blackout", self.blackout, 8.0)
+        self.add("break", self.break_connections, 2.0)
+        self.add("stale-leader", self.isolate_leader, 4.0)
+        self.add("lag", self.lose_appends, 1.5)
+        self.add("change", self.change_members, 3.0)
+
+    def machines(self) -> list[VirtualMachine]:
+        """Return all machines."""
+        return list(self._cluster.machines.values())
+
+    def _up(self) -> list[VirtualMachine]:
+        return [self._cluster.machines[id] for id, node in sorted(self._cluster.running.items()) if node.has_joined]
+
+    def leader(self) -> VirtualMachine | None:
+        """Return the machine of the newest leader."""
+        leader = self._cluster.leader()
+        return None if leader is None else self._cluster.machines[leader.id]
+
+    def note(self, text: str) -> None:
+        """Add a fault to the trace."""
+        self._sim.report.note(Kind.FAULT, WORLD, text)
+
+    def count(self, point: str) -> None:
+        """Count a coverage point."""
+        self._sim.report.count(point)
+
+    def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run a part of a fault outside all processes."""
+        return self._sim.start_task(work)
+
+    def stop(self) -> None:
+        """Shut a node down in order. Half of the time it is the leader, which may want to hand over."""
+        machine = self._random.choice((self.leader(), None)) or self.choose()
+        node = None if machine is None else self._cluster.running[machine.number]
+        if node is not None and node.is_serving and node.has_joined:
+            self._sim.report.note(Kind.FAULT, node.id, "is asked to stop")
+            node.stop()
+            self._later(_STOP_SECONDS, node.process.die)
+
+    def blackout(self) -> None:
+        """Let the power of all machines fail at about the same time."""
+        for machine in self._up():
+            machine.process.loses_power = True
+            machine.process.doom_after_calls(self._random.randint(1, 30))
+
+    def break_connections(self) -> None:
+        """Reset about half of the connections."""
+        self.note(f"{self._network.break_some(0.5)} connections break")
+
+    async def isolate_leader(self) -> None:
+        """Cut the leader off until the others have elected another, and then send the clients to it."""
+        leader = self._cluster.leader()
+        if leader is None:
+            return
+        self._sim.report.note(Kind.FAULT, leader.id, "is cut off")
+        directions = directions_between([leader.id], range(1, self._sim.options.size + _MOST_NEW_NODES + 1))
+        self._network.cut |= directions
+        if self._random.random() < 0.7:  # A leader that runs would notice, and step down.
+            leader.process.is_paused = True
+        await asyncio.sleep(self._random.uniform(2.5, 4.0))
+        self._network.loop.resume(leader.process)
+        self._clients.favourite = leader
+        await asyncio.sleep(1.0)
+        self._network.open(directions)
+
+    async def lose_appends(self) -> None:
+        """Let a follower fall behind while it still hears the leader, and then send the clients to it."""
+        leader = self._cluster.leader()
+        followers = [node for node in self._cluster.serving() if node is not leader]
+        if leader is None or not followers:
+            return
+        node = self._random.choice(followers)
+        self._sim.report.note(Kind.FAULT, node.id, "misses its appends")
+        self._sim.lagging.add(node.id)
+        for _ in range(self._random.randint(1, 4)):
+            await asyncio.sleep(0.4)
+            self._clients.favourite = node
+        await asyncio.sleep(0.3)
+        self._sim.lagging.clear()
+
+    async def change_members(self) -> None:
+        """Remove a member of a group that has at least three, or else add a new node."""
+        sim, cluster = self._sim, self._cluster
+        members, serving = cluster.members(), cluster.serving()
+        if len(members) > self._random.randint(2, 4) and defines(sim.program, "remove_member") and serving:
+            id, node = self._random.choice(members), self._random.choice(serving)
+            sim.report.note(Kind.REQUEST, node.id, f"is asked to remove node {id}")
+            if (await ask(node, lambda handle: sim.program.remove_member(handle, id), TIMEOUT_SECONDS)).is_answered:
+                self.count("members removed")
+        elif len(cluster.machines) < sim.options.size + _MOST_NEW_NODES and defines(sim.program, "add_member"):
+            await self.add_member(cluster.add_machine())
+
+    async def add_member(self, id: int) -> Outcome:
+        """Ask any member to add node `id`."""
+        sim, serving = self._sim, self._cluster.serving()
+        if not serving:
+            return Outcome(problem="no member is running")
+        node = self._random.choice(serving)
+        sim.report.note(Kind.REQUEST, node.id, f"is asked to add node {id}")
+        outcome = await ask(node, lambda handle: sim.program.add_member(handle, id, address_of(id)), TIMEOUT_SECONDS)
+        if outcome.is_answered:
+            self.count("members added")
+        return outcome

@@ -1,0 +1,267 @@
+"""NodeProcess: one process of a node, from its start to its death.
+
+It runs the user's program, and tells the checker what the program does. The seams call it from within the program's
+steps. Between two steps it reads the `RawNode` and the program's state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Final, NamedTuple
+
+from pyraft import NO_LIMIT, MisuseError, NodeFailedError, RawNode, StorageError
+from raftpb import Message, MessageType
+from rafttest.loop_sim.checker import Stored, is_promise
+from rafttest.loop_sim.disk import Disk
+from rafttest.loop_sim.program import Place
+from rafttest.loop_sim.simulation import Simulation
+from rafttest.loop_sim.states import freeze
+from rafttest.view.timeline import Kind
+from rafttest.virtual.process import Process
+
+_MOST_STEPS: Final = 50_000
+"""The steps that a process may take while no virtual time passes."""
+
+
+class CoreView(NamedTuple):
+    """What is read from a `RawNode` before each step. `leader_term` is 0 unless the node leads."""
+
+    applied: int
+    leader_term: int
+
+
+class NodeProcess:
+    """Starts the program in `process`. `empty_states` is shared by all nodes: see `compare_restored_state`."""
+
+    def __init__(self, sim: Simulation, process: Process, place: Place, disk: Disk, empty_states: list[Any]) -> None:
+        self.id = place.id
+        self.sim = sim
+        self.process = process
+        self.place = place
+        self.disk = disk
+        self.handle: Any = None
+        """The `node` of the Program's methods, once `is_serving` has been True."""
+        self.is_serving = False
+        self.is_stopping = False
+        self.has_exited = False
+        """The program has ended although nobody has stopped it."""
+        self.raw: RawNode | None = None
+        self.view_core: Callable[[], CoreView] = lambda: CoreView(0, 0)
+        self.has_transport = False
+        self.applied = 0
+        self.last_warning = ""
+        self._empty_states = empty_states
+        self._origin = ""
+        self._state_index = 0
+        self._stored_before = Stored(0, 0, 0)
+        """What the storage held before the first transaction that is not synced yet."""
+        self._moment, self._steps_before_moment = 0.0, 0
+        self._stop_requested: asyncio.Future[None] | None = None
+        sim.nodes[process] = self
+        process.before_step = self._before_step
+        self._main = self.start_task(self._run())
+
+    # -- the program
+
+    def start_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run `work` in this process."""
+        return self.process.context.copy().run(self.sim.loop.create_task, work)
+
+    def tasks(self) -> set[asyncio.Task[Any]]:
+        """Return what `asyncio.all_tasks` would in a real process."""
+        return set(self.sim.loop.tasks_of(self.process))
+
+    async def _run(self) -> None:
+        try:
+            await self._run_program()
+        except SystemExit as error:
+            if error.code:
+                self.fail(error)
+        except asyncio.CancelledError:
+            pass
+        except Exception as error:
+            self.fail(error)
+        self.has_exited = not self.is_stopping
+        self.process.die()
+
+    async def _run_program(self) -> None:
+        started = self.sim.program.start(self.place)
+        if isinstance(started, AbstractAsyncContextManager):
+            async with started as self.handle:
+                self._stop_requested = self.sim.loop.create_future()
+                self.is_serving = True
+                await self._stop_requested
+        elif isinstance(started, Coroutine):
+            self.handle, self.is_serving = self.place, True
+            if isinstance(result := await started, AbstractAsyncContextManager):
+                self._refuse_start(f"a coroutine that returns a {type(result).__name__}")
+        else:
+            self._refuse_start(f"a {type(started).__name__}")
+
+    def _refuse_start(self, returned: str) -> None:
+        advice = "Return your main coroutine, or an async context manager that yields the running node."
+        self.sim.report.refuse(f"is started by {returned}", advice)
+
+    def stop(self) -> None:
+        """Ask a serving program to shut down in order."""
+        self.is_serving, self.is_stopping = False, True
+        if self._stop_requested is not None:
+            self._stop_requested.set_result(None)
+        else:
+            handler = self.sim.loop.signal_handlers.get((self.process, signal.SIGTERM), self._main.cancel)
+            self.sim.loop.call_soon(handler, context=self.process.context.copy())
+
+    def fail(self, error: BaseException, advice: str = "") -> None:
+        """End the run because of an exception, unless it comes from the rest of the step in which the process died."""
+        if self.process.is_alive:
+            self.sim.report.fail_by_exception(error, self.id, advice)
+
+    @property
+    def has_joined(self) -> bool:
+        """True once faults may strike. Before that, an operator would repeat the first start."""
+        return not self.place.is_first_start or self.applied > 0 or (self.place.joins and self.raw is not None)
+
+    # -- what the seams report
+
+    def found(self, raw: RawNode, view_core: Callable[[], CoreView]) -> None:
+        """Begin to watch the `RawNode` that the program has just created."""
+        report = self.sim.report
+        if self.raw is not None:
+            report.refuse("creates a second RawNode", "Simulate one Raft group, with one node in each process.")
+        if raw.config.id != self.id:
+            report.refuse(f"takes the id {raw.config.id}", "Give the node the id place.id.")
+        self.raw, self.view_core = raw, view_core
+        self.applied = self._state_index = view_core().applied
+        if self.applied:
+            self._origin = f" (restarted from index {self.applied})"
+            report.count("starts from a snapshot")
+        if self.process.is_alive:
+            self.sim.checker.check_restart(self.id, self._stored())
+
+    def commit(self, transaction: Callable[[], None], *, sync: bool) -> None:
+        """Pass a transaction of a `SqliteStorage` to the disk."""
+        if self.raw is None:  # The storage is being opened, and reads what it writes.
+            transaction()
+            return
+        if not sync and self.process.is_alive:
+            self._stored_before = self._stored()
+        self.disk.commit(self.process, transaction, sync=sync)
+
+    def _stored(self) -> Stored:
+        assert self.raw is not None
+        if self.disk.has_unsynced:
+            return self._stored_before
+        hard_state, _ = self.raw.storage.initial_state()
+        return Stored(hard_state.term, hard_state.vote, self.raw.storage.last_index())
+
+    def sends(self, m: Message) -> bool:
+        """Check a message that the transport is about to send. Return False if it is lost."""
+        if not self.process.is_alive:
+            return False
+        report = self.sim.report
+        report.note_message(Kind.SEND, self.id, m)
+        if is_promise(m):
+            self.sim.checker.check_promise(self.id, m, self._stored())
+        elif m.type is MessageType.MsgTimeoutNow:
+            report.count("leadership transfers")
+        elif m.type is MessageType.MsgApp and m.to in self.sim.lagging:
+            report.note_message(Kind.LOSE, m.to, m)
+            return False
+        return True
+
+    def receives(self, m: Message) -> None:
+        """Take note of a message that the transport passes to the node."""
+        if not self.process.is_alive:
+            return
+        self.sim.report.note_message(Kind.RECEIVE, self.id, m)
+        if m.snapshot is not None and m.snapshot.metadata.index > self.applied:
+            self._origin = f" (was sent a snapshot of index {m.snapshot.metadata.index})"
+            self.sim.report.count("snapshots received")
+
+    def logged(self, record: logging.LogRecord) -> None:
+        """Add a warning to the trace. An exception that pyraft logs from one of its own tasks ends the run."""
+        if record.levelno < logging.WARNING or not self.process.is_alive:
+            return
+        error = record.exc_info[1] if record.exc_info else None
+        self.last_warning = record.getMessage() + (f": {error!r}" if error is not None else "")
+        self.sim.report.note_log(self.id, self.last_warning)
+        if error is not None and record.name.startswith("pyraft."):
+            self.fail(error)
+
+    # -- between two steps
+
+    def _before_step(self) -> None:
+        sim = self.sim
+        if sim.directory_of is not self:
+            os.chdir(self.place.directory)
+            sim.directory_of = self
+        if self._moment != sim.loop.now:
+            self._moment, self._steps_before_moment = sim.loop.now, self.process.steps
+        elif self.process.steps > self._steps_before_moment + _MOST_STEPS:
+            sentence = (
+                f"Node {self.id} has taken {_MOST_STEPS} steps without waiting, so virtual time cannot pass. Let each "
+                "of its loops wait for an event or a timer; asyncio.sleep(0) does not."
+            )
+            sim.report.fail("progress", sentence, self.id)
+        if self.raw is not None and not self.is_stopping:  # A program that stops may have closed its files.
+            try:
+                self._inspect(self.raw)
+            except Exception as error:
+                self.fail(error)
+
+    def _inspect(self, raw: RawNode) -> None:
+        core = self.view_core()
+        if core.leader_term:
+            self.sim.checker.check_leader(self.id, core.leader_term)
+        has_advanced = core.applied > self.applied and self._check_applied(raw)
+        if not self.is_serving:
+            return
+        index = self.sim.program.applied(self.handle)
+        if index is None and has_advanced:
+            self._compare_state(self.applied, self._frozen_state())
+        elif index is not None and index > self._state_index:
+            self._compare_state(index, self._frozen_state())
+
+    def _check_applied(self, raw: RawNode) -> bool:
+        """Check what the node has newly applied. Return False if it is in the middle of a Ready, or has failed."""
+        try:
+            index, conf_state = raw.applied_state()
+            first, last = max(self.applied + 1, raw.storage.first_index()), min(index, raw.storage.last_index())
+            entries = raw.storage.entries(first, last + 1, NO_LIMIT) if first <= last else []
+        except (MisuseError, NodeFailedError, StorageError):
+            return False
+        self.applied = index
+        if self.sim.report.observer is not None:
+            self.sim.report.observer.add_applied(self.id, index)
+        self.sim.checker.check_entries(self.id, entries)
+        self.sim.checker.check_applied(self.id, index, conf_state, self._stored())
+        return True
+
+    def compare_restored_state(self) -> None:
+        """Check the state with which the Ready loop begins. The entries after a snapshot could hide its faults.
+
+        A state that is still empty is not checked, because the program may restore it later.
+        """
+        if not self.is_serving or not self.process.is_alive or self.sim.program.applied(self.handle) is not None:
+            return
+        state = self._frozen_state()
+        if self.place.is_first_start and not self._empty_states:
+            self._empty_states.append(state)
+        elif self.applied and self._empty_states and state not in self._empty_states:
+            self._compare_state(self.applied, state)
+
+    def _compare_state(self, index: int, state: Any) -> None:
+        self._state_index = index
+        if state is not None:
+            self.sim.checker.check_state(self.id, index, state, self._origin)
+
+    def _frozen_state(self) -> Any:
+        def note_skipped(kind: type) -> None:
+            self.sim.report.note_unchecked(f"The state has an object of type {kind.__name__}, which was not compared.")
+
+        return freeze(self.sim.program.state(self.handle), note_skipped)

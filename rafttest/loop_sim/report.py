@@ -1,0 +1,126 @@
+"""Report: what one run has seen. It collects the trace, the counters, the gaps and the first violation."""
+
+from __future__ import annotations
+
+import hashlib
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from typing import Final, NoReturn, Protocol
+
+from raftpb import Message
+from rafttest.loop_sim.blame import line_of_call, line_of_error
+from rafttest.seeds.violation import Violation
+from rafttest.view.timeline import WORLD, Kind
+from rafttest.virtual.process import PROCESS
+
+UNSUPPORTED: Final = "unsupported"
+"""The name of the violation by which the simulator refuses a program."""
+
+
+class Refusal(BaseException):
+    """Unwinds a call that cannot be simulated. It is not an Exception, so that the program does not retry the call."""
+
+
+class Observer(Protocol):
+    """Follows a run without changing it."""
+
+    def add(self, kind: Kind, node: int, text: str) -> None:
+        """Take an event of the trace."""
+
+    def add_message(self, kind: Kind, node: int, message: Message) -> None:
+        """Take a message that `node` sends, receives or misses."""
+
+    def add_applied(self, node: int, index: int) -> None:
+        """Take the new applied index of a node."""
+
+
+class Report:
+    """`now` returns the virtual time, and `on_end` is called when the run is over."""
+
+    def __init__(self, now: Callable[[], float], on_end: Callable[[], None]) -> None:
+        self.counts: Counter[str] = Counter()
+        self.unchecked: list[str] = []
+        self.lines: list[str] = []
+        """The events of the trace, without the messages."""
+        self.violation: Violation | None = None
+        self.blamed_node = WORLD
+        self.cause: int | None = None
+        """The position in `lines` of the event that has caused the violation, unless it is the end of the run."""
+        self.is_over = False
+        self.observer: Observer | None = None
+        self._now = now
+        self._on_end = on_end
+        self._hash = hashlib.blake2b(digest_size=16)
+
+    def count(self, point: str) -> None:
+        """Count a coverage point."""
+        self.counts[point] += 1
+
+    def note_unchecked(self, sentence: str) -> None:
+        """Add something that the run cannot check to its result."""
+        if sentence not in self.unchecked:
+            self.unchecked.append(sentence)
+
+    def trace_hash(self) -> str:
+        """Return the hash of the events and the messages so far."""
+        return self._hash.hexdigest()
+
+    def note(self, kind: Kind, node: int, text: str, detail: str = "") -> int:
+        """Add an event, and return its position. The hash leaves out `detail`, which may show an object's address."""
+        if not self.is_over:
+            line = f"{self._now():.6f} {f'node {node} ' if node != WORLD else ''}{text}"
+            self._hash.update(line.encode())
+            self.lines.append(f"{line}{detail}\n")
+            if self.observer is not None:
+                self.observer.add(kind, node, text + detail)
+        return len(self.lines) - 1
+
+    def note_log(self, node: int, text: str) -> None:
+        """Add a line of a node's log. The hash leaves it out, because it depends on the caller's log levels."""
+        if not self.is_over:
+            self.lines.append(f"{self._now():.6f} node {node} logs: {text}\n")
+            if self.observer is not None:
+                self.observer.add(Kind.NOTE, node, f"logs: {text}")
+
+    def note_message(self, kind: Kind, node: int, m: Message) -> None:
+        """Add a message that `node` sends, receives or misses."""
+        if not self.is_over:
+            self._hash.update(b"%f %d %d %d %d %d" % (self._now(), node, m.to, m.type, m.term, m.index))
+            if self.observer is not None:
+                self.observer.add_message(kind, node, m)
+
+    # -- the end of the run
+
+    def end(self) -> None:
+        """End the run. Later events and violations are ignored."""
+        if not self.is_over:
+            self.is_over = True
+            self._on_end()
+
+    def fail(self, invariant: str, sentence: str, node: int = WORLD, cause: int | None = None) -> None:
+        """End the run with a violation. This raises nothing, so the program cannot catch it."""
+        if not self.is_over:
+            self.violation = Violation(invariant, sentence)
+            self.blamed_node, self.cause = node, cause
+            self.end()
+
+    def fail_by_exception(self, error: BaseException, node: int, advice: str = "") -> None:
+        """End the run because of an exception that the program has not handled."""
+        if self.is_over:
+            return
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        self.lines += traceback.format_exception(error)
+        who = "The Program" if node == WORLD else f"Node {node}"
+        text = f": {error}" if str(error) else ""
+        sentence = f"{who} raises {type(error).__name__}{line_of_error(error)}{text}".removesuffix(".")
+        self.fail("no-exception", f"{sentence}. {advice}".strip(), node)
+
+    def refuse(self, action: str, advice: str) -> NoReturn:
+        """End the run because the running process does something that cannot be simulated, and raise Refusal."""
+        process = PROCESS.get()
+        if process is not None and process.is_alive:
+            sentence = f"Node {process.machine} {action}{line_of_call()}, which cannot be simulated. {advice}"
+            self.fail(UNSUPPORTED, sentence, process.machine)
+        raise Refusal(action)

@@ -1,0 +1,212 @@
+"""Runs one seed, and explains its failure."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import shlex
+import sys
+import tempfile
+import threading
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import chdir, contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+from unittest.mock import patch
+
+from pyraft.user_input import StrPath
+from rafttest.loop_sim.cluster import Cluster
+from rafttest.loop_sim.options import SECONDS, SIZE, LoopSeed, Options
+from rafttest.loop_sim.program import Program
+from rafttest.loop_sim.report import UNSUPPORTED
+from rafttest.loop_sim.scenario import Scenario
+from rafttest.loop_sim.seams import watched_pyraft
+from rafttest.loop_sim.simulation import Simulation
+from rafttest.loop_sim.stdlib import virtual_stdlib
+from rafttest.loop_sim.timeline import Drawing
+from rafttest.seeds.violation import Violation
+from rafttest.view.page import page
+from rafttest.view.timeline import WORLD
+
+_LAST_EVENTS: Final = 40
+_MEMORY_DIRECTORY: Final = "/dev/shm"
+_ONE_RUN_AT_A_TIME: Final = threading.Lock()
+"""A run replaces functions and the working directory, which all threads share."""
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The result of one simulated run. It is true if nothing was violated, and `str` explains it.
+
+    Attributes:
+        violation: The first violation, or None if the run passed. Its `invariant` is a name such as `equal-states`.
+        unchecked: What the run could not check, one sentence each. A run can pass in spite of these gaps.
+        counts: How often things happened, such as `kills` and `calls answered`.
+        trace_hash: A hash of the events, for checking that two runs were identical.
+        options: The settings and faults that the seed has chosen.
+        events: The number of events, without the messages.
+        last_events: The last events as text. After an exception they end with its traceback.
+    """
+
+    violation: Violation | None
+    unchecked: list[str]
+    counts: dict[str, int] = field(repr=False)
+    trace_hash: str
+    options: Options = field(repr=False)
+    events: int = field(repr=False)
+    last_events: tuple[str, ...] = field(repr=False)
+
+    def __bool__(self) -> bool:
+        """Return True if nothing was violated, so that you can write `assert result, str(result)`."""
+        return self.violation is None
+
+    def __str__(self) -> str:
+        """Return the verdict, and a line for each thing that was not checked."""
+        verdict = "passes" if self.violation is None else f"violates {self.violation}"
+        return "\n".join([f"seed {self.options.seed} {verdict}", *(f"unchecked: {gap}" for gap in self.unchecked)])
+
+
+def run(
+    seed: int,
+    *,
+    program: Program,
+    size: int = SIZE,
+    seconds: float = SECONDS,
+    without: Sequence[str] = (),
+    pages: StrPath | None = ".",
+) -> Result:
+    """Run a cluster of your program under random faults, then end the faults and check that it recovers.
+
+    The run stops at the first violation. It is then repeated to draw a page for a browser, which opens at the cause.
+
+    Args:
+        seed: The seed for all random choices.
+        program: How to start and call your node.
+        size: The number of initial members.
+        seconds: How long the faults last, in virtual time.
+        without: The kinds of fault to leave out, such as `["power", "change"]`.
+        pages: The directory for the page of a failure, or None for no page.
+
+    Returns:
+        The result of the run. A violation raises no exception. Its text has the page and the command that repeats it.
+
+    Raises:
+        TypeError: `program` is not an instance of `Program`.
+        ValueError: `size`, `seconds` or a name in `without` is invalid.
+        RuntimeError: An event loop is running in this thread.
+
+    Example:
+        ```python
+        result = run(42, program=Counter())
+        assert result, str(result)
+        ```
+    """
+    if not isinstance(program, Program):
+        raise TypeError(f"program is {program!r}; expected an instance of a subclass of rafttest.loop_sim.Program")
+    one = LoopSeed(seed, (without,) if isinstance(without, str) else tuple(without), size=size, fault_seconds=seconds)
+    how_to_repeat = _how_to_repeat(one, program)
+    result = simulate(one, program)
+    if result.violation is None or result.violation.invariant == UNSUPPORTED:
+        return result
+    lines = [result.violation.detail, f"again: {how_to_repeat}"]
+    if pages is not None:
+        lines.append(write_page(one, program, result, Path(pages)))
+    return replace(result, violation=Violation(result.violation.invariant, "\n  ".join(lines)))
+
+
+def simulate(one: LoopSeed, program: Program, *, keeps_all: bool = False) -> Result:
+    """Run a seed. With `keeps_all`, `last_events` has every event."""
+    return _simulate(one, program, keeps_all=keeps_all, draws=False)[0]
+
+
+def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path) -> str:
+    """Repeat a failed run to draw its page. Return a line that says where the page is, or why there is none."""
+    again, html = _simulate(one, program, keeps_all=False, draws=True)
+    if again.violation is None or again.trace_hash != failure.trace_hash:
+        return (
+            "no page: a second run of this seed went differently. The program depends on something that is not "
+            "simulated, such as a global variable, datetime.now() or `from time import time`."
+        )
+    path = directory / f"{type(program).__name__}-seed-{one.seed}.html"
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        path.write_text(html, encoding="utf-8", errors="backslashreplace")
+    except OSError as error:
+        return f"no page: {error}"
+    return f"page: {path}"
+
+
+def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) -> tuple[Result, str]:
+    options = one.options()
+    if asyncio._get_running_loop() is not None:
+        raise RuntimeError("the simulator has its own event loop; call run() from a function that is not async")
+    with _ONE_RUN_AT_A_TIME, _temporary_home() as home:
+        sim = Simulation(options, program)
+        cluster = Cluster(sim, home)
+        drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
+        with virtual_stdlib(sim), watched_pyraft(sim):
+            try:
+                _play(sim, cluster)
+                html = "" if drawing is None else page(drawing.finish())
+                result = _result(sim, keeps_all)
+            finally:
+                with _quiet_finalizers():
+                    cluster.unwind()
+                    sim.nodes.clear()
+                    del cluster, drawing, sim
+                    gc.collect(0)  # The collector was off, so all objects of the run are in the youngest generation.
+    return result, html
+
+
+def _play(sim: Simulation, cluster: Cluster) -> None:
+    sim.start_task(Scenario(sim, cluster).play())
+    try:
+        sim.loop.run_until_complete(sim.ended)
+    except SystemExit as error:  # from a task or a callback of the program
+        sim.report.fail_by_exception(error, WORLD if sim.directory_of is None else sim.directory_of.id)
+
+
+def _result(sim: Simulation, keeps_all: bool) -> Result:
+    report = sim.report
+    last_events = tuple(report.lines if keeps_all else report.lines[-_LAST_EVENTS:])
+    counts = report.counts.copy()
+    return Result(
+        report.violation, report.unchecked, counts, report.trace_hash(), sim.options, len(report.lines), last_events
+    )
+
+
+@contextmanager
+def _temporary_home() -> Iterator[Path]:
+    """Work in a temporary directory. Relative entries of the module path must keep their meaning there."""
+    parent = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
+    with (
+        patch.object(sys, "path", [os.path.abspath(entry) for entry in sys.path]),
+        tempfile.TemporaryDirectory(prefix="loop-sim-", dir=parent, ignore_cleanup_errors=True) as home,
+        chdir(home),
+    ):
+        yield Path(home).resolve()
+
+
+@contextmanager
+def _quiet_finalizers() -> Iterator[None]:
+    """Hide the complaints about what killed processes have left open. They would fail a later test."""
+    with warnings.catch_warnings(action="ignore"), patch.object(sys, "unraisablehook", lambda _: None):
+        yield
+
+
+def _how_to_repeat(one: LoopSeed, program: Program) -> str:
+    """Return a command that repeats the run, or a call if a command could not create the same Program."""
+    cls = type(program)
+    module = sys.modules.get(cls.__module__)
+    file = getattr(module, "__file__", None)
+    if file is None or getattr(module, cls.__qualname__, None) is not cls or getattr(program, "__dict__", None):
+        return f"run({one.seed}, program=...), with the same arguments"
+    path = Path(file).resolve()
+    name = path.stem if cls.__module__ == "__main__" else cls.__module__
+    root = path.parents[name.count(".") + (path.stem == "__init__")]
+    is_found = root == Path.cwd().resolve() or root.name == "site-packages"
+    search_path = "" if is_found else f"PYTHONPATH={shlex.quote(str(root))} "
+    return f"{search_path}python -m rafttest sim-loop {name}:{cls.__qualname__} {one.arguments()}"

@@ -1,0 +1,113 @@
+"""Every place at which the simulator reaches into pyraft, including all private names that it depends on.
+
+pyraft has no hooks for this. The methods are wrapped while a run lasts, and the running process tells whose call it is.
+Compiled code would bypass a wrapper, so only methods that interpreted code calls are listed.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+from pyraft import NO_LIMIT, Config, RawNode, Role
+from pyraft.host.base.system import System
+from pyraft.host.net.resolver import Resolver
+from pyraft.io import SqliteStorage, Transport
+from pyraft.io import network as io_network
+from pyraft.io.log_file import LogFile
+from raftpb import Message
+from rafttest.loop_sim.event_loop import NO_TLS
+from rafttest.loop_sim.network import resolve
+from rafttest.loop_sim.node import CoreView, NodeProcess
+from rafttest.loop_sim.simulation import Simulation
+from rafttest.loop_sim.stdlib import substitute
+
+
+def _create_config(node: NodeProcess, real: Any, config: Config) -> None:
+    if node.sim.options.applies_singly:
+        object.__setattr__(config, "max_committed_size_per_ready", 1)
+    real(config)
+
+
+def _create_raw_node(node: NodeProcess, real: Any, raw: RawNode, *arguments: Any, **options: Any) -> None:
+    real(raw, *arguments, **options)
+    core = raw._raft  # `basic_status` would read the storage, and a recorder would add that to the program's next call.
+    node.found(raw, lambda: CoreView(core.log.applied, core.term if core.role is Role.StateLeader else 0))
+
+
+def _open_log_file(node: NodeProcess, real: Any, file: LogFile, create: bool) -> Any:
+    if not Path(file._path).is_relative_to(node.place.directory):
+        node.sim.report.refuse(f"keeps its log in {file._path}", "Use a relative path, or one in place.directory.")
+    node.disk.open_files.append(file)
+    return real(file, create)
+
+
+def _commit(node: NodeProcess, real: Any, file: LogFile, records: Any, **options: Any) -> None:
+    node.commit(partial(real, file, records, **options), sync=options["sync"])
+
+
+def _needs_snapshot(node: NodeProcess, real: Any, storage: SqliteStorage, *arguments: Any, **options: Any) -> Any:
+    def needs_snapshot(node: Any, every: int = NO_LIMIT) -> Any:  # The program may pass either by name.
+        return real(storage, node, min(int(every), most))
+
+    most = node.sim.options.snapshot_entries
+    return needs_snapshot(*arguments, **options)
+
+
+def _create_transport(node: NodeProcess, real: Any, transport: Transport, *arguments: Any, **options: Any) -> None:
+    if options.pop("tls", None) is not None:
+        node.sim.report.note_unchecked(NO_TLS)
+    real(transport, *arguments, **options)
+    node.has_transport = True
+
+
+def _create_streams(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -> Any:
+    return real(*arguments, **options, system=System(Random(), node.sim.network.make_socket))
+
+
+async def _resolve(_: NodeProcess, __: Any, ___: Resolver, host: str, port: int) -> Any:
+    return [(socket.AF_INET, (resolve(host), port))]
+
+
+def _begin_loop(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -> Any:
+    node.compare_restored_state()
+    return real(*arguments, **options)
+
+
+def _send(node: NodeProcess, real: Any, network: io_network.Network, m: Message) -> None:
+    if node.sends(m):
+        real(network, m)
+
+
+def _receive(node: NodeProcess, real: Any, transport: Transport, m: Message) -> Any:
+    node.receives(m)
+    return real(transport, m)
+
+
+SEAMS: Final = (
+    (Config, "__post_init__", _create_config),
+    (RawNode, "__init__", _create_raw_node),
+    (LogFile, "open", _open_log_file),
+    (LogFile, "_commit", _commit),
+    (SqliteStorage, "needs_snapshot", _needs_snapshot),
+    (Transport, "__init__", _create_transport),
+    (Transport, "readies", _begin_loop),
+    (Transport, "_step", _receive),
+    (io_network, "TcpStreams", _create_streams),
+    (io_network.Network, "send", _send),
+    (Resolver, "resolve", _resolve),
+)
+
+
+@contextmanager
+def watched_pyraft(sim: Simulation) -> Iterator[None]:
+    """Wrap the seams for the duration of the block."""
+    with ExitStack() as stack:
+        for owner, name, wrapper in SEAMS:
+            substitute(stack, sim, owner, name, wrapper)
+        yield

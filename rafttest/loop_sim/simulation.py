@@ -1,0 +1,65 @@
+"""Simulation: the parts that all nodes, clients and faults of one run share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextvars import Context
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from rafttest.loop_sim.checker import Checker
+from rafttest.loop_sim.event_loop import ProgramLoop
+from rafttest.loop_sim.network import Network
+from rafttest.loop_sim.options import Options
+from rafttest.loop_sim.program import Program, defines
+from rafttest.loop_sim.report import Report
+from rafttest.view.timeline import WORLD
+from rafttest.virtual.process import Process
+
+if TYPE_CHECKING:
+    from rafttest.loop_sim.node import NodeProcess
+
+_QUICK_JOB_SECONDS: Final = 0.002
+
+
+class Simulation:
+    """The clock, the network, the random choices, the report and the checker of one run."""
+
+    def __init__(self, options: Options, program: Program) -> None:
+        self.options = options
+        self.program = program
+        self.random = Random(f"{options.seed} events")
+        self.has_faults = True
+        self.nodes: dict[Process | None, NodeProcess] = {}
+        """Every process that has ever run."""
+        self.directory_of: NodeProcess | None = None
+        """The process that has taken the last step. Its directory is the working directory."""
+        self.lagging: set[int] = set()
+        """The nodes whose appends are lost."""
+        self._delays = Random(f"{options.seed} delays")
+        self.loop = ProgramLoop(self._thread_seconds, program.errors)
+        self.ended = self.loop.create_future()
+        self.report = self.loop.report = Report(lambda: self.loop.now, lambda: self.ended.set_result(None))
+        self.network = self.loop.network = Network(self.loop, self._delays, self._latency, lambda _: None)
+        self.network.split = 0.1
+        self.checker = Checker(self.report, options.size, knows_applied=defines(program, "applied"))
+
+    def _latency(self, sender: int, to: int) -> float:
+        return self.options.latency * (1.0 + self._delays.random())
+
+    def _thread_seconds(self) -> float:
+        """Never 0, for which the virtual loop would start a real thread."""
+        is_slow = self.has_faults and self._delays.random() < 0.5
+        return self._delays.uniform(0.0001, self.options.thread_seconds if is_slow else _QUICK_JOB_SECONDS)
+
+    def start_task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Run `work` outside all processes. An exception ends the run."""
+        context = Context()
+        task = context.run(self.loop.create_task, work)
+        task.add_done_callback(self._check_task, context=context)
+        return task
+
+    def _check_task(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.report.fail_by_exception(error, WORLD)
