@@ -89,6 +89,13 @@ def test_what_costs_too_much_is_undecided() -> None:
     assert judge(history).verdict is Verdict.ILLEGAL
 
 
+@pytest.mark.parametrize(("last", "verdict"), [(7, Verdict.LEGAL), (99, Verdict.ILLEGAL)])
+def test_many_unanswered_writes_are_cheap(last: int, verdict: Verdict) -> None:
+    history = [Operation(Put("a", value), None, value) for value in range(40)]
+    history += [Operation(Get("a"), value, 50 + 2 * at, 51 + 2 * at) for at, value in enumerate([30, 3, 20, last])]
+    assert check(KeyValue(), history, budget=20_000).verdict is verdict
+
+
 def test_an_illegal_key_is_told_before_an_undecided_one() -> None:
     history = [*(put(value, 0, key="a") for value in range(10)), get(99, 1, 2, "a"), get(1, 0, 1, "b")]
     finding = judge(history, budget=100)
