@@ -54,6 +54,7 @@ test-long: $(VENV)/.ready  ## the slow and the long tests, all random histories,
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --parts --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --replicas --minutes $(SIM_MINUTES) --jobs $(JOBS)
+	@$(PY) -m rafttest sim-loop examples.own_loop.test_simulation:Simulated --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m tests.io.simulation --minutes $(SIM_MINUTES)
 	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
 

@@ -63,6 +63,7 @@ nav:
       - Your own loop: guide/own-loop.md
       - The key-value store: guide/key-value-store.md
       - Testing with traces: guide/testing-with-traces.md
+      - Simulating your loop: guide/simulating-your-loop.md
       - A FastAPI service: guide/fastapi.md
       - Your first host: guide/first-service.md
   - Core:
@@ -119,6 +120,7 @@ nav:
       - Metrics: metrics.md
       - Trace commands: reference/trace-commands.md
   - Limits and rare cases:
+      - Simulator of own loops: reference/loop-simulator.md
       - Core: reference/core.md
       - Service: reference/service.md
       - Host: reference/host.md

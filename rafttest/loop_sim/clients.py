@@ -73,8 +73,6 @@ class Clients:
     """The clients live outside all processes, so they outlast the death of a node."""
 
     def __init__(self, sim: Simulation, cluster: Cluster) -> None:
-        self.favourite: NodeProcess | None = None
-        """A node that a fault has left behind. The next calls go there, because its answers could be stale."""
         self._sim = sim
         self._cluster = cluster
         self._calls = 0
@@ -84,25 +82,27 @@ class Clients:
 
     async def keep_calling(self) -> None:
         """Be one client, which makes one call after the other until the faults end."""
-        sim = self._sim
+        sim, random = self._sim, self._sim.random
         while sim.has_faults:
-            await asyncio.sleep(sim.random.expovariate(1 / _PAUSE_SECONDS))
-            if (node := self._choose_node()) is not None:
-                seconds = sim.random.choice(
-                    (0.3, 0.3, 1.0, 1.0, TIMEOUT_SECONDS) if sim.program.retries else (1.0, 3.0)
-                )
-                # A client that cannot retry goes on, but the history still gets the outcome of its call.
-                call = sim.start_task(self.call(node, seconds if sim.program.retries else TIMEOUT_SECONDS))
-                await asyncio.wait([call], timeout=None if sim.program.retries else seconds)
-                if call.done() and not call.result().is_answered:
-                    await asyncio.sleep(sim.random.random())
+            await asyncio.sleep(random.expovariate(1 / _PAUSE_SECONDS))
+            node = await self._choose_node()
+            if sim.program.retries:
+                await self.call(node, random.choice((0.3, 0.3, 1.0, 1.0, TIMEOUT_SECONDS)))
+                continue
+            # This client does not wait for a slow call, but the history still gets its outcome.
+            call = self.begin_call(node)
+            await asyncio.wait([call], timeout=random.choice((1.0, 3.0)))
+            if call.done() and not call.result().is_answered:
+                await asyncio.sleep(random.random())
 
-    def _choose_node(self) -> NodeProcess | None:
-        serving, random = self._cluster.serving(), self._sim.random
-        if (favourite := self.favourite) in serving:
-            self.favourite = favourite if random.random() < 0.7 else None
-            return favourite
-        return random.choice(serving) if serving else None
+    async def _choose_node(self) -> NodeProcess:
+        while not (serving := self._cluster.serving()):
+            await asyncio.sleep(_PAUSE_SECONDS)
+        return self._sim.random.choice(serving)
+
+    def begin_call(self, node: NodeProcess) -> asyncio.Task[Outcome]:
+        """Let a further client make one call at `node`."""
+        return self._sim.start_task(self.call(node, TIMEOUT_SECONDS))
 
     async def call(self, node: NodeProcess, seconds: float) -> Outcome:
         """Make a new call. If the program allows it, repeat the call at other nodes for as long as the faults last."""
@@ -125,8 +125,7 @@ class Clients:
             if not may_retry:
                 break
             await asyncio.sleep(random.choice((0.1, 1.0)) * random.random())
-            while (node := self._choose_node()) is None:  # type: ignore[assignment]
-                await asyncio.sleep(_PAUSE_SECONDS)
+            node = await self._choose_node()
             sim.report.count("retries")
         if not may_take_effect:
             del self._history[number]
@@ -160,10 +159,8 @@ class Clients:
                 f"Node {answer.node} answers call {answer.number}, {short(stuck.call)}, with {short(stuck.result)} at "
                 f"{stuck.end:.2f} s, and no order of the calls explains that."
             )
-            if fitting := [one for one in finding.done if not one.is_open()]:
-                last = fitting[-1]
-                sentence += (
-                    f" The last answer that fits is {short(last.result)} to call {self._answers[id(last)].number}, "
-                    f"{short(last.call)}, at {last.end:.2f} s."
-                )
+            earlier = sorted((one for one in finding.done if one.end < stuck.begin), key=lambda one: one.end)
+            if earlier:
+                calls = (f"{short(one.call)} -> {short(one.result)} at {one.end:.2f} s" for one in earlier[-3:])
+                sentence += f" The last answers before it began: {'; '.join(calls)}."
             report.fail("linearizable", sentence, answer.node, answer.event)

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from rafttest.loop_sim.clients import TIMEOUT_SECONDS, Clients, Outcome, ask
 from rafttest.loop_sim.cluster import Cluster, address_of
+from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.program import defines
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.view.timeline import WORLD, Kind
@@ -16,6 +17,7 @@ from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.network import directions_between
 
 _MOST_NEW_NODES: Final = 3
+_CALLS_IN_A_FAULT: Final = 3
 _STOP_SECONDS: Final = 15.0
 """A process that takes longer to stop is killed, as a supervisor would do."""
 
@@ -32,8 +34,10 @@ class Faults(FaultLoop):
         self.add("blackout", self.blackout, 8.0)
         self.add("break", self.break_connections, 2.0)
         self.add("stale-leader", self.isolate_leader, 4.0)
-        self.add("lag", self.lose_appends, 1.5)
+        self.add("lag", self.lose_appends, 2.0)
         self.add("change", self.change_members, 3.0)
+        if "reload" in sim.options.faults:
+            sim.on_snapshot = self.restart_from_snapshot
 
     def machines(self) -> list[VirtualMachine]:
         """Return all machines."""
@@ -59,6 +63,11 @@ class Faults(FaultLoop):
         """Run a part of a fault outside all processes."""
         return self._sim.start_task(work)
 
+    async def wait(self, mean: float) -> None:
+        """Wait for the next fault, but not beyond the end of the faults: the clients would go on for all that time."""
+        left = self._sim.options.seconds - self._sim.loop.now
+        await asyncio.sleep(min(self.draw_seconds(mean), max(left, 0.0) + 0.001))
+
     def stop(self) -> None:
         """Shut a node down in order. Half of the time it is the leader, which may want to hand over."""
         machine = self._random.choice((self.leader(), None)) or self.choose()
@@ -67,6 +76,11 @@ class Faults(FaultLoop):
             self._sim.report.note(Kind.FAULT, node.id, "is asked to stop")
             node.stop()
             self._later(_STOP_SECONDS, node.process.die)
+
+    def restart_from_snapshot(self, id: int) -> None:
+        """Perhaps kill a node that has just stored a snapshot. Otherwise most snapshots are never restored."""
+        if (machine := self._cluster.machines[id]) in self._up():
+            self.reload(machine, "made")
 
     def blackout(self) -> None:
         """Let the power of all machines fail at about the same time."""
@@ -89,8 +103,9 @@ class Faults(FaultLoop):
         if self._random.random() < 0.7:  # A leader that runs would notice, and step down.
             leader.process.is_paused = True
         await asyncio.sleep(self._random.uniform(2.5, 4.0))
+        await self._call_at_leader()
         self._network.loop.resume(leader.process)
-        self._clients.favourite = leader
+        self._call_at_stale_node(leader)
         await asyncio.sleep(1.0)
         self._network.open(directions)
 
@@ -103,11 +118,21 @@ class Faults(FaultLoop):
         node = self._random.choice(followers)
         self._sim.report.note(Kind.FAULT, node.id, "misses its appends")
         self._sim.lagging.add(node.id)
-        for _ in range(self._random.randint(1, 4)):
-            await asyncio.sleep(0.4)
-            self._clients.favourite = node
+        await self._call_at_leader()
+        self._call_at_stale_node(node)
         await asyncio.sleep(0.3)
         self._sim.lagging.clear()
+
+    async def _call_at_leader(self) -> None:
+        """Make a few calls, of which some probably change the state."""
+        for _ in range(_CALLS_IN_A_FAULT):
+            if (leader := self._cluster.leader()) is not None and leader.is_serving:
+                await asyncio.wait([self._clients.begin_call(leader)], timeout=0.3)
+
+    def _call_at_stale_node(self, node: NodeProcess) -> None:
+        """Make a few calls at a node that has missed those changes, and so must not answer from its own state."""
+        for _ in range(_CALLS_IN_A_FAULT if node.is_serving and node.process.is_alive else 0):
+            self._clients.begin_call(node)
 
     async def change_members(self) -> None:
         """Remove a member of a group that has at least three, or else add a new node."""

@@ -18,6 +18,7 @@ TICK_SECONDS: Final = 0.1
 FAULT_SHARES: Final = {
     **COMMON_SHARES,
     "stop": 0.5,
+    "reload": 0.6,
     "blackout": 0.3,
     "break": 0.3,
     "stale-leader": 0.5,

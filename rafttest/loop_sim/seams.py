@@ -59,6 +59,11 @@ def _needs_snapshot(node: NodeProcess, real: Any, storage: SqliteStorage, *argum
     return needs_snapshot(*arguments, **options)
 
 
+def _keep_snapshot(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -> None:
+    real(*arguments, **options)
+    node.sim.on_snapshot(node.id)
+
+
 def _create_transport(node: NodeProcess, real: Any, transport: Transport, *arguments: Any, **options: Any) -> None:
     if options.pop("tls", None) is not None:
         node.sim.report.note_unchecked(NO_TLS)
@@ -95,6 +100,7 @@ SEAMS: Final = (
     (LogFile, "open", _open_log_file),
     (LogFile, "_commit", _commit),
     (SqliteStorage, "needs_snapshot", _needs_snapshot),
+    (SqliteStorage, "keep_snapshot", _keep_snapshot),
     (Transport, "__init__", _create_transport),
     (Transport, "readies", _begin_loop),
     (Transport, "_step", _receive),

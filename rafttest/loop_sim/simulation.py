@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -37,6 +37,8 @@ class Simulation:
         """The process that has taken the last step. Its directory is the working directory."""
         self.lagging: set[int] = set()
         """The nodes whose appends are lost."""
+        self.on_snapshot: Callable[[int], None] = lambda _: None
+        """Is called with a node that has stored a snapshot of its own state."""
         self._delays = Random(f"{options.seed} delays")
         self.loop = ProgramLoop(self._thread_seconds, program.errors)
         self.ended = self.loop.create_future()

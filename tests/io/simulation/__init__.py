@@ -1,7 +1,8 @@
-"""A simulator of own loops: programs that drive the core themselves, on the real `pyraft.io`, under seeded faults.
+"""The simulator of `pyraft.io`: its storage and its transport under seeded faults, with a model of each.
 
     options ─> run ─> machines ─> programs ─> Transport on the virtual network, SqliteStorage on real files
                 └───> faults, trials        └─> checker, traffic, recorder
 
-docs/contributing/simulators.md says how to run it, and what it checks.
+The programs only put load on `pyraft.io`; `rafttest.loop_sim` tests real ones. docs/contributing/simulators.md says how
+to run it, and what it checks.
 """

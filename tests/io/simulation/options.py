@@ -123,10 +123,3 @@ def draw(seed: int) -> Options:
         # Frequent snapshots and large writes would make such a seed take minutes.
         return replace(options, burst=LARGE_BURST, burst_bytes=0, every=None)
     return options
-
-
-def draw_example(seed: int) -> Options:
-    """Return the options of a seed for examples/own_loop. It has no learner for a trial, and its members never move."""
-    options = draw(seed)
-    faults = (*(name for name in options.faults if name not in ("move", *SYNC_FAULTS)), SYNC_FAULTS[seed % 2])
-    return replace(options, program="example", faults=faults, trial=None, keep=None, snapshot_bytes=0)

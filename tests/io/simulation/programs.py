@@ -21,7 +21,6 @@ from pyraft import (
 )
 from raftpb import ConfState, Entry, Message, Snapshot
 
-from .example import Example
 from .options import TICK_SECONDS
 from .state import State
 from .tutorial import Tutorial
@@ -144,5 +143,4 @@ PROGRAM_CLASSES: Final = {
     "durable": Durable,
     "aio": Aio,
     "ready-loop": Driven,
-    "example": Example,
 }

@@ -26,7 +26,6 @@ from rafttest.virtual.process import PROCESS
 from rafttest.virtual.thresholds import lowered
 
 from .cluster import Cluster
-from .example_cluster import ExampleCluster
 from .faults import Faults
 from .options import TRIALS, Options
 from .trials import Trials
@@ -37,12 +36,9 @@ CATCH_UP_SECONDS: Final = 40.0
 """Enough to notice a dead connection (12 s), to dial again, to elect a leader and to send a snapshot."""
 _MEMORY: Final = "/dev/shm"
 
-_BEFORE_SYNC: Final = (
+COVERAGE_POINTS: Final = (
     "power losses after appends had left, before their sync",
     "power losses of a needed follower before its sync",
-)
-COVERAGE_POINTS: Final = (
-    *_BEFORE_SYNC,
     *(f"deaths after {step}" for step in STEPS),
     "kills",
     "power losses",
@@ -82,22 +78,6 @@ COVERAGE_POINTS: Final = (
     "replays of a life in several segments",
 )
 """What a series of seeds must have met, or it has proved too little."""
-EXAMPLE_POINTS: Final = (
-    *_BEFORE_SYNC,
-    "kills",
-    "entries overwritten",
-    "writes acknowledged",
-    "writes refused for certain",
-    "retries of an applied write",
-    "reads answered",
-    "members added",
-    "members removed",
-    "snapshots of an earlier state",
-    "snapshots restored",
-    "starts from a snapshot",
-    "replays across a restart",
-)
-"""The same for examples/own_loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +87,8 @@ class Result:
     trace: list[str]
 
 
-def missing_points(counts: Counter[str], points: tuple[str, ...] = COVERAGE_POINTS) -> list[str]:
-    return [point for point in points if not counts[point]]
+def missing_points(counts: Counter[str]) -> list[str]:
+    return [point for point in COVERAGE_POINTS if not counts[point]]
 
 
 def run(options: Options) -> Result:
@@ -118,12 +98,10 @@ def run(options: Options) -> Result:
     with (
         tempfile.TemporaryDirectory(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as home,
         patch.object(network, "TcpStreams", partial(TcpStreams, system=system)),
-        patch.object(os, "urandom", Random(f"{options.seed} tags").randbytes),
         _logging_to(world),
         _thresholds(options),
     ):
-        cluster_class = ExampleCluster if options.program == "example" else Cluster
-        cluster = cluster_class(world, Path(home))
+        cluster = Cluster(world, Path(home))
         try:
             world.start_task(_play(world, cluster))
             world.loop.run_until_complete(world.ended)
@@ -138,14 +116,13 @@ def _thresholds(options: Options) -> Iterator[None]:
     """Lower the size thresholds of `pyraft.io` for a run, if its options say so."""
     has_large_data = options.snapshot_bytes or "large-entry" in options.faults or options.burst_bytes >= 1000
     piece_bytes = 20_000 if has_large_data else 100
-    has_large_snapshots = options.snapshot_bytes or (options.program == "example" and "large-entry" in options.faults)
     small = {
         "pyraft.io.pieces.PIECE_BYTES": piece_bytes,
         "pyraft.io.send_queue.PIECE_BYTES": piece_bytes,
         "pyraft.io.link._BYTES_WITHOUT_PAUSE": 300,
         "pyraft.io.snapshot_files.INLINE_BYTES": 40,
         "pyraft.io.snapshot_files.SYNC_BLOCKS": 1,
-        "pyraft.io.snapshot_files.BLOCK_BYTES": 100_000 if has_large_snapshots else 32,
+        "pyraft.io.snapshot_files.BLOCK_BYTES": 100_000 if options.snapshot_bytes else 32,
         "pyraft.io.storage._STEP_ENTRIES": 3,
         "pyraft.io.storage._STEP_BYTES": 1000,
     }
@@ -174,7 +151,6 @@ async def _play(world: World, cluster: Cluster) -> None:
     await _wait_for_members(world, cluster, "not applied all", lambda one: one.state == world.checker.newest)
     for id in cluster.members():
         world.checker.ended(id, cluster.programs[id].state)
-    world.history.check()
     if world.options.trial is not None:
         await _run_trial(world, cluster)
     for disk in cluster.disks.values():

@@ -15,7 +15,6 @@ from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.process import PROCESS
 
 from .checker import Checker
-from .history import History
 from .options import MOST_NODES, Options
 from .traffic import CountingNetwork, Traffic
 
@@ -30,7 +29,6 @@ class World:
         self.options = options
         self.random = Random(f"{options.seed} events")
         self.checker = Checker(options.founders)
-        self.history = History()
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []
         self.addresses = {id: f"127.0.0.1:{7100 + id}" for id in range(1, MOST_NODES + 1)}
@@ -52,8 +50,7 @@ class World:
         self._works: list[Coroutine[Any, Any, None]] = []
 
     def _thread_seconds(self) -> float:
-        """The example stores its snapshots in a thread, and the other programs at most their Readys."""
-        return self.random.uniform(0.0001, 0.3 if self.options.program == "example" else 0.002)
+        return self.random.uniform(0.0001, 0.002)
 
     def _latency(self, sender: int, to: int) -> float:
         # This is checked here, and not by a timer: a node that sends without end may let no time pass.

@@ -1,4 +1,4 @@
-"""Seeds of the simulator of own loops, and a wrong subject for each of its invariants."""
+"""Seeds of the simulator of `pyraft.io`, and a wrong subject for each of its invariants."""
 
 from collections import Counter
 from dataclasses import replace
@@ -8,13 +8,10 @@ import pytest
 from simulation import programs
 from simulation.__main__ import search
 from simulation.checker import Checker
-from simulation.options import LARGE_BURST, PROGRAMS, SYNC_FAULTS, TRIALS, draw, draw_example
-from simulation.run import EXAMPLE_POINTS, missing_points, run
+from simulation.options import LARGE_BURST, PROGRAMS, TRIALS, draw
+from simulation.run import missing_points, run
 from simulation.state import State
 
-from examples.own_loop.node import Node
-from examples.own_loop.pending import UnavailableError
-from examples.own_loop.store import Store
 from pyraft.io import SqliteStorage, Transport
 from pyraft.io.network import Network
 from raftpb import HardState, Message, MessageType
@@ -239,76 +236,3 @@ def test_a_storage_that_keeps_copies_of_its_entries_is_found(monkeypatch):
 def test_a_call_that_bypasses_the_recorder_is_found(monkeypatch):
     monkeypatch.setattr(RecordingNode, "propose", lambda node, data: node.raw.propose(data))
     assert run(trial(None, recorded=(1,))).violation.law == "replay"
-
-
-# -- examples/own_loop
-
-
-def example_violations(*faults, seeds=20):
-    """Yield the violations in short runs of the example with only these faults."""
-    for seed in range(1, seeds + 1):
-        violation = run(plain(seed, *faults, program="example", every=20, read_seconds=0.1)).violation
-        if violation is not None:
-            yield violation
-
-
-def test_the_example_keeps_the_invariants_and_meets_its_coverage_points():
-    counts = Counter()
-    for seed in range(1, 40):
-        result = run(draw_example(seed))
-        assert result.violation is None, f"python -m tests.io.simulation --example --seed {seed}"
-        counts += result.counts
-        if not missing_points(counts, EXAMPLE_POINTS):
-            break
-    assert missing_points(counts, EXAMPLE_POINTS) == []
-
-
-def test_a_seed_of_the_example_has_one_history():
-    options = plain(1, "crash", "power-before-sync", "change", program="example", seconds=4.0)
-    assert run(options).trace == run(options).trace
-
-
-@pytest.mark.parametrize("fault", SYNC_FAULTS)
-def test_the_example_loses_no_write_when_the_power_fails_before_a_sync(fault):
-    assert list(example_violations(fault, seeds=3)) == []
-
-
-def test_an_acknowledgement_before_the_sync_is_found_as_a_lost_write(monkeypatch):
-    async def acknowledge_early(net, ready):
-        early = (MessageType.MsgApp, MessageType.MsgAppResp) if net._may_send_appends_early(ready) else ()
-        net._send_now([m for m in ready.messages if m.type in early])
-        net._storage.save(ready)
-        net._send_now([m for m in ready.messages if m.type not in early])
-
-    monkeypatch.setattr(Transport, "save_and_send", acknowledge_early)
-    assert "confirms what is not on the disk" in next(example_violations()).detail
-    monkeypatch.setattr(Transport, "_is_unsaved", lambda *_: False)
-    assert "acknowledged-writes" in (violation.law for violation in example_violations("needed-follower"))
-
-
-def test_a_stale_read_of_the_example_is_found(monkeypatch):
-    async def get_at_once(node, key):
-        return node.store.values.get(key)
-
-    monkeypatch.setattr(Node, "get", get_at_once)
-    violation = next(example_violations("cut"))
-    assert violation.law == "linearizable"
-    assert violation.detail.startswith("illegal")
-
-
-def test_a_retry_that_is_applied_twice_is_found(monkeypatch):
-    apply = Store.apply
-    monkeypatch.setattr(Store, "apply", lambda store, commands: apply(store, [(*one[:2], b"") for one in commands]))
-    assert next(example_violations()).law == "applied-once"
-
-
-def test_a_refused_write_that_happens_is_found(monkeypatch):
-    put = Node.put
-
-    async def put_and_deny(node, key, value, request_id):
-        await put(node, key, value, request_id)
-        if not request_id:
-            raise UnavailableError(may_still_happen=False)
-
-    monkeypatch.setattr(Node, "put", put_and_deny)
-    assert next(example_violations()).law == "refused-writes"

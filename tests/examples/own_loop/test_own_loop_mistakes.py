@@ -1,0 +1,90 @@
+"""The example's own test finds mistakes that are planted in the example, and runs in a copy under another name."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from examples import own_loop
+from examples.own_loop.node import Node
+from examples.own_loop.pending import UnavailableError
+from examples.own_loop.startup import running_node
+from examples.own_loop.store import Store
+from examples.own_loop.test_simulation import Simulated
+from pyraft.io import Transport
+from raftpb import MessageType
+from rafttest.loop_sim import run
+from rafttest.record import Player, read_segment
+
+pytestmark = pytest.mark.long
+
+
+def first_violation():
+    results = (run(seed, program=Simulated(), seconds=8, pages=None) for seed in range(1, 21))
+    return next(result.violation for result in results if not result)
+
+
+def test_a_copy_runs_its_test_under_its_new_name(tmp_path):
+    shutil.copytree(Path(own_loop.__file__).parent, tmp_path / "my_store")
+    line = [sys.executable, "-m", "pytest", "-W", "error", "my_store", "-k", "1"]
+    done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
+
+
+def test_an_acknowledgement_before_the_sync_is_found(monkeypatch):
+    async def acknowledge_early(transport, ready, **_):
+        early = (MessageType.MsgApp, MessageType.MsgAppResp) if transport._may_send_appends_early(ready) else ()
+        transport.send([m for m in ready.messages if m.type in early])
+        transport._storage.save(ready)
+        transport.send([m for m in ready.messages if m.type not in early])
+
+    monkeypatch.setattr(Transport, "save_and_send", acknowledge_early)
+    assert "confirms what is not on the disk" in first_violation().detail
+    monkeypatch.setattr(Transport, "_is_unsaved", lambda *_: False)
+    assert first_violation().invariant == "saved-first"
+
+
+def test_a_stale_read_is_found(monkeypatch):
+    async def get_at_once(node, key):
+        return node.store.values.get(key)
+
+    monkeypatch.setattr(Node, "get", get_at_once)
+    assert first_violation().invariant == "linearizable"
+
+
+def test_a_retry_that_is_applied_twice_is_found(monkeypatch):
+    apply = Store.apply
+    monkeypatch.setattr(Store, "apply", lambda store, commands: apply(store, [(*one[:2], b"") for one in commands]))
+    assert first_violation().invariant == "linearizable"
+
+
+def test_a_refused_write_that_happens_is_found(monkeypatch):
+    put = Node.put
+
+    async def put_and_deny(node, key, value, request_id):
+        await put(node, key, value, request_id)
+        if value.endswith(b"0"):
+            raise UnavailableError(may_still_happen=False)
+
+    monkeypatch.setattr(Node, "put", put_and_deny)
+    monkeypatch.setattr(Simulated, "retries", False)
+    assert first_violation().invariant == "linearizable"
+
+
+def test_a_snapshot_without_a_copy_is_found(monkeypatch):
+    copy = Store.copy
+    monkeypatch.setattr(Store, "copy", lambda store: (store.values, *copy(store)[1:]))
+    assert "restarted from index" in first_violation().detail
+
+
+def test_the_recordings_of_a_simulated_run_replay(tmp_path):
+    class Recorded(Simulated):
+        def start(self, place):
+            return running_node(place.id, place.peers, place.directory, join=place.joins, record=tmp_path)
+
+    assert run(1, program=Recorded(), seconds=5)
+    paths = sorted(tmp_path.glob("*.rec"))
+    assert len(paths) > 6
+    assert [path.name for path in paths if Player(read_segment(path)).play() is not None] == []

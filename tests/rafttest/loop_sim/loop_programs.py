@@ -1,0 +1,292 @@
+"""Correct programs to simulate: the tutorial, its variants, and one that uses nothing of `pyraft.io`."""
+
+import asyncio
+import json
+import os
+import pickle
+import struct
+from contextlib import asynccontextmanager, closing, suppress
+from functools import cache, reduce
+from types import ModuleType
+
+from code_blocks import ROOT, blocks_of, patched
+
+from pyraft import (
+    Config,
+    Duties,
+    MemoryStorage,
+    Peer,
+    RaftError,
+    RawNode,
+    ReadyLoop,
+    SnapshotStatus,
+    StepError,
+)
+from pyraft.io import SqliteStorage, Transport
+from raftpb import decode_message, encode_message
+from rafttest.linearizability import Get, KeyValue, Put
+from rafttest.loop_sim import Program
+
+
+@cache
+def tutorial(uses_aio=False):
+    """Return docs/guide/node.py as a module, as it is or with the manual's changes for `pyraft.aio`."""
+    path = ROOT / "docs/guide/node.py"
+    diffs = [block.code for block in blocks_of("docs/event-loops.md", "diff")] if uses_aio else []
+    module = ModuleType("node")
+    exec(compile(reduce(patched, diffs, path.read_text()), path, "exec"), vars(module))
+    return module
+
+
+TUTORIAL = tutorial()
+
+
+class RefusedError(Exception):
+    """The tutorial's server has answered with an error, or has hung up."""
+
+
+class TutorialMain(Program):
+    """The tutorial's `main`, called through its port for clients."""
+
+    errors = (OSError, RefusedError)
+    model = KeyValue()
+    module = TUTORIAL
+
+    def start(self, place):
+        return self.module.main(place.id, place.is_first_start)
+
+    def make_call(self, random, number):
+        key = random.choice("ab")
+        return random.choice([Get(key), Put(key, str(number))])
+
+    async def execute(self, place, line):
+        reader, writer = await asyncio.open_connection("localhost", 8100 + place.id)
+        with closing(writer):
+            writer.write(f"{line}\n".encode())
+            answer = (await reader.readline()).decode()
+        if not answer.startswith("ok"):
+            raise RefusedError(answer)
+        return answer.removeprefix("ok").strip() or None
+
+    def has_no_effect(self, error):
+        return isinstance(error, ConnectionRefusedError) or "ProposalDroppedError" in repr(error)
+
+    async def call(self, node, call):
+        return await self.execute(node, f"get {call.key}" if isinstance(call, Get) else f"set {call.key} {call.value}")
+
+    async def add_member(self, node, id, address):
+        await self.execute(node, f"add {id}")
+
+    async def remove_member(self, node, id):
+        await self.execute(node, f"remove {id}")
+
+
+class Tutorial(TutorialMain):
+    """The tutorial's `Replica`, whose state the simulator can then compare."""
+
+    errors = (RaftError, TimeoutError)
+    replica = TUTORIAL.Replica
+
+    @asynccontextmanager
+    async def start(self, place):
+        with SqliteStorage("node.db", create=place.is_first_start, strict=True) as storage:
+            node = self.create_node(place, storage)
+            async with self.transport(node) as transport, running(self.replica(node, storage, transport)) as replica:
+                yield replica
+
+    def create_node(self, place, storage):
+        return self.module.create_node(place.id, storage)
+
+    def transport(self, node):
+        return Transport(node, group="demo", peers=TUTORIAL.ADDRESSES)
+
+    async def execute(self, replica, line):
+        return (await self.module.execute(replica, line.split())).removeprefix("ok").strip() or None
+
+    def state(self, replica):
+        return replica.state
+
+
+@asynccontextmanager
+async def running(replica):
+    async with asyncio.TaskGroup() as tasks:
+        loop = tasks.create_task(replica.run())
+        yield replica
+        loop.cancel()
+
+
+class AioTutorial(Tutorial):
+    module = tutorial(uses_aio=True)
+    replica = module.Replica
+
+
+class DrivenReplica(TUTORIAL.Replica, Duties):
+    """A ReadyLoop with asynchronous writes, which a thread saves in order."""
+
+    def __init__(self, node, storage):
+        super().__init__(node, storage, None)
+        self.writes = asyncio.Queue()
+        self.loop = ReadyLoop()
+        self.driven = self.loop.add(node, None, self)
+
+    async def run(self):
+        self.restore(self.storage.snapshot())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.save_writes())
+            tasks.create_task(self.tick())
+            while await self.transport.wait():
+                self.loop.run()
+                if self.storage.needs_snapshot(self.driven):
+                    self.storage.make_snapshot(self.driven, json.dumps(self.state).encode())
+
+    async def tick(self):
+        while True:
+            await asyncio.sleep(0.1)
+            self.loop.tick()
+            self.transport.wake()
+
+    async def save_writes(self):
+        while True:
+            write = await self.writes.get()
+            await asyncio.to_thread(self.storage.save, write)
+            write.finish()
+            self.transport.wake()
+
+    def persist(self, write):
+        self.writes.put_nowait(write)
+
+    def channel(self, to):
+        return self.transport.send
+
+    def send_snapshot(self, message):
+        self.transport.send([message])
+
+    def apply(self, entries):
+        for entry in entries:
+            self.apply_entry(entry)
+
+    def apply_change(self, entry, conf_state, error):
+        self.acknowledge(TUTORIAL.decode_change(entry).context.decode())
+
+
+class AsyncWrites(Tutorial):
+    @asynccontextmanager
+    async def start(self, place):
+        with SqliteStorage("node.db") as storage:
+            node = RawNode(Config(id=place.id, storage=storage, async_storage_writes=True))
+            if place.is_first_start and not place.joins:
+                node.bootstrap([Peer(id) for id in place.peers])
+            replica = DrivenReplica(node, storage)
+            async with self.transport(replica.driven) as replica.transport, running(replica):
+                yield replica
+
+
+class LogFile:
+    """A MemoryStorage, and a file with all calls that have changed it."""
+
+    def __init__(self):
+        self.memory = MemoryStorage()
+        with suppress(FileNotFoundError, EOFError), open("log", "rb") as file:
+            while True:
+                name, arguments = pickle.load(file)
+                getattr(self.memory, name)(*arguments)
+
+    def write(self, *calls):
+        with open("log", "ab") as file:
+            for name, *arguments in calls:
+                getattr(self.memory, name)(*arguments)
+                pickle.dump((name, arguments), file)
+            file.flush()
+            os.fsync(file.fileno())
+
+    def save(self, ready):
+        parts = {
+            "apply_snapshot": ready.snapshot,
+            "append": list(ready.entries) or None,
+            "set_hard_state": ready.hard_state,
+        }
+        self.write(*((name, part) for name, part in parts.items() if part is not None))
+
+    def snapshot(self):
+        return self.memory.snapshot()
+
+    def needs_snapshot(self, node, every):
+        index, conf_state = node.applied_state()
+        last = self.snapshot().metadata
+        return index > last.index and (index >= last.index + every or conf_state != last.conf_state)
+
+    def make_snapshot(self, node, data, keep):
+        index, conf_state = node.applied_state()
+        self.write(("create_snapshot", index, conf_state, data), ("compact", index))
+
+
+class Streams:
+    """A transport on asyncio's streams. It only writes to the connections that it opens."""
+
+    def __init__(self, node, log):
+        self.node = node
+        self.log = log
+        self.woken = asyncio.Event()
+        self.wake = self.woken.set
+        self.queues = {}
+
+    async def receive(self, reader, writer):
+        with closing(writer):
+            while True:  # It ends with an IncompleteReadError, which asyncio only logs.
+                (size,) = struct.unpack("!I", await reader.readexactly(4))
+                with suppress(StepError):
+                    self.node.step(decode_message(await reader.readexactly(size)))
+                self.wake()
+
+    async def keep_sending(self, to, queue):
+        while True:
+            with suppress(OSError):
+                _, writer = await asyncio.wait_for(asyncio.open_connection("127.0.0.1", 7100 + to), 1)
+                with closing(writer):
+                    while True:
+                        data = encode_message(await queue.get())
+                        writer.write(struct.pack("!I", len(data)) + data)
+                        await asyncio.wait_for(writer.drain(), 1)
+            while not queue.empty():
+                queue.get_nowait()
+            await asyncio.sleep(0.2)
+
+    async def save_and_send(self, ready):
+        self.log.save(ready)
+        for m in ready.messages:
+            if m.to not in self.queues:
+                self.queues[m.to] = asyncio.Queue()
+                self.tasks.create_task(self.keep_sending(m.to, self.queues[m.to]))
+            self.queues[m.to].put_nowait(m)
+            if m.snapshot is not None:
+                self.node.report_snapshot(m.to, SnapshotStatus.SnapshotFinish)
+
+    async def readies(self, tick_seconds):
+        now = asyncio.get_running_loop().time
+        due = now()
+        while True:
+            if now() >= due:
+                due = now() + tick_seconds
+                self.node.tick()
+            while self.node.has_ready():
+                yield self.node.ready()
+            self.woken.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(due):
+                    await self.woken.wait()
+
+
+class OwnIo(Tutorial):
+    """The tutorial's loop with a transport and a log file of its own."""
+
+    @asynccontextmanager
+    async def start(self, place):
+        log = LogFile()
+        node = self.create_node(place, log.memory)
+        transport = Streams(node, log)
+        server = await asyncio.start_server(transport.receive, "0.0.0.0", 7100 + place.id)
+        with suppress(asyncio.CancelledError):
+            async with server, asyncio.TaskGroup() as transport.tasks:
+                async with running(self.replica(node, log, transport)) as replica:
+                    yield replica
+                asyncio.current_task().cancel()

@@ -1,0 +1,81 @@
+"""`rafttest sim-loop`, and a failure's command and page."""
+
+import json
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from loop_programs import Tutorial
+
+from rafttest.__main__ import main
+from rafttest.linearizability import Get
+from rafttest.loop_sim import run
+
+pytestmark = pytest.mark.long
+
+
+class ReadsLocally(Tutorial):
+    async def call(self, node, call):
+        return node.state.get(call.key) if isinstance(call, Get) else await super().call(node, call)
+
+    def describe(self, data):
+        return f"writes {json.loads(data)['writes']}"
+
+
+class Sleeps(Tutorial):
+    def create_node(self, place, storage):
+        time.sleep(1)
+
+
+def events_of(path):
+    data = json.loads(re.search(r'id="data">(.*?)</script>', path.read_text())[1])
+    return data, [(data["strings"][kind], node, data["strings"][text]) for kind, _, node, text, *_ in data["events"]]
+
+
+def test_a_failure_has_a_command_that_repeats_it_and_a_page_at_its_cause(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    sentence, again, page = run(1, program=ReadsLocally(), seconds=6).violation.detail.split("\n  ")
+    node, call = map(int, re.match(r"Node (\d) answers call (\d+)", sentence).groups())
+    data, events = events_of(Path(page.removeprefix("page: ")))
+    at = events.index(("violation", node, f"linearizable: {sentence}"))
+    assert events[at - 1][2].startswith(f"answers call {call}: Get(")
+    assert any(text.startswith("writes {'a'") for *_, text in data["entries"])
+
+    command = again.removeprefix("again: ").replace(" python ", f" {sys.executable} ")
+    command = command.replace("PYTHONPATH=", f"PYTHONPATH={Path(__file__).parents[2]}:")  # for the tests' own helpers
+    done = subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
+    assert done.returncode == 1, done.stderr
+    assert f"seed 1 violates linearizable: {sentence}\n" in done.stdout
+    before, after = map(int, re.search(r"shrunk to (\d+) events from (\d+)", done.stdout).groups()[::-1])
+    assert after < before
+    assert f"page: {tmp_path}/ReadsLocally-seed-1.html\n" in done.stdout
+
+
+def test_the_summary_lists_what_was_not_checked(capsys):
+    assert main(["sim-loop", "loop_programs:OwnIo", "--runs", "2", "--jobs", "2", "--until", "10"]) == 0
+    assert "unchecked in 2 of 2 seeds: Messages were neither" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("jobs", ["1", "2"])
+def test_a_program_that_cannot_be_simulated_is_refused_once(jobs, capsys):
+    assert main(["sim-loop", f"{__name__}:Sleeps", "--jobs", jobs]) == 2
+    assert capsys.readouterr().err.count("Use `await asyncio.sleep` instead") == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "said"),
+    [
+        (["nowhere:Thing"], "expected module:name of a Program"),
+        (["loop_programs"], "expected module:name of a Program"),
+        (["pathlib:Path"], "to make a Program, got PosixPath"),
+        (["loop_programs:Tutorial", "--without", "gravity"], "expected some of crash, "),
+        (["loop_programs:Tutorial", "--seconds", "nan"], "expected a time"),
+    ],
+)
+def test_bad_arguments_are_refused(arguments, said, capsys):
+    with pytest.raises(SystemExit):
+        main(["sim-loop", *arguments])
+    assert said in capsys.readouterr().err

@@ -1,0 +1,199 @@
+"""A seed of the simulator of own loops repeats exactly, leaves the interpreter as it was, and refuses what is real."""
+
+import asyncio
+import gc
+import logging
+import os
+import random
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import Future
+from contextlib import asynccontextmanager
+from itertools import count
+from pathlib import Path
+
+import pytest
+from interpreted import INTERPRETED_PYTHON
+from loop_programs import OwnIo, Tutorial
+
+from pyraft.io import SqliteStorage
+from rafttest.loop_sim import run
+from rafttest.loop_sim.seams import SEAMS
+
+pytestmark = pytest.mark.long
+
+HERE = Path(__file__).parent
+
+
+@pytest.mark.parametrize("program", [Tutorial, OwnIo])
+def test_a_seed_is_one_history_in_every_process_and_build(program):
+    trace_hash = run(2, program=program(), seconds=4).trace_hash
+    assert run(3, program=program(), seconds=4).trace_hash != trace_hash
+    line = [*INTERPRETED_PYTHON, "rafttest", "sim-loop", f"loop_programs:{program.__name__}", "--seed=2", "--seconds=4"]
+    environment = {
+        **os.environ,
+        "PYTHONHASHSEED": "7",
+        "PYTHONPATH": os.pathsep.join(map(str, (HERE, HERE.parents[1]))),
+    }
+    assert f"trace {trace_hash}\n" in subprocess.check_output(line, env=environment, text=True)
+
+
+def doing(action):
+    """Return the tutorial's program, whose nodes call `action` when they have started."""
+
+    class Doing(Tutorial):
+        @asynccontextmanager
+        async def start(self, place):
+            async with super().start(place) as replica:
+                if asyncio.iscoroutine(result := action()):
+                    await result
+                yield replica
+
+    return Doing()
+
+
+def interpreter():
+    modules = (os, time, random, asyncio, socket, signal, logging, sys)
+    classes = (random.Random, threading.Thread, threading.Condition, socket.socket, subprocess.Popen, logging.Logger)
+    owners = (*modules, *classes, *(owner for owner, _, _ in SEAMS))
+    functions = [{name: value for name, value in vars(owner).items() if callable(value)} for owner in owners]
+    process = (os.getcwd(), list(sys.path), sorted(os.listdir("/dev/fd")), threading.active_count())
+    hooks = (sys.get_asyncgen_hooks(), signal.getsignal(signal.SIGTERM), list(logging.root.handlers))
+    return functions, process, hooks, random.getstate(), gc.isenabled(), asyncio._get_running_loop()
+
+
+def meddle():
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    logging.basicConfig(force=True)
+    logging.warning("a warning")
+    os.chdir("/")
+    random.random()
+
+
+def interrupt():
+    raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize("action", [meddle, lambda: 1 / 0, lambda: os._exit(3), lambda: time.sleep(1)])
+def test_the_interpreter_is_as_it_was(action):
+    before = interpreter()
+    assert bool(run(1, program=doing(action), seconds=1, pages=None)) == (action is meddle)
+    assert interpreter() == before
+
+
+def test_the_interpreter_is_as_it_was_after_an_interrupt():
+    before = interpreter()
+    with pytest.raises(KeyboardInterrupt):
+        run(1, program=doing(lambda: asyncio.get_running_loop().call_later(2, interrupt)))
+    assert interpreter() == before
+
+
+def test_a_killed_process_runs_its_finally_blocks_only_on_discarded_files(tmp_path, monkeypatch):
+    ended = []
+
+    class Tidy(Tutorial):
+        @asynccontextmanager
+        async def start(self, place):
+            assert not Path("goodbye").exists()
+            async with super().start(place) as replica:
+                try:
+                    yield replica
+                finally:
+                    try:
+                        await asyncio.sleep(1)
+                    finally:
+                        Path("goodbye").touch()
+                        ended.append(place.id)
+
+    monkeypatch.chdir(tmp_path)
+    result = run(1, program=Tidy(), seconds=0)
+    assert result, str(result)
+    assert len(ended) == 2 * result.counts["power losses"] > 0
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("action", "said"),
+    [
+        (lambda: threading.Thread(target=print).start(), "starts a thread"),
+        (lambda: Future().result(), "waits for another thread"),
+        (lambda: socket.socket(), "opens a real socket"),  # noqa: PLW0108
+        (lambda: time.sleep(1), "calls time.sleep"),
+        (lambda: subprocess.run(["true"], check=False), "starts a process"),
+        (lambda: asyncio.get_running_loop().create_datagram_endpoint(asyncio.Protocol), "uses datagrams"),
+        (lambda: asyncio.get_running_loop().add_reader(0, print), "waits for a file descriptor"),
+        (lambda: SqliteStorage("../other.db"), "keeps its log in"),
+    ],
+)
+def test_what_cannot_be_simulated_is_refused_even_if_the_program_catches_errors(action, said):
+    def ignoring_errors():
+        try:
+            return action()
+        except Exception:
+            return None
+
+    violation = run(1, program=doing(ignoring_errors)).violation
+    assert violation.invariant == "unsupported"
+    assert said in violation.detail
+    assert (
+        f" at test_loop_isolation.py:{action.__code__.co_firstlineno}, which cannot be simulated. " in violation.detail
+    )
+
+
+def test_a_job_may_sleep_and_call_the_loop_and_a_node_sees_only_its_own_tasks():
+    async def use_thread():
+        loop, called = asyncio.get_running_loop(), asyncio.Event()
+        begin = time.monotonic()
+        await asyncio.to_thread(lambda: (time.sleep(0.5), loop.call_soon_threadsafe(called.set)))
+        await called.wait()
+        assert time.monotonic() == loop.time() >= begin + 0.5
+        assert "keep_calling" not in repr(asyncio.all_tasks())
+
+    result = run(1, program=doing(use_thread), seconds=1)
+    assert result, str(result)
+
+
+def test_a_failure_that_does_not_repeat_says_so(tmp_path):
+    starts = count()
+    violation = run(1, program=doing(lambda: 1 / next(starts)), seconds=1, pages=tmp_path).violation
+    assert "a second run of this seed went differently" in violation.detail
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_each_seam_is_used(monkeypatch):
+    """A wrapper that pyraft no longer calls would turn a check off without a word."""
+    used = set()
+
+    def counted(name, wrapper):
+        return lambda *arguments, **options: used.add(name) or wrapper(*arguments, **options)
+
+    seams = [(owner, name, counted((owner, name), wrapper)) for owner, name, wrapper in SEAMS]
+    monkeypatch.setattr("rafttest.loop_sim.seams.SEAMS", seams)
+    assert run(1, program=Tutorial(), seconds=1)
+    assert used == {(owner, name) for owner, name, _ in SEAMS}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ({"program": Tutorial}, TypeError),
+        ({"size": 0}, ValueError),
+        ({"seconds": -1}, ValueError),
+        ({"without": ["rain"]}, ValueError),
+    ],
+)
+def test_bad_arguments_are_refused(arguments, error):
+    with pytest.raises(error, match="expected"):
+        run(1, **{"program": Tutorial(), **arguments})
+
+
+def test_it_does_not_run_inside_an_event_loop():
+    async def main():
+        run(1, program=Tutorial())
+
+    with pytest.raises(RuntimeError, match="not async"):
+        asyncio.run(main())

@@ -1,0 +1,83 @@
+"""States are compared by their contents, and a difference is named by its path."""
+
+import sqlite3
+from collections import deque
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from random import Random
+
+import msgspec
+import pytest
+
+from raftpb import ConfState
+from rafttest.loop_sim.states import first_difference, freeze
+
+
+class Plain:
+    def __init__(self, value):
+        self.value, self.me = value, self
+
+    def __getstate__(self):
+        return {}  # Snapshot code of this kind must not decide what is compared.
+
+
+class Slotted:
+    __slots__ = ("__value",)
+
+    def __init__(self, value):
+        self.__value = value
+
+
+@dataclass(frozen=True)
+class Key:
+    value: int
+
+
+class Struct(msgspec.Struct):
+    value: int
+
+
+def frozen(value):
+    return freeze(value, lambda kind: pytest.fail(f"{kind} was skipped"))
+
+
+@pytest.mark.parametrize(
+    ("make", "path"),
+    [
+        (lambda n: {"a": [0, Plain(n)]}, "state['a'][1].value"),
+        (Slotted, "state._Slotted__value"),
+        (Struct, "state.value"),
+        (lambda n: deque(range(n)), "len(state)"),
+        (lambda n: {Key(n)}, "an item of state"),
+        (lambda n: {(1, n): float("nan")}, "state[(1, 1)]"),
+        (lambda n: bytearray([n]), "state"),
+        (lambda n: date(2020, 1, n), "state"),
+        (Decimal, "state"),
+        (Random, "state"),
+        (lambda n: ConfState([n]), "state"),
+    ],
+)
+def test_equal_contents_are_equal_and_a_difference_has_a_path(make, path):
+    assert frozen(make(1)) == frozen(make(1))
+    assert frozen(make(1)) != frozen(make(2))
+    assert first_difference(frozen(make(1)), frozen(make(2)))[0].startswith(path)
+
+
+def test_what_a_decoder_may_change_does_not_count():
+    assert frozen({"a": (1, 2), "b": 0}) == frozen({"b": 0, "a": [1, 2]})
+
+
+def test_the_copy_does_not_follow_later_changes():
+    state = {"a": [1], "b": {2}, "c": {"d": 3}}
+    copy = frozen(state)
+    state["a"].append(0), state["b"].add(0), state["c"].clear()
+    assert copy == frozen({"a": [1], "b": {2}, "c": {"d": 3}})
+
+
+def test_an_object_that_cannot_be_copied_is_reported():
+    skipped = []
+    with closing(sqlite3.connect(":memory:")) as connection:
+        freeze({"database": connection}, skipped.append)
+    assert skipped == [sqlite3.Connection]

@@ -1,0 +1,251 @@
+"""The simulator of own loops passes correct programs, fails each kind of mistake, and lists what it has not checked."""
+
+import asyncio
+import json
+import random
+import secrets
+import time
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+from loop_programs import TUTORIAL, AioTutorial, AsyncWrites, OwnIo, Tutorial, TutorialMain
+
+from pyraft import Config, Peer, RawNode
+from pyraft.host import Secret
+from pyraft.io import SqliteStorage, Transport
+from raftpb import ConfChange, ConfChangeType, EntryType, decode_change
+from rafttest.loop_sim import Program, clients, run
+from rafttest.loop_sim.options import FAULT_SHARES
+
+pytestmark = pytest.mark.long
+
+FAULTS = [name for name in FAULT_SHARES if name != "last-blackout"]
+GAPS = {
+    Tutorial: [],
+    AioTutorial: [],
+    AsyncWrites: [],
+    TutorialMain: ["Program.state"],
+    OwnIo: ["own transport", "check_crashes"],
+}
+
+
+def assert_gaps(result, words):
+    assert result, str(result)
+    assert len(result.unchecked) == len(words), result.unchecked
+    assert all(word in sentence for word, sentence in zip(words, result.unchecked, strict=True)), result.unchecked
+
+
+@pytest.mark.parametrize("program", GAPS)
+def test_a_correct_program_passes(program, tmp_path):
+    result = run(1, program=program(), pages=tmp_path)
+    assert_gaps(result, GAPS[program])
+    assert all(result.counts[point] for point in ("calls answered", "power losses", "starts from a snapshot"))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("program", GAPS)
+@pytest.mark.parametrize("size", [1, 3, 5])
+def test_a_correct_program_passes_more_seeds(program, size, tmp_path, monkeypatch):
+    for module in (TUTORIAL, AioTutorial.module):
+        monkeypatch.setattr(module, "INITIAL_MEMBERS", list(range(1, size + 1)))
+    for seed in range(2, 6):
+        result = run(seed, program=program(), size=size, pages=tmp_path)
+        assert result, str(result)
+
+
+def with_replica(**methods):
+    """Return the tutorial's program with other methods in its Replica."""
+    return type("Changed", (Tutorial,), {"replica": type("Replica", (TUTORIAL.Replica,), methods)})()
+
+
+def first_violation(program):
+    results = (run(seed, program=program, seconds=5, pages=None) for seed in range(1, 11))
+    return next(result.violation for result in results if not result)
+
+
+def applying(value):
+    def apply_entry(replica, entry):
+        TUTORIAL.Replica.apply_entry(replica, entry)
+        replica.state["extra"] = value()
+
+    return with_replica(apply_entry=apply_entry)
+
+
+@pytest.mark.parametrize("value", [lambda: random.random(), lambda: time.time(), lambda: time.monotonic() // 60])  # noqa: PLW0108
+def test_a_state_that_depends_on_chance_or_a_clock_is_found(value):
+    violation = first_violation(applying(value))
+    assert violation.invariant == "equal-states"
+    assert "state['extra'] is " in violation.detail
+
+
+def test_a_snapshot_that_loses_a_key_is_found_when_it_is_restored():
+    def restore(replica, snapshot):
+        replica.state = {key: value for key, value in json.loads(snapshot.data or "{}").items() if key != "a"}
+
+    detail = first_violation(with_replica(restore=restore)).detail
+    index = detail.removeprefix("At index ").partition(",")[0]
+    assert "state['a'] is missing" in detail
+    assert f"index {index})" in detail, "later entries could have hidden it"
+
+
+async def apply_after_advance(replica):
+    replica.restore(replica.storage.snapshot())
+    replica.index = replica.storage.snapshot().metadata.index
+    async for ready in replica.transport.readies():
+        await replica.transport.save_and_send(ready)
+        changes = [entry for entry in ready.committed_entries if entry.type is not EntryType.EntryNormal]
+        for entry in changes:
+            replica.apply_entry(entry)
+        replica.node.advance()
+        if replica.node.config.id % 2:
+            await asyncio.sleep(0.001)
+        if ready.snapshot is not None:
+            replica.restore(ready.snapshot)
+            replica.index = ready.snapshot.metadata.index
+        for entry in ready.committed_entries:
+            if entry not in changes:
+                replica.apply_entry(entry)
+            replica.index = entry.index
+        if replica.storage.needs_snapshot(replica.node):
+            replica.save_snapshot()
+
+
+def test_a_loop_that_applies_after_advance_is_told_what_to_define():
+    program = with_replica(run=apply_after_advance, index=0)
+    assert "define Program.applied" in first_violation(program).detail
+    type(program).applied = lambda _, replica: replica.index
+    assert_gaps(run(1, program=program, seconds=5, pages=None), [])
+
+
+def test_a_save_without_a_sync_is_found():
+    async def run_without_sync(replica):
+        async for ready in replica.transport.readies():
+            parts = {name: getattr(ready, name) for name in ("snapshot", "entries", "hard_state")}
+            replica.storage.save(SimpleNamespace(**parts, must_sync=False))
+            replica.node.advance()
+
+    assert first_violation(with_replica(run=run_without_sync)).invariant == "saved-first"
+
+
+def test_a_node_that_makes_a_learner_of_a_voter_is_found():
+    def apply_entry(replica, entry):
+        if entry.type is EntryType.EntryConfChange and replica.node.config.id == 2 and entry.index > 3:
+            replica.node.apply_conf_change(
+                ConfChange(ConfChangeType.ConfChangeAddLearnerNode, decode_change(entry).node_id)
+            )
+        else:
+            TUTORIAL.Replica.apply_entry(replica, entry)
+
+    violation = first_violation(with_replica(apply_entry=apply_entry))
+    assert violation.invariant == "equal-members"
+    assert "the learners [" in violation.detail
+
+
+def test_a_storage_that_forgets_its_vote_is_found():
+    class Forgetful(Tutorial):
+        state = Program.state
+
+        def create_node(self, place, storage):
+            return super().create_node(place, storage if place.is_first_start else SqliteStorage(":memory:"))
+
+    assert run(1, program=Forgetful(), seconds=2, without=FAULTS, pages=None).violation.invariant == "votes"
+
+
+def test_two_groups_of_one_are_found():
+    class Alone(Tutorial):
+        def create_node(self, place, storage):
+            node = RawNode(Config(id=place.id, storage=storage))
+            node.bootstrap([Peer(place.id)])
+            return node
+
+    assert first_violation(Alone()).invariant == "equal-logs"
+
+
+def test_writes_that_are_never_answered_are_found_although_reads_are():
+    def apply_entry(replica, entry):
+        if b'"writes": {}' in entry.data or b"writes" not in entry.data:
+            TUTORIAL.Replica.apply_entry(replica, entry)
+
+    violation = first_violation(with_replica(apply_entry=apply_entry))
+    assert violation.invariant == "progress"
+    assert "TimeoutError" in violation.detail
+
+
+def test_a_loop_that_never_waits_is_found():
+    async def spin(_):
+        while True:
+            await asyncio.sleep(0)
+
+    assert "without waiting" in first_violation(with_replica(run=spin)).detail
+
+
+def test_an_exception_that_asyncio_would_only_log_is_found_with_its_line():
+    async def fail():
+        raise KeyError("lost")
+
+    async def run_beside(replica):
+        replica.task = asyncio.create_task(fail())
+        await TUTORIAL.Replica.run(replica)
+
+    line = fail.__code__.co_firstlineno + 1
+    assert (
+        f"raises KeyError at test_loop_verdicts.py:{line}: 'lost'"
+        in first_violation(with_replica(run=run_beside)).detail
+    )
+
+
+def test_an_unlisted_error_of_a_call_says_where_to_list_it():
+    program = Tutorial()
+    program.errors = ()
+    assert "add the exception to Program.errors" in first_violation(program).detail
+
+
+def test_a_program_with_only_the_required_parts_is_told_each_gap():
+    class Least(Program):
+        errors = Tutorial.errors
+
+        def start(self, place):
+            return Tutorial().start(place)
+
+        def make_call(self, random, number):
+            return f"set a {number}"
+
+        async def call(self, node, call):
+            await TUTORIAL.execute(node, call.split())
+
+    words = ["no model", "Program.state", "add_member", "remove_member", "sent a snapshot"]
+    assert_gaps(run(1, program=Least(), seconds=0), words)
+
+
+def test_a_search_that_gives_up_is_no_verdict(monkeypatch):
+    monkeypatch.setattr(clients, "_SEARCH_STEPS", 3)
+    result = run(1, program=Tutorial(), seconds=2)
+    assert_gaps(result, ["no verdict"])
+    assert "unchecked: There is no verdict" in str(result)
+
+
+def test_tls_is_left_out_and_listed():
+    secret = Secret(secrets.token_hex(32))
+
+    class WithTls(Tutorial):
+        def transport(self, node):
+            return Transport(node, group="demo", peers=TUTORIAL.ADDRESSES, tls=secret)
+
+    assert_gaps(run(1, program=WithTls(), seconds=2, pages=None), ["TLS"])
+
+
+def test_an_orderly_stop_calls_the_handler_of_sigterm():
+    stops = []
+
+    class Graceful(TutorialMain):
+        async def start(self, place):
+            main = asyncio.ensure_future(super().start(place))
+            asyncio.get_running_loop().add_signal_handler(15, lambda: (stops.append(place.id), main.cancel()))
+            with suppress(asyncio.CancelledError):
+                await main
+
+    results = (run(seed, program=Graceful(), seconds=8, pages=None) for seed in range(1, 11))
+    result = next(result for result in results if not result or stops)
+    assert result, str(result)
+    assert result.counts["orderly stops"] == len(stops)
