@@ -27,7 +27,7 @@ Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993); Lowe, 
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Generic, Protocol, TypeVar
@@ -42,7 +42,7 @@ C_contra = TypeVar("C_contra", contravariant=True)
 R_contra = TypeVar("R_contra", contravariant=True)
 
 BUDGET: Final = 1_000_000
-"""Steps of the model that one key may cost, by default."""
+"""Operations that the search may try for one key, by default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,7 @@ def check(model: Model[C, R, S], history: Iterable[Operation[C, R]], budget: int
     Args:
         model: Describes how one key behaves when operations do not overlap.
         history: The operations, with their results and their start and end times.
-        budget: The maximum number of calls to `model.step` for one key. If it is used up, the key is undecided.
+        budget: The most operations that the search tries for one key. If it is used up, the key is undecided.
 
     Returns:
         A `Finding`, whose `verdict` is `Verdict.LEGAL` if the history is linearizable. Otherwise it describes the first
@@ -168,61 +168,48 @@ class _Search(Generic[C, R, S]):
         self.budget = budget
         self.owed = sum(1 << at for at, one in enumerate(self.operations) if not one.is_open())
         """Those that must have happened."""
-        self.seen: dict[tuple[int, S], list[int]] = {}
-        """By the answered operations and the state, the sets of all operations with which the search has got there."""
 
     def run(self, key: Hashable) -> Finding[C, R]:
+        seen: set[tuple[int, S]] = set()
         path: list[int] = []
         longest: list[int] = []
-        state = self.model.init()
-        self.seen[0, state] = [0]
-        stack = [(0, self._moves(0, state))]
+        state, mask = self.model.init(), 0
+        stack = [(mask, state, iter(self._next(mask)))]
         while stack:
-            mask, moves = stack[-1]
+            mask, state, ways = stack[-1]
             if self.owed & ~mask == 0:
                 return Finding(Verdict.LEGAL)
-            move = next(moves, None)
-            if self.budget < 0:
-                return self._fail(Verdict.UNDECIDED, key, longest)
-            if move is not None:
-                at, after = move
-                path.append(at)
-                stack.append((mask | 1 << at, self._moves(mask | 1 << at, after)))
-                continue
-            if len(path) > len(longest):
-                longest = path.copy()
-            stack.pop()
-            if path:
-                path.pop()
+            for at in ways:
+                one = self.operations[at]
+                self.budget -= 1
+                if self.budget < 0:
+                    return self._fail(Verdict.UNDECIDED, key, longest)
+                is_legal, after = self.model.step(state, one.call, one.result, one.is_open())
+                known = (mask | 1 << at, after)
+                if is_legal and known not in seen:
+                    if path and self._hides(one, after, self.operations[path[-1]], stack[-2][1]):
+                        continue
+                    seen.add(known)
+                    path.append(at)
+                    stack.append((*known, iter(self._next(known[0]))))
+                    break
+            else:
+                if len(path) > len(longest):
+                    longest = path.copy()
+                stack.pop()
+                if path:
+                    path.pop()
         return self._fail(Verdict.ILLEGAL, key, longest)
 
-    def _moves(self, mask: int, state: S) -> Iterator[tuple[int, S]]:
-        """Yield each operation that can follow those of `mask` and leads to something new, with the state after it."""
-        open_moves = []
-        for at in self._next(mask):
-            one = self.operations[at]
-            self.budget -= 1
-            if self.budget < 0:
-                return
-            is_legal, after = self.model.step(state, one.call, one.result, one.is_open())
-            if not is_legal or not self._is_new(mask | 1 << at, after):
-                continue
-            if one.is_open():
-                open_moves.append((at, after))  # Once all are seen, none is tried behind another that it overwrites.
-            else:
-                yield at, after
-        yield from open_moves
+    def _hides(self, one: Operation[C, R], after: S, last: Operation[C, R], before_last: S) -> bool:
+        """Return True if `last` is open, and `one` leads to the same state without it.
 
-    def _is_new(self, mask: int, state: S) -> bool:
-        """Note a position. It is not new if the same state was reached with only some of its open operations.
-
-        From there the search can do all that it could do from here, because an open operation need not happen.
+        The search also tries `one` in the place of `last`, and from there it can do all that it could do from here.
         """
-        masks = self.seen.setdefault((mask & self.owed, state), [])
-        if any(known & ~mask == 0 for known in masks):
+        if not last.is_open():
             return False
-        masks.append(mask)
-        return True
+        is_legal, state = self.model.step(before_last, one.call, one.result, one.is_open())
+        return is_legal and state == after
 
     def _next(self, mask: int) -> list[int]:
         """What may happen next: whatever began before the first end among those that have not happened. Those with an

@@ -8,7 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Final
 
-from rafttest.linearizability import Operation, Verdict, check
+from rafttest.linearizability import Finding, Model, Operation, Verdict, check
 from rafttest.loop_sim.cluster import Cluster
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.simulation import Simulation
@@ -17,7 +17,7 @@ from rafttest.view.timeline import Kind
 
 TIMEOUT_SECONDS: Final = 6.0
 """The longest time that a client waits for one answer."""
-_SEARCH_STEPS: Final = 100_000
+_SEARCH_STEPS: Final = 200_000
 """The budget of the search for a linearization, for each key."""
 _PAUSE_SECONDS: Final = 0.12
 """The time between two calls of one client, on average."""
@@ -77,6 +77,7 @@ class Clients:
         self._cluster = cluster
         self._calls = 0
         self._history: dict[int, Operation[Any, Any]] = {}
+        self._refused: list[Operation[Any, Any]] = []
         self._answers: dict[int, _Answer] = {}
         """By the `id` of an operation."""
 
@@ -122,13 +123,13 @@ class Clients:
                 self._note_answer(number, node, Operation(call, outcome.result, begin, sim.loop.now))
                 return outcome
             sim.report.note(Kind.ANSWER, node.id, f"fails call {number}", f": {outcome.problem}")
-            if not may_retry:
+            if not may_retry or (not may_take_effect and random.random() < 0.5):
                 break
             await asyncio.sleep(random.choice((0.1, 1.0)) * random.random())
             node = await self._choose_node()
             sim.report.count("retries")
         if not may_take_effect:
-            del self._history[number]
+            self._refused.append(self._history.pop(number))
             sim.report.count("calls refused")
         return outcome
 
@@ -149,18 +150,22 @@ class Clients:
         finding = check(model, self._history.values(), _SEARCH_STEPS)
         if finding.verdict is Verdict.UNDECIDED:
             report.note_unchecked(
-                "There is no verdict on linearizability, because the search gave up. It is easier with more keys, and "
-                "with fewer calls of unknown outcome: see Program.retries and Program.has_no_effect."
+                "There is no verdict on linearizability, because the search gave up. It is easier with more keys, "
+                "with results that reveal the order of calls, and with Program.has_no_effect."
             )
         elif finding.verdict is Verdict.ILLEGAL:
-            stuck = finding.stuck[0]
-            answer = self._answers[id(stuck)]
-            sentence = (
-                f"Node {answer.node} answers call {answer.number}, {short(stuck.call)}, with {short(stuck.result)} at "
-                f"{stuck.end:.2f} s, and no order of the calls explains that."
-            )
-            earlier = sorted((one for one in finding.done if one.end < stuck.begin), key=lambda one: one.end)
-            if earlier:
-                calls = (f"{short(one.call)} -> {short(one.result)} at {one.end:.2f} s" for one in earlier[-3:])
-                sentence += f" The last answers before it began: {'; '.join(calls)}."
-            report.fail("linearizable", sentence, answer.node, answer.event)
+            answer = self._answers[id(finding.stuck[0])]
+            report.fail("linearizable", self._explain(model, finding), answer.node, answer.event)
+
+    def _explain(self, model: Model[Any, Any, Any], finding: Finding[Any, Any]) -> str:
+        stuck = finding.stuck[0]
+        answer = self._answers[id(stuck)]
+        sentence = (
+            f"Node {answer.node} answers call {answer.number}, {short(stuck.call)}, with {short(stuck.result)} at "
+            f"{stuck.end:.2f} s, and no order of the calls explains that."
+        )
+        if self._refused and check(model, [*self._history.values(), *self._refused], _SEARCH_STEPS):
+            return f"{sentence} It is explained if a call took effect although has_no_effect was true for its error."
+        earlier = sorted((one for one in finding.done if one.end < stuck.end), key=lambda one: one.end)[-4:]
+        answers = [f"call {self._answers[id(one)].number}, {short(one.call)} -> {short(one.result)}" for one in earlier]
+        return f"{sentence} This answer is wrong, or an earlier one: {'; '.join(answers)}." if answers else sentence

@@ -24,10 +24,11 @@ FAULT_SHARES: Final = {
     "stale-leader": 0.5,
     "lag": 0.7,
     "change": 0.6,
+    "last-lag": 1.0,
     "last-member": 1.0,
     "last-blackout": 1.0,
 }
-"""The share of the seeds that have each kind of fault. The last two happen once, at the end of a run."""
+"""The share of the seeds that have each kind of fault. The last three happen at the end of a run."""
 
 
 @dataclass(frozen=True, slots=True)

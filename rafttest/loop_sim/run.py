@@ -48,7 +48,7 @@ class Result:
         trace_hash: A hash of the events, for checking that two runs were identical.
         options: The settings and faults that the seed has chosen.
         events: The number of events, without the messages.
-        last_events: The last events as text. After an exception they end with its traceback.
+        last_events: The last events up to the violation, as text. After an exception they end with its traceback.
     """
 
     violation: Violation | None
@@ -171,7 +171,8 @@ def _play(sim: Simulation, cluster: Cluster) -> None:
 
 def _result(sim: Simulation, keeps_all: bool) -> Result:
     report = sim.report
-    last_events = tuple(report.lines if keeps_all else report.lines[-_LAST_EVENTS:])
+    until_cause = report.lines if report.cause is None else report.lines[: report.cause + 1]
+    last_events = tuple(report.lines if keeps_all else until_cause[-_LAST_EVENTS:])
     counts = report.counts.copy()
     return Result(
         report.violation, report.unchecked, counts, report.trace_hash(), sim.options, len(report.lines), last_events

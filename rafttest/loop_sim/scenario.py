@@ -1,4 +1,4 @@
-"""The course of a run: faults, recovery, a new member, a power loss of all nodes, and the final checks.
+"""The course of a run: faults, recovery, a follower that lags, a new member, a power loss of all, and the last checks.
 
 The new member has to be sent a snapshot, and after the power loss every node restarts from its own. So each run tries
 both ways of restoring a state, whichever faults its seed has.
@@ -52,6 +52,9 @@ class Scenario:
         sim.report.note(Kind.NOTE, WORLD, "the faults are over")
         await self._recover()
 
+        if "last-lag" in faults:  # Amid other faults, there is often no quorum that could leave a follower behind.
+            for _ in range(2):
+                await self._faults.lose_appends()
         if "last-member" in faults and defines(sim.program, "add_member"):
             id = cluster.add_machine()
             await self._wait_for(lambda: self._try_to_add(id))

@@ -69,8 +69,7 @@ def test_a_refused_write_that_happens_is_found(monkeypatch):
             raise UnavailableError(may_still_happen=False)
 
     monkeypatch.setattr(Node, "put", put_and_deny)
-    monkeypatch.setattr(Simulated, "retries", False)
-    assert first_violation().invariant == "linearizable"
+    assert "although has_no_effect was true" in first_violation().detail
 
 
 def test_a_snapshot_without_a_copy_is_found(monkeypatch):

@@ -215,7 +215,7 @@ def test_a_program_with_only_the_required_parts_is_told_each_gap():
             await TUTORIAL.execute(node, call.split())
 
     words = ["no model", "Program.state", "add_member", "remove_member", "sent a snapshot"]
-    assert_gaps(run(1, program=Least(), seconds=0), words)
+    assert_gaps(run(1, program=Least(), seconds=0, without=["last-lag"]), words)
 
 
 def test_a_search_that_gives_up_is_no_verdict(monkeypatch):
