@@ -85,7 +85,8 @@ class LogFile:
         with explained(self._path):
             self.owner = read_owner(self._log.connection)
         header = Header.decode(self._log.nodes, self._path)
-        self._hard_state = header.hard_state
+        self._hard_state = self._newest_hard_state = header.hard_state
+        """The first is in the file. The second may be a deferred one, which the next write or `close` stores."""
         if header.is_closed:
             # From now on commits go to the write-ahead log, and a copy of the database alone must not look complete.
             self._commit([Header(header.hard_state).record()], sync=True)
@@ -117,7 +118,7 @@ class LogFile:
         try:
             with self._resources:
                 if was_usable:
-                    self._commit([Header(self._hard_state, is_closed=True).record()], sync=True)
+                    self._commit([Header(self._newest_hard_state, is_closed=True).record()], sync=True)
         except (OSError, DataDirectoryError) as error:
             logger.warning("%s was not closed in order; keep its side files: %s", self._path, error)
 
@@ -132,6 +133,10 @@ class LogFile:
     def append(self, hard_state: HardState, entries: list[Entry], *, sync: bool) -> None:
         """Write `entries`, which replace all from their first index on, and the hard state."""
         self._write(Write(GROUP, entries, sync=sync), hard_state)
+
+    def defer(self, hard_state: HardState) -> None:
+        """Note a hard state without writing it."""
+        self._newest_hard_state = hard_state
 
     def replace(self, hard_state: HardState, snapshot: Snapshot, entries: list[Entry]) -> None:
         """Replace the whole log by `snapshot` and `entries`, durably."""
@@ -152,7 +157,7 @@ class LogFile:
 
     def compact(self, index: int) -> None:
         """Delete the entries up to `index`. A power failure may bring them back."""
-        self._write_if_it_fits(Write(GROUP, compact_to=index, sync=False), self._hard_state)
+        self._write_if_it_fits(Write(GROUP, compact_to=index, sync=False), self._newest_hard_state)
 
     def discard(self, reference: bytes) -> None:
         """Note that the log will never name what `store` has returned."""
@@ -184,7 +189,7 @@ class LogFile:
         self._is_usable = False
         self._log.maintain()
         self._commit(records, clears=clears, sync=write.sync)
-        self._hard_state = hard_state
+        self._hard_state = self._newest_hard_state = hard_state
         if write.snapshot is not None:
             self._watch_snapshot(write.snapshot)
         self._is_usable = True
@@ -226,4 +231,4 @@ class NoFile:
     def _ignore(self, *args: object, **options: object) -> None:
         pass
 
-    close = append = replace = name_snapshot = compact = discard = remove_unused = _ignore
+    close = append = defer = replace = name_snapshot = compact = discard = remove_unused = _ignore

@@ -204,6 +204,18 @@ class SqliteStorage:
                     self._hard_state = hard_state
         self._file.remove_unused()
 
+    def _save_later(self, ready: Ready) -> None:
+        """Take a Ready that needs no sync and has at most a hard state, and leave that to the next write."""
+        self._check()
+        if ready.hard_state is None:
+            return
+        with self._saving, self._writing:
+            _check_promises_kept(self._hard_state, ready.hard_state)
+            hard_state = _covering(ready.hard_state, self._snapshot)
+            self._file.defer(hard_state)
+            with self._reading:
+                self._hard_state = hard_state
+
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
         """Return True if it is time to make a snapshot. Call it after `advance()` or `ReadyLoop.run()`.
 

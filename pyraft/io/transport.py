@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, Self
@@ -30,6 +30,7 @@ from pyraft.host.net.limits import Limits
 from pyraft.host.net.resolver import split_address
 from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
+from pyraft.io.held_appends import HeldAppends
 from pyraft.io.hello import Hello
 from pyraft.io.initial_members import InitialMembers
 from pyraft.io.joining import joined
@@ -37,7 +38,7 @@ from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
 from raftpb import Message, MessageType
-from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_VOTE_RESP
+from raftpb.enums import ENTRY_NORMAL, MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_READ_INDEX, MSG_VOTE_RESP
 
 _LIMITS: Final = Limits(snapshot_bytes=2**30)
 _GROUP_BYTES: Final = 255
@@ -132,6 +133,9 @@ class Transport:
         self.address = listen
         """Where it listens; after the start, with the port that the system has chosen for port 0."""
         self._woken = asyncio.Event()
+        self._held = HeldAppends(self._send_now)
+        self._is_traced = self._raw.config.trace_logger is not None
+        """A state trace lists each message as the node has made it, so none is joined or replaced."""
         self._is_started = self._is_closed = False
         self._has_told_of_close = False
         """`wait` has returned False."""
@@ -169,6 +173,7 @@ class Transport:
         """
         if forks.is_inherited(self):
             return
+        self._held.flush()
         self._stop()
         await self._network.close()
         if self._ready_timeouts:
@@ -247,14 +252,14 @@ class Transport:
         for m in messages:
             if not isinstance(m, Message):
                 check_type("a message", m, Message)
-        if len(messages) > 1:
+        if len(messages) > 1 and not self._is_traced:
             messages = joined(messages)
         for m in messages:
             if m.type in _LOCAL or m.to == self._id or not 0 < m.to <= MAX_ID:
                 raise MisuseError(f"{m.type.name} to {m.to} stays in this process; see docs/ready.md")
             if self._is_unsaved(m):
                 raise MisuseError(f"{m.type.name} confirms what is not on the disk; call save(ready) before send()")
-        for m in messages:
+        for m in self._held.put_before(messages):
             if self._is_closed:
                 self._report(m, False)
             elif _would_be_ignored(m):
@@ -264,7 +269,7 @@ class Transport:
             else:
                 self._network.send(m)
 
-    async def save_and_send(self, ready: Ready, *, in_thread: bool = False) -> None:
+    async def save_and_send(self, ready: Ready, *, in_thread: bool = False, defer_commit: bool = False) -> None:
         """Save a Ready in the node's storage, and send its messages, in the fastest safe order.
 
         A leader's appends leave first, so that its followers write to their disks while it writes to its own (thesis
@@ -278,6 +283,10 @@ class Transport:
             ready: The Ready.
             in_thread: Whether to save in a thread. That takes a little longer, but the event loop's other tasks do not
                 wait for the disk.
+            defer_commit: Whether a new commit index waits for the next write, which saves a transaction and half of the
+                messages when there are few writers. A Ready that changes nothing else is written with the next one, or
+                when the storage is closed. A killed node may therefore restart with an older commit index, as it may
+                after a power failure. A follower that has not lately forwarded a request hears of it up to 2 ms later.
 
         Raises:
             StorageError: The write has failed.
@@ -298,15 +307,22 @@ class Transport:
         if not isinstance(storage, SqliteStorage) or self._raw.config.async_storage_writes:
             raise MisuseError("save_and_send() needs a node with a SqliteStorage, and without async_storage_writes")
         messages = ready.messages
+        save: Callable[[Ready], None] = storage.save
+        if defer_commit and not (ready.must_sync or ready.entries) and ready.snapshot is None:
+            save = storage._save_later
         try:
+            if defer_commit and any(entry.type is not ENTRY_NORMAL for entry in ready.committed_entries):
+                self._held.flush()  # A change of members may end the connection, or this node's leadership.
+            elif defer_commit and not ready.must_sync and messages and not self._is_traced:
+                messages = self._held.hold(messages)
             appends = [m for m in messages if m.type is MSG_APP]
             if appends and self._may_send_appends_early(ready):
                 messages = [m for m in messages if m.type is not MSG_APP]
                 self._send_now(appends)
             if in_thread:
-                await asyncio.to_thread(storage.save, ready)
+                await asyncio.to_thread(save, ready)
             else:
-                storage.save(ready)
+                save(ready)
         except BaseException:
             self._stop()
             raise
@@ -484,6 +500,8 @@ class Transport:
         return problem is not None
 
     async def _step(self, m: Message) -> None:
+        if (m.type is MSG_PROP or m.type is MSG_READ_INDEX) and m.from_ in self._hellos:
+            self._held.note_forwarded(m.from_)
         if m.type is MSG_PROP and self._refuses_proposal(m):
             return
         try:

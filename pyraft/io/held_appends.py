@@ -1,0 +1,76 @@
+"""HeldAppends: a leader's appends that carry only a new commit index, and wait for the next append to replace them.
+
+With one write after the other, these appends and their answers are half of all messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final
+
+from raftpb import Message
+from raftpb.enums import MSG_APP
+
+_HOLD_SECONDS: Final = 0.002
+_WAITING_SECONDS: Final = 1.0
+"""For this long after a follower has forwarded a request, it is told of each commit at once."""
+
+
+class HeldAppends:
+    """Holds at most one append for each peer. `send` gets those that nothing has replaced in time."""
+
+    def __init__(self, send: Callable[[list[Message]], None]) -> None:
+        self._send = send
+        self._held: dict[int, Message] = {}
+        self._forwarded_at: dict[int, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def note_forwarded(self, peer: int) -> None:
+        """Take note that callers on `peer` wait to learn of a commit."""
+        self._forwarded_at[peer] = asyncio.get_running_loop().time()
+
+    def hold(self, messages: list[Message]) -> list[Message]:
+        """Keep the empty appends that can wait, and return the other messages."""
+        loop = asyncio.get_running_loop()
+        not_since = loop.time() - _WAITING_SECONDS
+        busy = {m.to for m in messages if m.type is not MSG_APP or m.entries}
+        rest = []
+        for m in messages:
+            if m.to in busy or self._forwarded_at.get(m.to, -math.inf) > not_since:
+                rest.append(m)
+            elif m.to in self._held and not _replaces(m, self._held[m.to]):
+                busy.add(m.to)
+                rest.append(m)
+            else:
+                self._held[m.to] = m
+        if self._held and self._timer is None:
+            self._timer = loop.call_later(_HOLD_SECONDS, self.flush)
+        return rest
+
+    def put_before(self, messages: list[Message]) -> list[Message]:
+        """Return `messages` with each receiver's held append before them, unless its first message replaces that."""
+        if not self._held:
+            return messages
+        earlier = [held for m in messages if (held := self._held.pop(m.to, None)) and not _replaces(m, held)]
+        if not self._held:
+            self._stop_timer()
+        return earlier + messages
+
+    def flush(self) -> None:
+        """Send all held appends now."""
+        self._stop_timer()
+        if self._held:
+            held, self._held = self._held, {}
+            self._send(list(held.values()))
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+
+def _replaces(m: Message, held: Message) -> bool:
+    """Return True if `m` tells the follower all that `held` would."""
+    return m.type is MSG_APP and m.term == held.term and m.index >= held.index and m.commit >= held.commit
