@@ -16,6 +16,12 @@ class ChangeRefusedError(Exception):
     """A membership change does not fit the current members."""
 
 
+def check_id(id: int) -> None:
+    """Raise ValueError unless `id` can be that of a node."""
+    if not 0 < id < 2**63:
+        raise ValueError("a node id is a number from 1 to 2^63 - 1")
+
+
 def parse_address(text: str) -> str:
     """Return `host:port` for that, or for a URL as Go's raftexample takes it. Raises ValueError."""
     match = _ADDRESS.fullmatch(text.strip().lower())

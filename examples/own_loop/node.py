@@ -5,19 +5,24 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from msgspec import msgpack
 
-from pyraft import NodeProxy, RawNode, ReadState
+from pyraft import NodeProxy, ProgressState, ProposalDroppedError, RawNode, ReadState
 from pyraft.io import SqliteStorage, Transport
 from raftpb import ConfChange, ConfChangeType, Entry, EntryType, Snapshot, decode_conf_change
 
-from .members import ChangeRefusedError, Members, parse_address
-from .pending import TAG_BYTES, Batcher, Requests, UnavailableError
-from .store import Command, Store, StoreCopy, make_command
+from .members import ChangeRefusedError, Members, check_id, parse_address
+from .pending import TAG_BYTES, TIMEOUT_SECONDS, Batcher, Repeat, Requests, UnavailableError
+from .store import Command, Result, Store, StoreCalls, StoreCopy
 
 TICK_SECONDS: Final = 0.1
+_CAUGHT_UP_SECONDS: Final = 0.25
+"""A learner has caught up when it is at most this far behind the leader."""
+_HAND_OVER_SECONDS: Final = 1.0
 
 _BATCH: Final = msgpack.Decoder(tuple[bytes, list[Command]])
 """The data of a normal entry: the tag of its request, and the commands."""
@@ -31,7 +36,7 @@ def change_context(address: str | None, tag: bytes = b"") -> bytes:
     return msgpack.encode((tag, address))
 
 
-class Node:
+class Node(StoreCalls):
     """One member of the store. Its requests work on the leader and on followers, and raise UnavailableError."""
 
     def __init__(
@@ -39,8 +44,10 @@ class Node:
     ) -> None:
         self.raft = raft
         self.id = raft.basic_status().id
-        self.store = Store({}, [])
+        self.store = Store()
         self.members = Members()
+        self.learners: Sequence[int] = ()
+        """The members that do not vote yet."""
         self.applied = 0
         self.removed = asyncio.Event()
         """Is set when this node has learned of its own removal."""
@@ -48,8 +55,9 @@ class Node:
         self._transport = transport
         self._snapshot_policy = {"every": snapshot_entries} if snapshot_entries else {}
         self._storing: asyncio.Future[None] | None = None
-        self._requests = Requests(transport.wake)
-        self._writes = Batcher(self._write_batch)
+        self._requests = Requests(transport.wake, lambda: raft.basic_status().term)
+        self._writes = Batcher(partial(self._write_batch, Repeat.NEVER))
+        self._repeatable_writes = Batcher(partial(self._write_batch, Repeat.FOR_NEW_LEADER))
         self._reads = Batcher(self._read_batch)
         self._confirmed_reads: list[ReadState] = []
 
@@ -64,7 +72,7 @@ class Node:
         # The transport ticks the node, and passes it the messages that arrive.
         async for ready in self._transport.readies(TICK_SECONDS):
             # 1. Persist the snapshot, the entries and the vote, and send the messages.
-            await self._transport.save_and_send(ready)
+            await self._transport.save_and_send(ready, defer_commit=True)
 
             # 2. Apply what is committed, which answers the writes.
             if ready.snapshot is not None:
@@ -88,18 +96,19 @@ class Node:
             self._apply_change(decode_conf_change(entry.data))
         elif entry.data:  # Each new leader appends an empty entry.
             tag, commands = _BATCH.decode(entry.data)
-            self.store.apply(commands)
-            self._requests.finish(tag)
+            self._requests.finish(tag, self.store.apply(commands))
         self.applied = entry.index
+        self._requests.note_applied(entry.term)
 
     def _apply_change(self, change: ConfChange) -> None:
         tag, address = _CHANGE.decode(change.context)
         try:
             members = self.members.changed(change.node_id, address)
         except ChangeRefusedError as error:  # Another change came first. Every member skips this one.
-            self._requests.finish(tag, error)
+            self._requests.finish(tag, error=error)
         else:
-            self.raft.apply_conf_change(change)
+            # A late repeat of an addition makes a voter a learner again. It is then promoted once more.
+            self.learners = self.raft.apply_conf_change(change).learners
             self._set_members(members)
             self._requests.finish(tag)
 
@@ -139,54 +148,97 @@ class Node:
         store_copy, members = _SNAPSHOT.decode(snapshot.data)
         self.store = Store(*store_copy)
         self._set_members(members)
+        self.learners = snapshot.metadata.conf_state.learners
         self.applied = snapshot.metadata.index
+        self._requests.note_applied(snapshot.metadata.term)
 
-    # -- Writes
+    # -- Writes and reads
 
-    async def put(self, key: bytes, value: bytes, request_id: bytes = b"") -> None:
-        """Set a key, and return once that is applied. A retry with the same `request_id` is applied only once."""
-        command = make_command(key, value, request_id)
-        await self._writes.add(command, len(key) + len(value) + len(request_id))
+    def write(self, command: Command, size: int, *, is_repeatable: bool) -> asyncio.Future[Result]:
+        """Return the result of a command. Only one that `is_repeatable` is proposed again to a new leader."""
+        return (self._repeatable_writes if is_repeatable else self._writes).add(command, size)
 
-    async def _write_batch(self, commands: list[Command]) -> None:
+    async def _write_batch(self, repeat: Repeat, commands: list[Command]) -> list[Result]:
         def propose(tag: bytes) -> None:
             self.raft.propose(msgpack.encode((tag, commands)))
 
-        await self._requests.run(propose, is_repeatable=False)
+        results: list[Result] = await self._requests.run(propose, repeat)
+        return results
 
-    # -- Reads
+    def read(self) -> asyncio.Future[Store]:
+        """Return the state, once it has every write that ended before this call began."""
+        return self._reads.add(None)
 
-    async def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key. The read is linearizable: it sees every write that ended before it began."""
-        await self._reads.add(None)
-        return self.store.values.get(key)
-
-    async def _read_batch(self, _: list[None]) -> None:
+    async def _read_batch(self, readers: list[None]) -> list[Store]:
         def ask_for_index(tag: bytes) -> None:
             self.raft.read_index(tag + os.urandom(8))  # Each attempt needs a context of its own.
 
         try:
-            await self._requests.run(ask_for_index, is_repeatable=True)
+            await self._requests.run(ask_for_index, Repeat.REGULARLY)
         except UnavailableError:
             raise UnavailableError(may_still_happen=False) from None
+        return [self.store] * len(readers)
 
     # -- Membership changes
 
     async def add_member(self, id: int, address: str) -> None:
-        """Add a voter, and return once that is applied. Raises ValueError and ChangeRefusedError."""
-        await self._change(ConfChangeType.ConfChangeAddNode, id, parse_address(address))
+        """Add a member, which votes once it has caught up. Raises ValueError and ChangeRefusedError."""
+        check_id(id)
+        address = parse_address(address)
+        await self.read()  # The change is checked against the current members.
+        await self._change(ConfChangeType.ConfChangeAddLearnerNode, id, address)
 
     async def remove_member(self, id: int) -> None:
         """Remove a member, and return once that is applied. Raises ValueError and ChangeRefusedError."""
+        check_id(id)
+        now = asyncio.get_running_loop().time
+        deadline = now() + TIMEOUT_SECONDS
+        await self.read()
+        while id in self._voters() and self.learners and now() < deadline:  # Let its replacement vote first.
+            await asyncio.sleep(min(TICK_SECONDS, deadline - now()))
+        if self.learners and self._voters() == {id}:
+            raise ChangeRefusedError(f"node {id} is the last voter")
         await self._change(ConfChangeType.ConfChangeRemoveNode, id, None)
+
+    def _voters(self) -> set[int]:
+        return self.members.addresses.keys() - self.learners
 
     async def _change(self, kind: ConfChangeType, id: int, address: str | None) -> None:
         def propose(tag: bytes) -> None:
-            self.raft.propose_conf_change(ConfChange(kind, id, change_context(address, tag)))
+            if self.members.changed(id, address) == self.members:
+                self._requests.finish(tag)
+            else:
+                self.raft.propose_conf_change(ConfChange(kind, id, change_context(address, tag)))
 
-        if not 0 < id < 2**63:
-            raise ValueError("a node id is a number from 1 to 2^63 - 1")
-        await self._reads.add(None)  # The change is checked against the current members.
-        if self.members.changed(id, address) != self.members:
-            # A leader takes one change at a time, so this one is repeated until it is its turn.
-            await self._requests.run(propose, is_repeatable=True)
+        # A leader takes one change at a time, so this one is repeated until it is its turn.
+        await self._requests.run(propose, Repeat.REGULARLY)
+
+    # -- What only the leader does. On other nodes, `status().progress` is empty.
+
+    async def promote_learners(self) -> None:
+        """Let each learner vote once it has caught up. This runs until it is cancelled."""
+        while True:
+            goal = self.applied
+            await asyncio.sleep(_CAUGHT_UP_SECONDS)
+            followers = self.raft.status().progress.values() if self.learners else ()
+            ids = [one.id for one in followers if one.id in self.learners and one.recent_active and one.match >= goal]
+            if ids:
+                context = change_context(self.members.addresses[ids[0]])
+                with suppress(ProposalDroppedError):
+                    self.raft.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddNode, ids[0], context))
+                self._transport.wake()
+
+    async def hand_over(self) -> None:
+        """Let a reachable voter with the longest log take over, so that nobody waits for an election."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_HAND_OVER_SECONDS):
+                while True:
+                    status = self.raft.status()
+                    others = [one for one in status.progress.values() if one.id != self.id and not one.is_learner]
+                    matches = {one.id: one.match for one in others if one.state is ProgressState.StateReplicate}
+                    if not matches:
+                        return
+                    if status.lead_transferee not in matches:
+                        self.raft.transfer_leader(max(matches, key=matches.__getitem__))
+                        self._transport.wake()
+                    await asyncio.sleep(TICK_SECONDS / 10)

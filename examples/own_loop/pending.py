@@ -6,7 +6,8 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, Generic, TypeVar
+from enum import Enum, auto
+from typing import Any, Final, Generic, TypeVar
 
 from pyraft import ProposalDroppedError, ReadDroppedError
 
@@ -30,60 +31,86 @@ class UnavailableError(Exception):
         return f"no quorum has answered in time; this attempt {outcome}"
 
 
+class Repeat(Enum):
+    """When a request is submitted again, although the node has accepted it."""
+
+    NEVER = auto()
+    FOR_NEW_LEADER = auto()
+    REGULARLY = auto()
+
+
 class Requests:
     """Raft can lose a request without a word. So each has a random tag, and waits until the Ready loop sees that."""
 
-    def __init__(self, wake_loop: Callable[[], None]) -> None:
+    def __init__(self, wake_loop: Callable[[], None], current_term: Callable[[], int]) -> None:
         self._wake_loop = wake_loop
-        self._waiting: dict[bytes, asyncio.Future[None]] = {}
+        self._current_term = current_term
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[bytes, asyncio.Future[Any]] = {}
+        self._applied_term = 0
+        self._new_leader: asyncio.Future[None] = self._loop.create_future()
 
-    async def run(self, submit: Callable[[bytes], None], *, is_repeatable: bool) -> None:
-        """Call `submit(tag)`, and wait for `finish(tag)`. Raises UnavailableError.
+    async def run(self, submit: Callable[[bytes], None], repeat: Repeat) -> Any:
+        """Call `submit(tag)`, and return the result that is given to `finish(tag)`. Raises UnavailableError.
 
-        A request that the node drops, as during an election, is submitted again. One that the node has accepted is
-        submitted again only if it `is_repeatable`.
+        A request that the node drops, as during an election, is always submitted again.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + TIMEOUT_SECONDS
+        deadline = self._loop.time() + TIMEOUT_SECONDS
         tag = os.urandom(TAG_BYTES)
-        outcome = self._waiting[tag] = loop.create_future()
-        is_accepted = False
+        outcome = self._waiting[tag] = self._loop.create_future()
+        accepted_in_term = 0
         try:
             while not outcome.done():
-                if loop.time() >= deadline:
-                    raise UnavailableError(may_still_happen=is_accepted)
-                if is_repeatable or not is_accepted:
+                # A later leader has begun without the request. It is probably lost, but it could still be under way.
+                is_lost = 0 < accepted_in_term < self._applied_term
+                seconds_left = deadline - self._loop.time()
+                if seconds_left <= 0 or (is_lost and repeat is Repeat.NEVER):
+                    raise UnavailableError(may_still_happen=accepted_in_term > 0)
+                if not accepted_in_term or is_lost or repeat is Repeat.REGULARLY:
                     with suppress(ProposalDroppedError, ReadDroppedError):
                         submit(tag)
-                        is_accepted = True
+                        accepted_in_term = self._current_term()
                         self._wake_loop()
-                await asyncio.wait([outcome], timeout=_RETRY_SECONDS)
-            outcome.result()
+                timeout = min(_RETRY_SECONDS, seconds_left)
+                await asyncio.wait([outcome, self._new_leader], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            return outcome.result()
         finally:
             del self._waiting[tag]
 
-    def finish(self, tag: bytes, error: Exception | None = None) -> None:
-        """End the request with this tag, if it waits on this node."""
-        if tag in self._waiting:
-            _settle([self._waiting[tag]], error)
+    def finish(self, tag: bytes, result: Any = None, *, error: Exception | None = None) -> None:
+        """End the request with this tag, if it waits on this node. A repeated request may come back twice."""
+        outcome = self._waiting.get(tag)
+        if outcome is None or outcome.done():
+            return
+        if error is None:
+            outcome.set_result(result)
+        else:
+            outcome.set_exception(error)
+
+    def note_applied(self, term: int) -> None:
+        """Wake all requests if this is the first entry of a new leader."""
+        if term > self._applied_term:
+            self._applied_term = term
+            self._new_leader.set_result(None)
+            self._new_leader = self._loop.create_future()
 
 
 class Batcher(Generic[T]):
-    """Collects the items of one turn of the event loop for one call of `run`.
+    """Collects the items of one turn of the event loop for one call of `run`, which returns a result for each.
 
     The callers then share an entry, a tag and a timeout, which is what makes the node fast.
     """
 
-    def __init__(self, run: Callable[[list[T]], Awaitable[None]]) -> None:
+    def __init__(self, run: Callable[[list[T]], Awaitable[list[Any]]]) -> None:
         self._run = run
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself keeps no reference to them
         self._items: list[T] = []
-        self._callers: list[asyncio.Future[None]] = []
+        self._callers: list[asyncio.Future[Any]] = []
         self._room = 0
 
-    def add(self, item: T, size: int = 0) -> asyncio.Future[None]:
-        """Return a future for the outcome of the batch that gets `item`."""
+    def add(self, item: T, size: int = 0) -> asyncio.Future[Any]:
+        """Return a future for the result of `item`."""
         if self._room <= 0:
             self._open_batch()
         caller = self._loop.create_future()
@@ -100,23 +127,15 @@ class Batcher(Generic[T]):
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _run_batch(self, items: list[T], callers: list[asyncio.Future[None]]) -> None:
+    async def _run_batch(self, items: list[T], callers: list[asyncio.Future[Any]]) -> None:
         await asyncio.sleep(0)  # An eager task would otherwise begin before it has any item.
         if items is self._items:
             self._room = 0  # A read that joined from now on could miss a write that has ended before it began.
         try:
-            await self._run(items)
+            for caller, result in zip(callers, await self._run(items), strict=True):
+                if not caller.done():  # The caller may have been cancelled.
+                    caller.set_result(result)
         except Exception as error:
-            _settle(callers, error)
-        else:
-            _settle(callers, None)
-
-
-def _settle(futures: list[asyncio.Future[None]], error: Exception | None) -> None:
-    for future in futures:
-        if future.done():  # Its caller was cancelled, or a repeated request has come back twice.
-            continue
-        if error is None:
-            future.set_result(None)
-        else:
-            future.set_exception(error)
+            for caller in callers:
+                if not caller.done():
+                    caller.set_exception(error)

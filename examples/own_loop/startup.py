@@ -24,8 +24,9 @@ async def running_node(
     record: Path | None = None,
     snapshot_entries: int = 0,
 ) -> AsyncIterator[Node]:
-    """Run a node for the duration of the block. If its loop fails, the block is cancelled, and the error is raised in
-    an ExceptionGroup.
+    """Run a node for the duration of the block. A leader hands over when the block ends.
+
+    If the node's loop fails, the block is cancelled, and the error is raised in an ExceptionGroup.
 
     Args:
         id: This node's id.
@@ -36,7 +37,6 @@ async def running_node(
         snapshot_entries: The entries between two snapshots. With 0, the storage decides by the size of the log.
     """
     async with AsyncExitStack() as stack:
-        directory.mkdir(parents=True, exist_ok=True)
         storage = stack.enter_context(SqliteStorage(directory / "raft.db", strict=True))
 
         config = Config(id=id, storage=storage)
@@ -56,6 +56,12 @@ async def running_node(
         transport = await stack.enter_async_context(Transport(raft, group="own_loop", peers=cluster))
         node = Node(raft, storage, transport, snapshot_entries)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(node.run())
-            yield node
+            ready_loop = tasks.create_task(node.run())
+            promoting = tasks.create_task(node.promote_learners())
+            try:
+                yield node
+            finally:
+                promoting.cancel()
+                if not ready_loop.done():
+                    await node.hand_over()
             await transport.close()

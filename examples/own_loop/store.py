@@ -1,10 +1,15 @@
-"""The state machine: a dictionary that applies a repeated write only once. Replace this file with your own."""
+"""The state machine: a dictionary that applies a repeated write only once.
+
+Only this file and the routes know what the state is. To replicate something else, replace the types and the bodies of
+the classes here, and keep the names that node.py imports.
+"""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Awaitable, Iterable
+from typing import Final, TypeAlias
 
 MAX_KEY_BYTES: Final = 4096
 MAX_VALUE_BYTES: Final = 1 << 20
@@ -14,7 +19,11 @@ REMEMBERED_REQUESTS: Final = 100_000
 Command = tuple[bytes, bytes, bytes]
 """A key, its new value, and the id of the request. An empty id means that the client does not retry."""
 
+Result: TypeAlias = None
+"""What a command returns to its caller. A write returns nothing."""
+
 StoreCopy = tuple[dict[bytes, bytes], list[bytes]]
+"""What a snapshot holds. If your commands have results, it must hold the remembered results as well as their ids."""
 
 
 def make_command(key: bytes, value: bytes, request_id: bytes) -> Command:
@@ -29,23 +38,50 @@ def make_command(key: bytes, value: bytes, request_id: bytes) -> Command:
 class Store:
     """Every member applies the same commands in the same order, so nothing here may depend on time or chance."""
 
-    def __init__(self, values: dict[bytes, bytes], request_ids: list[bytes]) -> None:
-        self.values = values
-        self._request_ids = set(request_ids)
+    def __init__(self, values: dict[bytes, bytes] | None = None, request_ids: Iterable[bytes] = ()) -> None:
+        self.values = {} if values is None else values
         self._oldest_first = deque(request_ids)
+        self._results: dict[bytes, Result] = dict.fromkeys(self._oldest_first)
 
-    def apply(self, commands: Iterable[Command]) -> None:
-        """Carry out committed commands."""
+    def apply(self, commands: Iterable[Command]) -> list[Result]:
+        """Carry out committed commands, and return the result of each. A retry gets the result of its first run."""
+        results: list[Result] = []
         for key, value, request_id in commands:
-            if request_id in self._request_ids:
+            if request_id in self._results:
+                results.append(self._results[request_id])
                 continue
             self.values[key] = value
+            result = None
+            results.append(result)
             if request_id:
-                self._request_ids.add(request_id)
+                self._results[request_id] = result
                 self._oldest_first.append(request_id)
         for _ in range(len(self._oldest_first) - REMEMBERED_REQUESTS):
-            self._request_ids.remove(self._oldest_first.popleft())
+            del self._results[self._oldest_first.popleft()]
+        return results
 
     def copy(self) -> StoreCopy:
         """Return the arguments for an equal Store. Later commands do not change them."""
         return self.values.copy(), list(self._oldest_first)
+
+
+class StoreCalls(ABC):
+    """The calls of this state machine. `Node` inherits them, and supplies `write` and `read`."""
+
+    @abstractmethod
+    def write(self, command: Command, size: int, *, is_repeatable: bool) -> Awaitable[Result]:
+        """Return the result of a command of `size` bytes. One that `is_repeatable` may reach `apply` twice."""
+
+    @abstractmethod
+    def read(self) -> Awaitable[Store]:
+        """Return the state, once it has every write that ended before this call began."""
+
+    async def put(self, key: bytes, value: bytes, request_id: bytes = b"") -> None:
+        """Set a key, and return once that is applied. A retry with the same `request_id` is applied only once."""
+        command = make_command(key, value, request_id)
+        await self.write(command, len(key) + len(value) + len(request_id), is_repeatable=request_id != b"")
+
+    async def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key. The read is linearizable."""
+        store = await self.read()
+        return store.values.get(key)

@@ -63,6 +63,8 @@ class Cluster:
             point, text = "orderly stops", "has exited"
         else:
             point, text = "kills", "is killed"
+            if node.has_deferred_write:
+                report.count("kills before a deferred write")
         report.count(point)
         report.note(Kind.CRASH, id, text)
         node.disk.copy_at_death()

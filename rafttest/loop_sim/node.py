@@ -53,6 +53,7 @@ class NodeProcess:
         self.raw: RawNode | None = None
         self.view_core: Callable[[], CoreView] = lambda: CoreView(0, 0)
         self.has_transport = False
+        self.has_deferred_write = False
         self.applied = 0
         self.last_warning = ""
         self._empty_states = empty_states

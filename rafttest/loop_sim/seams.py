@@ -49,6 +49,12 @@ def _open_log_file(node: NodeProcess, real: Any, file: LogFile, create: bool) ->
 
 def _commit(node: NodeProcess, real: Any, file: LogFile, records: Any, **options: Any) -> None:
     node.commit(partial(real, file, records, **options), sync=options["sync"])
+    node.has_deferred_write = False
+
+
+def _defer(node: NodeProcess, real: Any, *arguments: Any) -> None:
+    real(*arguments)
+    node.has_deferred_write = True
 
 
 def _needs_snapshot(node: NodeProcess, real: Any, storage: SqliteStorage, *arguments: Any, **options: Any) -> Any:
@@ -99,6 +105,7 @@ SEAMS: Final = (
     (RawNode, "__init__", _create_raw_node),
     (LogFile, "open", _open_log_file),
     (LogFile, "_commit", _commit),
+    (LogFile, "defer", _defer),
     (SqliteStorage, "needs_snapshot", _needs_snapshot),
     (SqliteStorage, "keep_snapshot", _keep_snapshot),
     (Transport, "__init__", _create_transport),

@@ -146,7 +146,9 @@ def test_without_a_quorum_a_request_says_whether_it_may_still_happen(tmp_path, m
 
     async def scenario():
         async with served({1: cluster[1]}, tmp_path / "1") as (node, request):
-            await node.add_member(2, cluster[2])  # It votes at once, and does not run yet.
+            await node.add_member(2, cluster[2])
+            async with running_node(2, cluster, tmp_path / "2", join=True):
+                await until(lambda: not node.learners)
             with monkeypatch.context() as patch:
                 patch.setattr(pending, "TIMEOUT_SECONDS", 0.2)
                 status, body = await request("PUT", "/accepted", b"late")

@@ -20,6 +20,7 @@ import pytest
 from interpreted import INTERPRETED_PYTHON
 from loop_programs import OwnIo, Tutorial
 
+from examples.own_loop.test_simulation import Simulated
 from pyraft.io import SqliteStorage
 from rafttest.loop_sim import run
 from rafttest.loop_sim.seams import SEAMS
@@ -173,7 +174,7 @@ def test_each_seam_is_used(monkeypatch):
 
     seams = [(owner, name, counted((owner, name), wrapper)) for owner, name, wrapper in SEAMS]
     monkeypatch.setattr("rafttest.loop_sim.seams.SEAMS", seams)
-    assert run(1, program=Tutorial(), seconds=1)
+    assert run(1, program=Simulated(), seconds=1)
     assert used == {(owner, name) for owner, name, _ in SEAMS}
 
 

@@ -38,7 +38,7 @@ NOT_DRAWN = {
 }
 
 NOT_CALLED = {
-    "applied_state": "the simulator of own loops calls it; tests/io/test_own_loop_simulation.py",
+    "applied_state": "rafttest.loop_sim calls it",
     "from_state": "the recorder's; tests/core/test_core_state.py",
     "bootstrap": "every founding member begins from a snapshot; tests/core/test_start.py",
 }
