@@ -56,6 +56,7 @@ _SWITCHES: Final = (
     "recheck_reads",
     "retry_auto_leave",
     "back_off_retries",
+    "retry_transfer",
 )
 
 
@@ -284,6 +285,12 @@ class Config:
     snapshot that does not list its receiver is resent in a tight loop.
     """
 
+    retry_transfer: bool = True
+    """During a leadership transfer, the leader repeats its order to campaign (MsgTimeoutNow) when the target answers a
+    heartbeat. etcd does not. If the order is lost, or arrives before the target has applied a membership change, the
+    transfer then fails, and the leader drops all proposals for an election timeout.
+    """
+
     def __post_init__(self) -> None:
         self._check_types()
         if self.id == 0:
@@ -428,6 +435,7 @@ class Config:
             recheck_reads=False,
             retry_auto_leave=False,
             back_off_retries=False,
+            retry_transfer=False,
             random=random if random is not None else Random(),
             logger=logger if logger is not None else logging.getLogger("pyraft"),
             trace_logger=trace_logger,

@@ -167,8 +167,9 @@ def _renamed_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
 
 
 def _unpickle_config(config: Config, values: list[object]) -> None:
-    """A pickle has the values in the order of the fields. One of 0.4 lacks `back_off_retries`, which is then off."""
-    object.__setattr__(config, "back_off_retries", False)
+    """A pickle has the values in the order of the fields. The switches that its release lacks are off."""
+    for name in ("back_off_retries", "retry_transfer"):
+        object.__setattr__(config, name, False)
     for field, value in zip(fields(Config), values, strict=False):
         object.__setattr__(config, field.name, value)
 

@@ -44,7 +44,7 @@ MAX_ELECTION_TICK: Final = 1 << 20
 COLLABORATORS: Final = ("storage", "random", "logger", "trace_logger")
 """The fields of a Config that are no data."""
 
-ADDED_SWITCHES: Final = ("commit_in_votes", "back_off_retries")
+ADDED_SWITCHES: Final = ("commit_in_votes", "back_off_retries", "retry_transfer")
 """Switches of Config that came after release 1069777. They are off where a recording does not name them."""
 
 

@@ -203,6 +203,7 @@ def test_the_defaults_are_safe() -> None:
             config.strict_pre_votes,
             config.commit_in_votes,
             config.back_off_retries,
+            config.retry_transfer,
             config.abort_reads_on_step_down,
         ]
     )

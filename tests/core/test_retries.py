@@ -104,11 +104,12 @@ def test_every_answer_confirms_its_read():
         assert len(node.read_states) == number
 
 
-def test_a_config_that_was_pickled_without_the_option_has_it_off():
+@pytest.mark.parametrize("lacking", [["back_off_retries", "retry_transfer"], ["retry_transfer"]], ids=["0.4", "0.5"])
+def test_a_config_that_was_pickled_without_the_option_has_it_off(lacking):
     config = leader().config
     loaded = Config.__new__(Config)
-    loaded.__setstate__([getattr(config, field.name) for field in fields(Config) if field.name != "back_off_retries"])
-    assert loaded == replace(config, back_off_retries=False)
+    loaded.__setstate__([getattr(config, field.name) for field in fields(Config) if field.name not in lacking])
+    assert loaded == replace(config, **dict.fromkeys(lacking, False))
     assert pickle.loads(pickle.dumps(config)).back_off_retries
 
 

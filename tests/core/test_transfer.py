@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 from harness import (
     Cluster,
@@ -18,7 +20,7 @@ from harness import (
     vote_for,
 )
 
-from pyraft import DropReason, ProposalDroppedError, Role, TransferRefusal
+from pyraft import DropReason, ProposalDroppedError, ReadOnlyOption, Role, TransferRefusal
 from raftpb.enums import MSG_APP, MSG_TIMEOUT_NOW, MSG_TRANSFER_LEADER
 from raftpb.message import ConfState, Message
 
@@ -73,6 +75,67 @@ def test_each_acknowledgement_of_the_whole_log_invites_anew() -> None:
     node.settle()
     node.raw.report_unreachable(2)
     assert [m.type for m in node.step(acked(1, 1))] == [MSG_TIMEOUT_NOW]
+
+
+@pytest.mark.parametrize("retry", [True, False])
+def test_a_transfer_directly_after_the_promotion_of_its_target(retry: bool) -> None:
+    cluster = Cluster(learners=(4,), retry_transfer=retry)
+    first = cluster.elect(1)
+    first.raw.propose_conf_change(change("v4"))
+    cluster.work()
+    while 4 not in first.raw.status().config.voters:
+        cluster.deliver()
+        cluster.work()
+    assert first.raw.transfer_leader(4) is None
+    cluster.settle()
+    assert cluster[4].raw.status().anomalies.ignored_timeout_now == 1
+    cluster.tick()
+    assert cluster.leader().id == (4 if retry else 1)
+
+
+def test_only_a_target_with_the_whole_log_is_invited_at_its_heartbeat_answer() -> None:
+    node = ready_leader()
+    assert node.step(beat_back(1)) == []
+    node.raw.propose(b"x")
+    node.raw.transfer_leader(2)
+    node.step(acked(2, 1, from_=3))
+    assert of_type(node.step(beat_back(1), beat_back(1, from_=3)), MSG_TIMEOUT_NOW) == []
+    node.step(acked(2, 1))
+    assert node.step(beat_back(1), beat_back(1, from_=3)) == [Message(MSG_TIMEOUT_NOW, 2, 1, 1)]
+
+
+def test_many_heartbeat_answers_in_one_tick_repeat_few_invitations() -> None:
+    node = ready_leader()
+    node.raw.transfer_leader(2)
+    node.settle()
+    assert len(node.step(*[beat_back(1)] * 100)) == 7
+
+
+def test_heartbeats_renew_no_lease_once_an_invitation_has_left() -> None:
+    cluster = Cluster(
+        check_quorum=True, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased, lease_survives_restart=False
+    )
+    first = cluster[1]
+    first.raw.campaign()
+    cluster.tick(2)
+    cluster.loses = lambda m: m.type is MSG_TIMEOUT_NOW
+    assert first.raw.transfer_leader(2) is None
+    cluster.tick(12)
+    assert (first.role, transferring(first)) == (LEADER, 0)
+    first.raw.read_index(b"read")
+    first.settle()
+    assert first.read_states == [], "a late invitation can still elect node 2"
+
+
+def test_a_transfer_that_is_given_up_is_logged_and_not_repeated(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    node = leader(logger=logging.getLogger("pyraft"))
+    follow(node, 2, 3)
+    node.raw.transfer_leader(2)
+    node.tick(10)
+    assert node.step(beat_back(1)) == []
+    node.tick(10)
+    assert caplog.messages.count("1: gives up the transfer of leadership to 2") == 1
 
 
 def test_the_clock_of_the_transfer_starts_with_it() -> None:

@@ -117,9 +117,12 @@ def next_probe_index(log: RaftLog, hint_index: u64, hint_term: u64) -> u64:
 def handle_heartbeat_response(r: Raft, m: Message, progress: Progress) -> None:
     """Send again to a follower that is alive, and count it for the reads that the heartbeat carried."""
     progress.recent_active = True
-    if (progress.match < r.log.last_index() or progress.state is PROBE) and _admit_retry(r, progress):
-        progress.flow_paused = False
-        replication.maybe_send_append(r, progress, True)
+    if progress.match < r.log.last_index() or progress.state is PROBE:
+        if _admit_retry(r, progress):
+            progress.flow_paused = False
+            replication.maybe_send_append(r, progress, True)
+    elif progress.id == r.lead_transferee and r.retry_transfer and _admit_retry(r, progress):
+        transfer.finish(r, progress)
     if m.context:
         reads.handle_confirmation(r, m.from_, position_of(m.context))
 

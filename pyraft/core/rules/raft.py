@@ -68,6 +68,7 @@ class Raft:
         self.recheck_reads = config.recheck_reads
         self.retry_auto_leave = config.retry_auto_leave
         self.back_off_retries = config.back_off_retries
+        self.retry_transfer = config.retry_transfer
         self.random = config.random
         self.logger = config.logger
         self.tracer = None if config.trace_logger is None else StateTracer(config.trace_logger)

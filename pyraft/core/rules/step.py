@@ -108,6 +108,8 @@ def _tick_leader(r: Raft) -> None:
         r.election_elapsed = 0
         if r.check_quorum:
             election.check_quorum(r)
+        if r.lead_transferee != NONE_ID:
+            r.logger.info("%x: gives up the transfer of leadership to %x", r.id, r.lead_transferee)
         r.lead_transferee = NONE_ID
     if r.role is LEADER and r.retry_auto_leave and r.tracker.config.auto_leave and r.lead_transferee == NONE_ID:
         proposals.leave_joint(r)  # the first attempt may have been dropped

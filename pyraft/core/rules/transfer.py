@@ -49,7 +49,11 @@ def forward_request(r: Raft, target: u64) -> TransferRefusal | None:
 
 
 def finish(r: Raft, progress: Progress) -> None:
-    """Invite the target to campaign once it has the whole log, at each acknowledgement anew: one may get lost."""
+    """Invite the target to campaign once it has the whole log.
+
+    An invitation may get lost, or arrive before the target has applied a membership change. So it is repeated at each
+    acknowledgement, and with `Config.retry_transfer` at the target's heartbeat answers.
+    """
     if progress.match == r.log.last_index():
         _send_timeout_now(r, progress.id)
 

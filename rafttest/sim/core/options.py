@@ -159,9 +159,9 @@ class Options:
     """Knob of safety that is off, see `KNOBS_OFF`; empty: none."""
     skip_bcast_commit: bool
     older_nodes: tuple[int, ...] = ()
-    """Nodes without `commit_in_votes` and `back_off_retries` until faults end, like those of the reference."""
+    """Nodes without `commit_in_votes`, `back_off_retries` and `retry_transfer` until faults end, as in etcd."""
     commit_in_votes: bool = True
-    """False: no node has either, also after the faults. No seed draws that, since the cluster may then stall."""
+    """False: no node has these, also after the faults. No seed draws that, since the cluster may then stall."""
     applies_in_parts: bool = False
     """The apply thread stops within its work, and goes on later, as `DrivenNode.stop_applying_at` has it."""
     stalls: bool = False
@@ -255,6 +255,7 @@ def config_of(
         strict_pre_votes=o.strict_pre_votes,
         commit_in_votes=is_current,
         back_off_retries=is_current,
+        retry_transfer=is_current,
         abort_reads_on_step_down=o.abort_reads_on_step_down,
         random=random,
         logger=NullLogger(),

@@ -61,6 +61,7 @@ class Knobs(TypedDict, total=False):
     back_off_retries: bool
     recheck_reads: bool
     retry_auto_leave: bool
+    retry_transfer: bool
 
 
 class _Exactly(Random):
