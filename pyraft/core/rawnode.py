@@ -31,6 +31,7 @@ from pyraft.core.errors import (
     StepError,
 )
 from pyraft.core.guard import Guard
+from pyraft.core.memory_storage import MemoryStorage
 from pyraft.core.ready import Ready
 from pyraft.core.ready_builder import ReadyBuilder, acknowledge, build_ready, count_changes, has_ready, note_stored
 from pyraft.core.rules import acks, durability, election, membership, roles, step
@@ -102,6 +103,8 @@ class RawNode:
         self._members: Configuration | None = None
         self._conf_state: ConfState | None = None
         """`_members` as `applied_state` has last returned them."""
+        self._checks_write = isinstance(config.storage, MemoryStorage)
+        """The first write of entries is still to be checked. No other storage is asked: a recording holds its reads."""
         self._guard: Guard = Guard(self._raft)
         if state is None:
             note_stored(self._raft.stored, self._builder)
@@ -169,11 +172,25 @@ class RawNode:
             raise MisuseError("advance() without a Ready; call ready() first")
         self._guard.is_closed = True
         try:
+            if self._checks_write and self._builder.appended_index != 0:
+                self._check_first_write(self._builder.appended_term, self._builder.appended_index)
             acknowledge(self._raft, self._builder)
         except BaseException as error:
             self._guard.fail(error)
             raise
         self._guard.is_closed = False
+
+    def _check_first_write(self, term: u64, index: u64) -> None:
+        """Warn if the storage lacks the last entry of a write that the application has confirmed."""
+        self._checks_write = False
+        r = self._raft
+        if index >= r.log.reader.first_index() and r.log.reader.term_or_unknown(index) != term:
+            r.logger.warning(
+                "%x: entry %d is confirmed as saved, but is not in Config.storage. Pass the entries of every Ready to "
+                "MemoryStorage.append(), also if you write them to a log of your own; the node reads them back",
+                r.id,
+                index,
+            )
 
     # -- time and messages
 
@@ -298,6 +315,8 @@ class RawNode:
         if m.term > r.term:
             r.anomalies.ignored_storage_answers += 1
         elif 0 < m.index < unstable.offset_in_progress:
+            if self._checks_write and m.term == r.term and r.log.matches(m.log_term, m.index):  # else it was replaced
+                self._check_first_write(m.log_term, m.index)
             durability.handle_appended(r, m.term, m.log_term, m.index)
         if m.snapshot is not None:
             if m.snapshot.metadata.index <= r.log.committed:

@@ -1,9 +1,22 @@
-"""What a node says about two mistakes that would otherwise pass in silence."""
+"""What a node says about mistakes that would otherwise pass in silence."""
+
+import logging
 
 import pytest
+from harness import heartbeat, host, log_of, snapshot_message
 
 from pyraft import Config, DropReason, MemoryStorage, Peer, ProposalDroppedError, RawNode, ReadDroppedError
-from raftpb import ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2
+from raftpb import (
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeType,
+    ConfChangeV2,
+    ConfState,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+)
 
 ADD = ConfChangeType.ConfChangeAddNode
 
@@ -44,3 +57,52 @@ def test_a_change_without_a_node_is_proposed_with_a_warning(change, warns, caplo
     node.propose_conf_change(change)
     assert node.status().last_index == last + 1
     assert ("node_id 0" in caplog.text) is warns
+
+
+LOGGER = logging.getLogger("pyraft")
+UNSAVED = "is not in Config.storage"
+
+
+@pytest.mark.parametrize("async_storage_writes", [False, True])
+@pytest.mark.parametrize("terms", [(), (1, 1)], ids=["empty log", "old entries at these indexes"])
+def test_entries_that_are_not_in_the_memory_storage_are_reported_once(caplog, terms, async_storage_writes):
+    node = host(terms, logger=LOGGER, async_storage_writes=async_storage_writes)
+    node.persist = lambda *_: None
+    node.step(heartbeat(2))
+    assert UNSAVED not in caplog.text
+    node.step(appending(2, [2]))
+    assert caplog.text.count(UNSAVED) == 1
+    node.step(appending(3, [3]))
+    assert caplog.text.count(UNSAVED) == 1
+
+
+def appending(term, terms):
+    return Message(MessageType.MsgApp, 1, 2, term, entries=log_of(terms))
+
+
+@pytest.mark.parametrize("async_storage_writes", [False, True])
+@pytest.mark.parametrize("meanwhile", ["more entries", "other entries", "snapshot"])
+def test_what_arrives_during_the_first_write_is_not_reported(caplog, meanwhile, async_storage_writes):
+    node = host(logger=LOGGER, async_storage_writes=async_storage_writes)
+    node.raw.step(appending(2, [2, 2]))
+    node.begin()
+    snapshot = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 2))
+    messages = {"more entries": appending(2, [2] * 3), "other entries": appending(3, [3])}
+    node.raw.step(messages.get(meanwhile) or snapshot_message(2, snapshot))
+    if async_storage_writes:  # The thread does both writes before the node hears of the first.
+        node.begin()
+        for write in node.append_work:
+            node.persist(write.entries, None, write.snapshot)
+        node.persist = lambda *_: None
+    node.settle()
+    assert UNSAVED not in caplog.text
+
+
+def test_entries_that_are_compacted_before_advance_are_not_reported(caplog):
+    storage = MemoryStorage()
+    node = RawNode(Config(id=1, storage=storage))
+    node.bootstrap([Peer(1)])
+    storage.append(node.ready().entries)
+    storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 5, 1)))
+    node.advance()
+    assert UNSAVED not in caplog.text
