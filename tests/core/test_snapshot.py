@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 from harness import (
     Cluster,
@@ -338,7 +340,7 @@ class SlowHost(Host):
 
     def __init__(self, storage: SlowStorage | None = None) -> None:
         self.slow = storage or SlowStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))
-        super().__init__(config_of(1, self.slow, applied=5))
+        super().__init__(config_of(1, self.slow, applied=5, logger=logging.getLogger("pyraft")))
         self.storage.compact(3)
         elect(self)
         self.step(acked(6, 2, from_=3))
@@ -346,6 +348,39 @@ class SlowHost(Host):
     @property
     def storage(self) -> MemoryStorage:
         return self.slow.memory
+
+
+def answer_heartbeats(node: Host, ticks: int, ids: tuple[int, ...] = (2, 3)) -> None:
+    for _ in range(ticks):
+        node.tick()
+        node.step(*[beat_back(2, from_=id) for id in ids])
+
+
+def test_a_snapshot_that_stays_unavailable_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
+    node = SlowHost()
+    node.step(rejected(5, 2, (0, 1)), *[beat_back(2)] * 1000)
+    answer_heartbeats(node, 99)
+    assert "cannot catch up" not in caplog.text
+    answer_heartbeats(node, 300)
+    assert caplog.text.count("1: 2 cannot catch up: snapshot() has raised SnapshotUnavailableError") == 1
+
+
+@pytest.mark.parametrize("between", ["a snapshot", "the follower is away"])
+def test_short_waits_for_a_snapshot_do_not_add_up(caplog: pytest.LogCaptureFixture, between: str) -> None:
+    node = SlowHost()
+    node.step(rejected(5, 2, (0, 1)))
+    answer_heartbeats(node, 60)
+    if between == "a snapshot":
+        node.slow.made = snapshot(5, 1, ConfState((1, 2, 3)))
+        assert only(node.step(beat_back(2))).type is MSG_SNAP
+        node.raw.report_snapshot(2, SnapshotStatus.SnapshotFailure)
+        node.slow.made = None
+    else:
+        answer_heartbeats(node, 60, ids=(3,))
+    answer_heartbeats(node, 60)
+    assert "cannot catch up" not in caplog.text
+    answer_heartbeats(node, 60)
+    assert "cannot catch up" in caplog.text
 
 
 def test_a_snapshot_that_is_being_made_is_asked_for_again() -> None:

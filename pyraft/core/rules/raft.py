@@ -22,6 +22,7 @@ from pyraft.core.log_reader import reader_of
 from pyraft.core.quota import UncommittedQuota
 from pyraft.core.read_queue import PendingRead, ReadQueue
 from pyraft.core.ready import AbortedRead, ReadState, RefusedConfChange
+from pyraft.core.snapshot_wait import SnapshotWait
 from pyraft.core.state_trace import StateTracer
 from pyraft.core.tracker.configuration import Configuration
 from pyraft.core.tracker.tracker import ProgressTracker
@@ -131,6 +132,7 @@ class Raft:
         self.pending_conf_index: u64 = 0
         """A membership change may be proposed only once this index is applied."""
         self.quota = UncommittedQuota(_or_unlimited(config.max_uncommitted_entries_size))
+        self.snapshot_wait = SnapshotWait()
         self.reads = ReadQueue()
         self.postponed_reads: list[PendingRead] = []
         """Reads that arrived before the first commit of the term."""

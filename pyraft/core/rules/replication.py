@@ -9,6 +9,7 @@ from pyraft.core.errors import StorageError
 from pyraft.core.log_reader import UNKNOWN
 from pyraft.core.read_queue import context_of
 from pyraft.core.rules.raft import Raft
+from pyraft.core.snapshot_wait import PATIENCE
 from pyraft.core.tracker.progress import REPLICATE, Progress
 from pyraft.core.types import MAX_ENTRY_OVERHEAD, payload_size, u64
 from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP
@@ -111,8 +112,17 @@ def _maybe_send_snapshot(r: Raft, progress: Progress) -> bool:
         return False
     snapshot = r.log.snapshot()
     if snapshot is None:
-        r.logger.debug("%x: no snapshot for %x yet, it is being made", r.id, progress.id)
+        if r.snapshot_wait.becomes_long(r.ticks, r.election_timeout):
+            r.logger.warning(
+                "%x: %x cannot catch up: snapshot() has raised SnapshotUnavailableError for %d election timeouts",
+                r.id,
+                progress.id,
+                PATIENCE,
+            )
+        else:
+            r.logger.debug("%x: no snapshot for %x yet, it is being made", r.id, progress.id)
         return False
+    r.snapshot_wait.end()
     if snapshot.is_empty():
         raise StorageError(
             f"entry {progress.next - 1} is gone, yet snapshot() is empty; keep a snapshot that covers what is compacted"
