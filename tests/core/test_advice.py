@@ -106,3 +106,14 @@ def test_entries_that_are_compacted_before_advance_are_not_reported(caplog):
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 5, 1)))
     node.advance()
     assert UNSAVED not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("promise_lease", "reason"), [(False, "leader 2 was heard recently"), (True, "a lease may be running")]
+)
+def test_an_ignored_vote_request_names_a_lease_only_if_there_may_be_one(caplog, promise_lease, reason):
+    caplog.set_level(logging.INFO)
+    node = host(logger=LOGGER, promise_lease=promise_lease)
+    node.step(heartbeat(2))
+    assert node.step(Message(MessageType.MsgVote, 1, 3, 3)) == []
+    assert caplog.messages[-1] == f"1: ignores MsgVote from 3: {reason}"

@@ -50,7 +50,10 @@ def step(r: Raft, m: Message) -> None:
 
 def _step_vote_request(r: Raft, m: Message) -> None:
     if election.refuses_by_lease(r, m):
-        r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, m.type, m.from_)
+        if r.promise.is_running():
+            r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, m.type, m.from_)
+        else:
+            r.logger.info("%x: ignores %s from %x: leader %x was heard recently", r.id, m.type, m.from_, r.leader)
         return
     election.learn_commit(r, m)
     if _passes_term_gate(r, m):
