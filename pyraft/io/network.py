@@ -17,7 +17,7 @@ from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles, explain
 from pyraft.io.hello import Hello, read_hello
-from pyraft.io.initial_members import InitialMembers
+from pyraft.io.initial_members import InitialMembers, OwnMembers
 from pyraft.io.link import Link
 from pyraft.io.pieces import Assembly
 from raftpb import DecodeError, Message, MessageType, decode_message
@@ -59,7 +59,7 @@ class Network:
         self._deliver = deliver
         self._report = report
         self._meet = meet
-        self._initial_members = initial_members
+        self._initial_members = OwnMembers(initial_members)
         self._streams = TcpStreams(tls, limits, log=self.log)
         self._connections: dict[Connection, None] = {}
         self._accepted: dict[int, Connection] = {}
@@ -191,12 +191,12 @@ class Network:
     def _attach(self, link: Link, connection: Connection, peer: Hello) -> None:
         link.attach(connection, peer)
         self._meet(peer)
-        members = self._initial_members()
+        members = self._initial_members.get()
         if members.ids:
             connection.write(encode_frame(Kind.PING, members.encode()))
 
     def _compare_initial_members(self, id: int, theirs: InitialMembers) -> None:
-        ours = self._initial_members()
+        ours = self._initial_members.get()
         if ours.contradicts(theirs):
             text = (
                 f"node {id} has the initial members {sorted(theirs.ids)}, but this node has {sorted(ours.ids)}, so "
