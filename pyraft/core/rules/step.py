@@ -50,7 +50,10 @@ def step(r: Raft, m: Message) -> None:
 
 def _step_vote_request(r: Raft, m: Message) -> None:
     if election.refuses_by_lease(r, m):
-        r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, m.type, m.from_)
+        if r.promise.is_running():
+            r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, m.type, m.from_)
+        else:
+            r.logger.info("%x: ignores %s from %x: leader %x was heard recently", r.id, m.type, m.from_, r.leader)
         return
     election.learn_commit(r, m)
     if _passes_term_gate(r, m):
@@ -108,6 +111,8 @@ def _tick_leader(r: Raft) -> None:
         r.election_elapsed = 0
         if r.check_quorum:
             election.check_quorum(r)
+        if r.lead_transferee != NONE_ID:
+            r.logger.info("%x: gives up the transfer of leadership to %x", r.id, r.lead_transferee)
         r.lead_transferee = NONE_ID
     if r.role is LEADER and r.retry_auto_leave and r.tracker.config.auto_leave and r.lead_transferee == NONE_ID:
         proposals.leave_joint(r)  # the first attempt may have been dropped
