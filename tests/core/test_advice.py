@@ -87,7 +87,7 @@ def test_what_arrives_during_the_first_write_is_not_reported(caplog, meanwhile, 
     node.raw.step(appending(2, [2, 2]))
     node.begin()
     snapshot = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 2))
-    messages = {"more entries": appending(2, [2] * 3), "other entries": appending(3, [3])}
+    messages = {"more entries": appending(2, [2] * 3), "other entries": appending(3, [3, 3])}
     node.raw.step(messages.get(meanwhile) or snapshot_message(2, snapshot))
     if async_storage_writes:  # The thread does both writes before the node hears of the first.
         node.begin()
