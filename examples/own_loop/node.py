@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -18,6 +19,8 @@ from raftpb import ConfChange, ConfChangeType, Entry, EntryType, Snapshot, decod
 from .members import ChangeRefusedError, Members, check_id, parse_address
 from .pending import TAG_BYTES, TIMEOUT_SECONDS, Batcher, Repeat, Requests, UnavailableError
 from .store import Command, Result, Store, StoreCalls, StoreCopy
+
+logger = logging.getLogger(__name__)
 
 TICK_SECONDS: Final = 0.1
 _CAUGHT_UP_SECONDS: Final = 0.25
@@ -109,6 +112,7 @@ class Node(StoreCalls):
         else:
             # A late repeat of an addition makes a voter a learner again. It is then promoted once more.
             self.learners = self.raft.apply_conf_change(change).learners
+            logger.info("the members are %s, and the learners %s", sorted(members.addresses), list(self.learners))
             self._set_members(members)
             self._requests.finish(tag)
 

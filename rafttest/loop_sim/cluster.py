@@ -15,6 +15,7 @@ from rafttest.loop_sim.program import Place
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.view.timeline import Kind
 from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.process import Process
 
 _FIRST_PORT: Final = 7100
 _MOST_CANCELLATIONS: Final = 20
@@ -35,6 +36,8 @@ class Cluster:
     def __init__(self, sim: Simulation, home: Path) -> None:
         self.machines: dict[int, VirtualMachine] = {}
         self.running: dict[int, NodeProcess] = {}
+        self.processes: dict[Process | None, NodeProcess] = {}
+        """Every process that has ever run."""
         self._sim = sim
         self._home = home
         self._empty_states: list[Any] = []
@@ -52,7 +55,8 @@ class Cluster:
         size = self._sim.options.size
         peers = {peer: address_of(peer) for peer in range(1, max(id, size) + 1)}
         place = Place(id, peers, disk.directory, joins=id > size, is_first_start=is_first_start)
-        self.running[id] = NodeProcess(self._sim, self.machines[id].start(), place, disk, self._empty_states)
+        process = self.machines[id].start()
+        self.running[id] = self.processes[process] = NodeProcess(self._sim, process, place, disk, self._empty_states)
         self._sim.report.note(Kind.START, id, "starts")
 
     def _on_death(self, id: int) -> None:
@@ -94,16 +98,16 @@ class Cluster:
         """After the verdict, run the `finally` blocks of all processes, and close their logs."""
         sim = self._sim
         sim.report.end()
-        for node in sim.nodes.values():
+        for node in self.processes.values():
             node.process.is_alive = False
         asyncio._set_running_loop(sim.loop)
         try:
-            for node in sim.nodes.values():
+            for node in self.processes.values():
                 for task in reversed(sim.loop.tasks_of(node.process)):
                     node.process.context.copy().run(_cancel_now, task)
         finally:
             sim.loop.end()
-            for node in sim.nodes.values():
+            for node in self.processes.values():
                 node.disk.close_files()
 
 

@@ -63,7 +63,6 @@ class NodeProcess:
         """What the storage held before the first transaction that is not synced yet."""
         self._moment, self._steps_before_moment = 0.0, 0
         self._stop_requested: asyncio.Future[None] | None = None
-        sim.nodes[process] = self
         process.before_step = self._before_step
         self._main = self.start_task(self._run())
 
@@ -198,9 +197,9 @@ class NodeProcess:
 
     def _before_step(self) -> None:
         sim = self.sim
-        if sim.directory_of is not self:
+        if sim.last_process is not self.process:
             os.chdir(self.place.directory)
-            sim.directory_of = self
+            sim.last_process = self.process
         if self._moment != sim.loop.now:
             self._moment, self._steps_before_moment = sim.loop.now, self.process.steps
         elif self.process.steps > self._steps_before_moment + _MOST_STEPS:

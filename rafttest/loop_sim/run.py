@@ -23,9 +23,9 @@ from rafttest.loop_sim.options import SECONDS, SIZE, LoopSeed, Options
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.scenario import Scenario
-from rafttest.loop_sim.seams import watched_pyraft
+from rafttest.loop_sim.seams import watch_pyraft
 from rafttest.loop_sim.simulation import Simulation
-from rafttest.loop_sim.stdlib import virtual_stdlib
+from rafttest.loop_sim.stdlib import Patches, replace_stdlib
 from rafttest.loop_sim.timeline import Drawing
 from rafttest.seeds.violation import Violation
 from rafttest.view.page import page
@@ -147,7 +147,9 @@ def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) 
         sim = Simulation(options, program)
         cluster = Cluster(sim, home)
         drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
-        with virtual_stdlib(sim), watched_pyraft(sim):
+        with Patches(cluster.processes) as patches:
+            replace_stdlib(patches, sim)
+            watch_pyraft(patches)
             try:
                 _play(sim, cluster)
                 html = "" if drawing is None else page(drawing.finish())
@@ -155,7 +157,7 @@ def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) 
             finally:
                 with _quiet_finalizers():
                     cluster.unwind()
-                    sim.nodes.clear()
+                    cluster.processes.clear()
                     del cluster, drawing, sim
                     gc.collect(0)  # The collector was off, so all objects of the run are in the youngest generation.
     return result, html
@@ -166,7 +168,7 @@ def _play(sim: Simulation, cluster: Cluster) -> None:
     try:
         sim.loop.run_until_complete(sim.ended)
     except SystemExit as error:  # from a task or a callback of the program
-        sim.report.fail_by_exception(error, WORLD if sim.directory_of is None else sim.directory_of.id)
+        sim.report.fail_by_exception(error, WORLD if sim.last_process is None else sim.last_process.machine)
 
 
 def _result(sim: Simulation, keeps_all: bool) -> Result:

@@ -141,7 +141,7 @@ class Scenario:
 
     def _note_gaps(self) -> None:
         program, report = self._sim.program, self._sim.report
-        nodes = self._sim.nodes.values()
+        nodes = self._cluster.processes.values()
         has_transport = any(node.has_transport for node in nodes)
         gaps = {
             "The nodes' states were not compared, because Program.state gave none.": not report.counts[

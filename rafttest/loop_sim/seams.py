@@ -7,8 +7,6 @@ Compiled code would bypass a wrapper, so only methods that interpreted code call
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -24,8 +22,7 @@ from raftpb import Message
 from rafttest.loop_sim.event_loop import NO_TLS
 from rafttest.loop_sim.network import resolve
 from rafttest.loop_sim.node import CoreView, NodeProcess
-from rafttest.loop_sim.simulation import Simulation
-from rafttest.loop_sim.stdlib import substitute
+from rafttest.loop_sim.stdlib import Patches
 
 
 def _create_config(node: NodeProcess, real: Any, config: Config) -> None:
@@ -117,10 +114,7 @@ SEAMS: Final = (
 )
 
 
-@contextmanager
-def watched_pyraft(sim: Simulation) -> Iterator[None]:
-    """Wrap the seams for the duration of the block."""
-    with ExitStack() as stack:
-        for owner, name, wrapper in SEAMS:
-            substitute(stack, sim, owner, name, wrapper)
-        yield
+def watch_pyraft(patches: Patches) -> None:
+    """Wrap the seams."""
+    for owner, name, wrapper in SEAMS:
+        patches.substitute(owner, name, wrapper)

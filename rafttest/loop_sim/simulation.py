@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rafttest.loop_sim.checker import Checker
 from rafttest.loop_sim.event_loop import ProgramLoop
@@ -16,9 +16,6 @@ from rafttest.loop_sim.program import Program, defines
 from rafttest.loop_sim.report import Report
 from rafttest.view.timeline import WORLD
 from rafttest.virtual.process import Process
-
-if TYPE_CHECKING:
-    from rafttest.loop_sim.node import NodeProcess
 
 _QUICK_JOB_SECONDS: Final = 0.002
 
@@ -31,9 +28,7 @@ class Simulation:
         self.program = program
         self.random = Random(f"{options.seed} events")
         self.has_faults = True
-        self.nodes: dict[Process | None, NodeProcess] = {}
-        """Every process that has ever run."""
-        self.directory_of: NodeProcess | None = None
+        self.last_process: Process | None = None
         """The process that has taken the last step. Its directory is the working directory."""
         self.lagging: set[int] = set()
         """The nodes whose appends are lost."""

@@ -17,8 +17,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
 from unittest.mock import patch
@@ -26,7 +26,7 @@ from unittest.mock import patch
 from rafttest.loop_sim.event_loop import REPLACE_IT, USE_STREAMS
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.simulation import Simulation
-from rafttest.virtual.process import PROCESS
+from rafttest.virtual.process import PROCESS, Process
 
 Substitute = Callable[..., Any]
 """Takes the calling node, the real function, and the arguments of the call."""
@@ -46,48 +46,52 @@ _REFUSED: Final = (
 )
 
 
-def substitute(stack: ExitStack, sim: Simulation, owner: object, name: str, replacement: Substitute) -> None:
-    """Send the calls of `owner.name` that come from a simulated process to `replacement`, until `stack` is closed."""
-    real, nodes = getattr(owner, name), sim.nodes
+class Patches(ExitStack):
+    """Replaces functions for the simulated `processes`, until the block ends."""
 
-    def call(*arguments: Any, **options: Any) -> Any:
-        node = nodes.get(PROCESS.get())
-        return real(*arguments, **options) if node is None else replacement(node, real, *arguments, **options)
+    def __init__(self, processes: Mapping[Process | None, NodeProcess]) -> None:
+        super().__init__()
+        self._processes = processes
 
-    stack.enter_context(patch.object(owner, name, call))
+    def substitute(self, owner: object, name: str, replacement: Substitute) -> None:
+        """Send the calls of `owner.name` that come from a simulated process to `replacement`."""
+        real, processes = getattr(owner, name), self._processes
+
+        def call(*arguments: Any, **options: Any) -> Any:
+            node = processes.get(PROCESS.get())
+            return real(*arguments, **options) if node is None else replacement(node, real, *arguments, **options)
+
+        self.enter_context(patch.object(owner, name, call))
 
 
-@contextmanager
-def virtual_stdlib(sim: Simulation) -> Iterator[None]:
-    """Replace the standard library's sources of nondeterminism for the duration of the block."""
-    with ExitStack() as stack:
-        _seed_random_numbers(stack, sim)
-        _replace_clocks(stack, sim)
-        _contain_process(stack, sim)
-        _capture_logs(stack, sim)
-        for owner, name, action, advice in _REFUSED:
-            substitute(stack, sim, owner, name, partial(_refuse, sim, action, advice))
-        yield
+def replace_stdlib(patches: Patches, sim: Simulation) -> None:
+    """Replace the standard library's sources of nondeterminism."""
+    _seed_random_numbers(patches, sim)
+    _replace_clocks(patches, sim)
+    _contain_process(patches, sim)
+    _capture_logs(patches)
+    for owner, name, action, advice in _REFUSED:
+        patches.substitute(owner, name, partial(_refuse, sim, action, advice))
 
 
 def _refuse(sim: Simulation, action: str, advice: str, *_: object, **__: object) -> None:
     sim.report.refuse(action, advice)
 
 
-def _seed_random_numbers(stack: ExitStack, sim: Simulation) -> None:
+def _seed_random_numbers(patches: Patches, sim: Simulation) -> None:
     entropy = random.Random(f"{sim.options.seed} entropy")
 
     def seed(_: NodeProcess, real: Any, generator: random.Random, a: Any = None, version: int = 2) -> None:
         real(generator, entropy.getrandbits(64) if a is None else a, version)
 
-    stack.callback(random.setstate, random.getstate())
+    patches.callback(random.setstate, random.getstate())
     random.seed(entropy.getrandbits(64))
-    substitute(stack, sim, random.Random, "seed", seed)
+    patches.substitute(random.Random, "seed", seed)
     for owner, name in ((os, "urandom"), (random, "_urandom")):  # SystemRandom and `secrets` use the second.
-        substitute(stack, sim, owner, name, lambda _, __, size: entropy.randbytes(size))
+        patches.substitute(owner, name, lambda _, __, size: entropy.randbytes(size))
 
 
-def _replace_clocks(stack: ExitStack, sim: Simulation) -> None:
+def _replace_clocks(patches: Patches, sim: Simulation) -> None:
     loop = sim.loop
 
     def sleep(_: NodeProcess, __: Any, seconds: float) -> None:
@@ -104,12 +108,12 @@ def _replace_clocks(stack: ExitStack, sim: Simulation) -> None:
         "perf_counter": lambda *_: loop.time(),
     }
     for name, clock in clocks.items():
-        substitute(stack, sim, time, name, clock)
-        substitute(stack, sim, time, f"{name}_ns", partial(in_nanoseconds, clock))
-    substitute(stack, sim, time, "sleep", sleep)
+        patches.substitute(time, name, clock)
+        patches.substitute(time, f"{name}_ns", partial(in_nanoseconds, clock))
+    patches.substitute(time, "sleep", sleep)
 
 
-def _contain_process(stack: ExitStack, sim: Simulation) -> None:
+def _contain_process(patches: Patches, sim: Simulation) -> None:
     """Keep what a node does to its own process from reaching the other nodes and the test runner."""
     loop = sim.loop
 
@@ -122,23 +126,23 @@ def _contain_process(stack: ExitStack, sim: Simulation) -> None:
             loop.add_signal_handler(number, handler, number, None)
         return signal.SIG_DFL
 
-    substitute(stack, sim, asyncio, "all_tasks", lambda node, *_, **__: node.tasks())
-    substitute(stack, sim, signal, "signal", set_handler)
-    substitute(stack, sim, os, "_exit", lambda _, __, status: sys.exit(status))
+    patches.substitute(asyncio, "all_tasks", lambda node, *_, **__: node.tasks())
+    patches.substitute(signal, "signal", set_handler)
+    patches.substitute(os, "_exit", lambda _, __, status: sys.exit(status))
     for name in ("fsync", "fdatasync"):
         if hasattr(os, name):
-            substitute(stack, sim, os, name, lambda node, *_: node.disk.wait_for_sync(node.process))
-    stack.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
+            patches.substitute(os, name, lambda node, *_: node.disk.wait_for_sync(node.process))
+    patches.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
     sys.set_asyncgen_hooks(firstiter=None, finalizer=close_generator)
     # A collection would run finalizers at a moment that the seed does not decide.
     if gc.isenabled():
-        stack.callback(gc.enable)
+        patches.callback(gc.enable)
         gc.disable()
 
 
-def _capture_logs(stack: ExitStack, sim: Simulation) -> None:
+def _capture_logs(patches: Patches) -> None:
     def handle(node: NodeProcess, _: Any, __: logging.Logger, record: logging.LogRecord) -> None:
         node.logged(record)
 
-    substitute(stack, sim, logging.Logger, "callHandlers", handle)
-    substitute(stack, sim, logging, "basicConfig", lambda *_, **__: None)
+    patches.substitute(logging.Logger, "callHandlers", handle)
+    patches.substitute(logging, "basicConfig", lambda *_, **__: None)
