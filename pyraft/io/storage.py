@@ -159,11 +159,13 @@ class SqliteStorage:
             raise StorageMismatchError(problem)
         logger.error("%s", problem)
 
-    def save(self, ready: Ready | LogWrite) -> None:
+    def save(self, ready: Ready | LogWrite, *, defer_commit: bool = False) -> None:
         """Write a Ready's snapshot, entries and hard state in one transaction, and sync it if `must_sync` is true.
 
         Args:
             ready: A `Ready`, or a `LogWrite` from a `ReadyLoop`. For a `LogWrite`, call its `finish` afterwards.
+            defer_commit: Whether a Ready that has only a new commit index is written later: with the next Ready that
+                needs the disk, or by `close`. A kill can then lose that index, as a power failure always can.
 
         Raises:
             StorageError: The write has failed. Stop the node.
@@ -192,10 +194,13 @@ class SqliteStorage:
             _check_promises_kept(self._hard_state, hard_state)
             hard_state = _covering(hard_state, self._snapshot if snapshot is None else snapshot)
             with self._stopping_on_error():
-                if snapshot is None:
-                    self._file.append(hard_state, entries, sync=getattr(ready, "must_sync", True))
-                else:
+                must_sync = getattr(ready, "must_sync", True)
+                if snapshot is not None:
                     self._file.replace(hard_state, snapshot, entries)
+                elif entries or must_sync or not defer_commit:
+                    self._file.append(hard_state, entries, sync=must_sync)
+                else:
+                    self._file.defer(hard_state)
                 with self._reading:
                     if snapshot is not None:
                         self._log = _log_after(snapshot.metadata.index, snapshot.metadata.term)
@@ -203,18 +208,6 @@ class SqliteStorage:
                     self._log.append(entries)
                     self._hard_state = hard_state
         self._file.remove_unused()
-
-    def _save_later(self, ready: Ready) -> None:
-        """Take a Ready that needs no sync and has at most a hard state, and leave that to the next write."""
-        self._check()
-        if ready.hard_state is None:
-            return
-        with self._saving, self._writing:
-            _check_promises_kept(self._hard_state, ready.hard_state)
-            hard_state = _covering(ready.hard_state, self._snapshot)
-            self._file.defer(hard_state)
-            with self._reading:
-                self._hard_state = hard_state
 
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
         """Return True if it is time to make a snapshot. Call it after `advance()` or `ReadyLoop.run()`.

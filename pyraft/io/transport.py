@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, Self
@@ -307,9 +307,7 @@ class Transport:
         if not isinstance(storage, SqliteStorage) or self._raw.config.async_storage_writes:
             raise MisuseError("save_and_send() needs a node with a SqliteStorage, and without async_storage_writes")
         messages = ready.messages
-        save: Callable[[Ready], None] = storage.save
-        if defer_commit and not (ready.must_sync or ready.entries) and ready.snapshot is None:
-            save = storage._save_later
+        save = partial(storage.save, defer_commit=True) if defer_commit else storage.save
         try:
             if defer_commit and any(entry.type is not ENTRY_NORMAL for entry in ready.committed_entries):
                 self._held.flush()  # A change of members may end the connection, or this node's leadership.

@@ -75,7 +75,7 @@ def keep_a_log(trial):
         def handle_readys():
             while node.has_ready():
                 ready = node.ready()
-                trial.call(storage.save, ready)
+                trial.call(storage.save, ready, defer_commit=False)
                 for entry in ready.committed_entries:
                     if entry.type is not EntryType.EntryNormal:
                         node.apply_conf_change(decode_change(entry))
@@ -115,7 +115,7 @@ async def save_and_send(trial):
         node = RawNode(config_of(1, storage))
         node.bootstrap([Peer(1)])
         async with Transport(node, group="g", listen="127.0.0.1:7001") as transport:
-            await trial.call(transport.save_and_send, node.ready(), in_thread=False)
+            await trial.call(transport.save_and_send, node.ready(), in_thread=False, defer_commit=False)
         return storage.last_index()
 
 

@@ -8,7 +8,7 @@ from itertools import count, islice
 from types import SimpleNamespace
 
 import pytest
-import test_failing_commands
+import test_failure_invariants
 import virtual_time
 
 from pyraft.blocks import History, Keyspace, Leases, now
@@ -485,7 +485,7 @@ def test_seeds_cross_the_thresholds_and_restart_from_snapshots(simulate_one, poi
 
 
 def test_each_law_has_a_planted_bug():
-    assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failing_commands.BUGS)} == LAWS.keys()
+    assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failure_invariants.BUGS)} == LAWS.keys()
 
 
 @pytest.mark.long
