@@ -79,6 +79,9 @@ class Service(ServiceParts):
         ```
     """
 
+    settings: Settings | None = None  # on the class too, where `Mock(spec=Service)` looks for it
+    """The settings for the next start, or `None` to read the environment. A running node keeps its own."""
+
     def __init__(self, state: type[State] | None = None, *, settings: Settings | None = None) -> None:
         if settings is not None and not isinstance(settings, Settings):
             raise TypeError(f"settings is a {type(settings).__name__}; expected Settings")
@@ -86,24 +89,13 @@ class Service(ServiceParts):
         cls = self.schema.classes[""]
         for warning in (*check_declarations(cls), *foreseen_losses(cls)):
             logger.warning("%s", warning)
-        self._settings = settings
+        self.settings = settings
         self._attached: WeakKeyDictionary[Node, None] = WeakKeyDictionary()
         """The nodes of this service, in the order of their starts. A test has several."""
         self._node: Node | None = None
         self._process = 0
         """The process that has started the node, or is starting it; 0 if none."""
         super().__init__()
-
-    @property
-    def settings(self) -> Settings | None:
-        """The settings for the next start, or `None` to read the environment. A running node keeps its own."""
-        return self._settings
-
-    @settings.setter
-    def settings(self, settings: Settings | None) -> None:
-        if self._node is not None and settings != self._settings:
-            logger.warning("the settings of a running service were replaced; they take effect at its next start")
-        self._settings = settings
 
     # -- tasks
 

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from functools import cache, wraps
 from typing import ClassVar
+from unittest import mock
 
 import msgspec
 import pytest
@@ -117,7 +118,7 @@ def test_a_task_or_job_that_could_never_run_is_refused():
 
 
 @pytest.mark.slow
-def test_a_running_service_takes_a_job_from_a_thread_and_warns_of_new_settings(tmp_path, caplog):
+def test_a_running_service_takes_a_job_from_a_thread(tmp_path):
     has_run = asyncio.Event()
 
     async def work(_):
@@ -128,10 +129,20 @@ def test_a_running_service_takes_a_job_from_a_thread_and_warns_of_new_settings(t
             await app.kv.set("elected", True)
             await asyncio.to_thread(app.singleton, work)
             await asyncio.wait_for(has_run.wait(), 30)
-            app.settings = None
 
     asyncio.run(test())
-    assert sum("at its next start" in one for one in caplog.messages) == 1
+
+
+def test_a_patch_of_the_settings_is_undone():
+    own, patched = Settings(cluster="shop"), Settings(cluster="test")
+    app = Service(settings=own)
+    with mock.patch.object(app, "settings", patched):
+        assert app.settings is patched
+    assert app.settings is own
+
+
+def test_a_mock_of_a_service_has_settings():
+    assert hasattr(mock.Mock(spec=Service), "settings")
 
 
 def test_tasks_and_jobs_that_come_after_the_start_run_once_where_they_belong():
