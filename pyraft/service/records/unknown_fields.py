@@ -82,7 +82,7 @@ def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, An
     """Return the fields that are stored under another name than `part` has. A new record follows its table."""
     if (source := write.sources.get(part)) is not None:
         names = {**source.part.names, **source.names}
-        if _unknown_names(codec, source):
+        if part not in write.lenient and _unknown_names(codec, source):
             # The record may be of a class that this program lacks, and which its defaults would make look like ours.
             for field in source.missing:
                 if part.signature_of(field) == source.part.signature_of(field):

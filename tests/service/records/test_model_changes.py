@@ -96,6 +96,22 @@ def test_a_default_is_stored_once_the_other_field_is_named_as_removed(removed, e
     assert outcome(backfill, {"a": {"fax": ""}}) == {"a": expected}
 
 
+@pytest.mark.parametrize(("strict", "stored"), [(False, {"plan": "free"}), (True, {})])
+def test_the_default_of_an_attrs_object_is_stored_beside_unknown_fields_unless_the_table_is_strict(strict, stored):
+    @attrs.define
+    class User:
+        plan: str = "free"
+
+    table = Table("t/", User, strict=strict)
+
+    async def backfill(tx):
+        user = await tx.get(table, "a")
+        user.plan = "free"
+        tx.set(table, "a", user)
+
+    assert outcome(backfill, {"a": {"fax": ""}}) == {"a": {"fax": ""} | stored}
+
+
 @each_kind
 @pytest.mark.parametrize("strict", [True, False])
 def test_a_guess_is_refused_by_a_strict_table_and_logged_once_by_another(define, strict, caplog):
