@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import sys
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -221,6 +222,8 @@ class _LoopThread:
 
     def run(self, work: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
         """Wait for the result of `work`. Start the thread if it does not run yet."""
+        if sys.is_finalizing():  # Python runs no daemon thread any more, and starts none
+            raise NotServedError("the interpreter is shutting down", may_still_happen=False)
         if real_ident() == self._thread and not self._is_stopped:
             raise RuntimeError("a blocking call in the client's own thread would wait for itself")
         tasks: list[asyncio.Task[R]] = []
@@ -287,8 +290,8 @@ class _LoopThread:
                 self.run(lambda client: client._locks.settle())
 
     def stop(self, waits: bool = False) -> None:
-        """End the thread, unless it is that of another process."""
-        if self._process != os.getpid():
+        """End the thread, unless it is that of another process, or the interpreter has stopped it."""
+        if self._process != os.getpid() or sys.is_finalizing():
             return
         ended = None
         with self._lock:
@@ -365,7 +368,8 @@ class BlockingClient(BlockingParts, NeedsWith):
         """Close the client in this process, and stop its background thread.
 
         Closing interrupts any code that holds a lock through this client, and waits at most two seconds for those locks
-        to be released. Pending calls raise `NotServedError`, and so do all later calls.
+        to be released. Pending calls raise `NotServedError`, and so do all later calls. While the interpreter
+        shuts down, as in the `__del__` of a global object, closing returns at once.
         """
         self._is_closed = True
         _stop_thread(self._threads, waits=True)

@@ -71,7 +71,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         if os.getpid() != self._process:  # the lock is the parent's
             return
         self._leave(lambda _: self._is_over.set())
-        with suppress(HostError):  # the client is closed
+        with suppress(HostError):  # the client is closed, or the interpreter shuts down
             self._client.run(lambda _: self._wait_ended())
         if self._loss and isinstance(error, LockLostError) and not error.args:
             error.args = (self._loss,)
@@ -80,6 +80,8 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
 
     def _leave(self, end: Callable[[asyncio.Task[None]], object]) -> None:
         """Be interrupted no more, and have the client's thread `end` the task."""
+        if sys.is_finalizing():  # that thread runs no more, and may have been stopped while it had the mutex
+            return
         with self._mutex:
             if self._holder is not None:
                 self._holder.forget()

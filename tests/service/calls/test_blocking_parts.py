@@ -521,6 +521,67 @@ def test_a_program_that_ends_while_it_waits_leaves_no_token(node, client, name):
             pass
 
 
+AT_SHUTDOWN = """
+import gc, sys
+from pyraft.service import NotServedError, Table, connect
+
+def use(client):
+    def enter(block):
+        with block:
+            pass
+
+    table = Table("t/", int)
+    calls = [
+        lambda: client.kv.set("a", 1),
+        lambda: next(client.kv.watch()),
+        lambda: client.table(table).get("a"),
+        lambda: client.transact(lambda tx: tx.set(table, "a", 1)),
+        lambda: enter(client.lock("a")),
+        lambda: enter(client.turn("a")),
+    ]
+    for call in calls:
+        try:
+            call()
+        except NotServedError as error:
+            print(error.reason, error.may_still_happen)
+    client.close()
+
+class Application:
+    def __init__(self, address):
+        self.used, self.unused = connect(None, address), connect(None, address)
+        self.blocks = [self.used.lock("shutdown", ttl=600), self.used.turn("shutdown", ttl=600)]
+        self.cycle = self
+
+    def __del__(self):
+        print(sys.is_finalizing())
+        for block in self.blocks:
+            block.__exit__(None, None, None)
+        use(self.used)
+        use(self.unused)
+        print("closed")
+
+def enter(block):
+    block.__enter__()
+
+gc.collect()
+gc.set_threshold(1 << 30)  # only the collection at the shutdown finds the cycle
+application = Application(sys.argv[1])
+for block in application.blocks:
+    enter(block)
+block._mutex.acquire()  # as if the client's thread were stopped while it has the mutex
+del application
+"""
+
+
+@pytest.mark.slow
+def test_no_call_block_or_close_waits_while_the_interpreter_shuts_down(node):
+    done = subprocess.run(
+        [sys.executable, "-c", AT_SHUTDOWN, node.address], capture_output=True, text=True, timeout=20, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.splitlines() == ["True", *["the interpreter is shutting down False"] * 12, "closed"]
+
+
 GREENLETS = """
 from gevent import monkey
 monkey.patch_all()
