@@ -109,7 +109,9 @@ class AsyncParts(Caller):
         queues = self._queues
         return (await until_committed(queues, partial(run_function, queues.caller, function, args, kwargs)))[0]
 
-    def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None) -> AbstractAsyncContextManager[Held]:
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None, interrupt: bool = True
+    ) -> AbstractAsyncContextManager[Held]:
         """Wait for a cluster-wide lock, and hold it for an `async with` block.
 
         The lock is renewed in the background. If it cannot be renewed in time, the block is cancelled, and the
@@ -120,6 +122,8 @@ class AsyncParts(Caller):
             ttl: The number of seconds after which the lock becomes free if its holder dies.
             timeout: The longest time to wait, in seconds. With 0, you get the lock only if it is free. By default there
                 is no limit.
+            interrupt: If false, the task is not cancelled. `LockLostError` is then raised only by the lock's `check()`
+                and at the end of the block.
 
         Returns:
             A context manager that yields a `Held` with the fencing token.
@@ -137,9 +141,11 @@ class AsyncParts(Caller):
                 print("importing with token", lock.token)
             ```
         """
-        return AsyncWithBlock(partial(self._locks.hold, name, ttl, timeout))
+        return AsyncWithBlock(partial(self._locks.hold, name, ttl, timeout, interrupt=interrupt))
 
-    def turn(self, name: str, *, every: float | None = None, ttl: float = 5.0) -> AbstractAsyncContextManager[Turn]:
+    def turn(
+        self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True
+    ) -> AbstractAsyncContextManager[Turn]:
         """Wait until the next run of a job is due, and perform it in an `async with` block.
 
         Each run goes to exactly one of the waiting callers, after the previous run has ended. That caller holds the
@@ -152,6 +158,8 @@ class AsyncParts(Caller):
             name: The name of the job.
             every: The minimum number of seconds between the starts of two runs.
             ttl: The number of seconds after which the lock becomes free if its holder dies.
+            interrupt: If false, the task is not cancelled. `LockLostError` is then raised only by the lock's `check()`
+                and at the end of the block.
 
         Returns:
             A context manager that yields a `Turn` with the number of the run.
@@ -170,7 +178,7 @@ class AsyncParts(Caller):
             ```
         """
         locks = self._locks
-        return AsyncWithBlock(lambda holder: take_turn(locks, name, every, ttl, owner=holder))
+        return AsyncWithBlock(lambda holder: take_turn(locks, name, every, ttl, owner=holder, interrupt=interrupt))
 
     @cached_property
     def _locks(self) -> Locks:

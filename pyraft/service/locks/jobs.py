@@ -81,6 +81,7 @@ async def take_turn(
     term: int = 0,
     owner: Holder | None = None,
     outcome: Outcome | None = None,
+    interrupt: bool = True,
 ) -> AsyncIterator[Turn]:
     """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term.
     `outcome`: for a block in another thread, which tells it what it has raised.
@@ -95,7 +96,7 @@ async def take_turn(
         await wait_for(caller, bool, PartsState.is_due, name, pause)
         turn = None
         try:
-            async with locks.hold(name, ttl, None, owner, outcome) as held:
+            async with locks.hold(name, ttl, None, owner, outcome, interrupt=interrupt) as held:
                 turn = Turn(await _claim(locks, held, pause, term), held)
                 try:
                     yield turn

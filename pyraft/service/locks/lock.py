@@ -115,7 +115,14 @@ class Locks:
 
     @asynccontextmanager
     async def hold(
-        self, name: str, ttl: float, timeout: float | None, owner: Holder | None = None, outcome: Outcome | None = None
+        self,
+        name: str,
+        ttl: float,
+        timeout: float | None,
+        owner: Holder | None = None,
+        outcome: Outcome | None = None,
+        *,
+        interrupt: bool = True,
     ) -> AsyncIterator[Held]:
         """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if the block is the application's.
         `outcome`: that of a turn, which is logged with the release.
@@ -143,7 +150,7 @@ class Locks:
             if self.is_closed:
                 renewal.cancel()
             try:
-                async with _interrupted(held, renewal, owner):
+                async with _interrupted(held, renewal, owner, interrupt):
                     yield held
             finally:
                 await self._leave(held, renewal, outcome)
@@ -274,25 +281,38 @@ def warn_not_interrupted(held: Held) -> None:
     )
 
 
+def _warn_interrupted(held: Held, task: asyncio.Task[Any]) -> None:
+    """Log why a task of the application is cancelled. Outside an `async with`, it sees only a CancelledError."""
+    logger.warning(
+        "the lock %r with token %d is lost, so its holder, the task %r, is cancelled. If that task should go on, "
+        "pass interrupt=False and call lock.check()",
+        held.name,
+        held.token,
+        task.get_name(),
+    )
+
+
 class _Interruption:
     """Cancels the running task, but only while it waits inside the block of its lock."""
 
-    def __init__(self, held: Held, owner: Holder | None) -> None:
+    def __init__(self, held: Held, owner: Holder | None, may_cancel: bool) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._task = task
         self._held = held
         self._owner = owner
+        self._may_cancel = may_cancel
         self._earlier_cancellations = task.cancelling()
         self._has_cancelled = False
         self._is_over = False
 
     def interrupt(self, _: object = None) -> None:
-        """Mark the lock as lost, and cancel the task now, or when it is back in the block."""
+        """Mark the lock as lost, and cancel the task if that is allowed: now, or when it is back in the block."""
         if self._is_over:
             return
         self._held.until = 0.0
-        self._cancel_inside()
+        if self._may_cancel:
+            self._cancel_inside()
         if not self._has_cancelled:
             warn_not_interrupted(self._held)
 
@@ -301,6 +321,8 @@ class _Interruption:
             return
         if not isinstance(self._owner, TaskHolder) or self._owner.is_inside():
             self._has_cancelled = self._task.cancel()
+            if self._has_cancelled and isinstance(self._owner, TaskHolder):
+                _warn_interrupted(self._held, self._task)
         elif not self._task.done():
             self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self._cancel_inside)
 
@@ -311,8 +333,12 @@ class _Interruption:
 
 
 @asynccontextmanager
-async def _interrupted(held: Held, renewal: asyncio.Task[None], owner: Holder | None) -> AsyncIterator[None]:
-    """Cancel the block when `renewal` ends, and raise LockLostError in its place, as `asyncio.timeout` does."""
+async def _interrupted(
+    held: Held, renewal: asyncio.Task[None], owner: Holder | None, may_cancel: bool
+) -> AsyncIterator[None]:
+    """Cancel the block when `renewal` ends, and raise LockLostError in its place, as `asyncio.timeout` does. Without
+    `may_cancel`, let the block run, and raise at its end.
+    """
 
     def lost() -> LockLostError:
         why = f"is renewed no more: {_CLOSED}" if renewal.cancelled() else "could not be renewed in time"
@@ -320,7 +346,7 @@ async def _interrupted(held: Held, renewal: asyncio.Task[None], owner: Holder | 
             f"the lock {held.name!r} with token {held.token} {why}; another may have it now, and {MAY_BE_APPLIED}"
         )
 
-    interruption = _Interruption(held, owner)
+    interruption = _Interruption(held, owner, may_cancel)
     renewal.add_done_callback(interruption.interrupt)
     try:
         yield

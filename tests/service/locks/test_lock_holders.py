@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 import pytest
 
 from pyraft.service import AsyncClient, LockLostError, LockTimeoutError, Service, Table, connect
+from pyraft.service.server.node import CURRENT
 from rafttest.service import run, start_cluster
 
 STOCK = Table("stock/", int)
@@ -213,6 +214,63 @@ def test_a_task_inside_the_block_is_interrupted(kind, enter):
             await enter(getattr(nodes.client(), kind)("a", ttl=1), work)
         assert not asyncio.current_task().cancelling()
         nodes[1].resume()
+
+    on_node(test)
+
+
+@either
+def test_an_interruption_is_logged_with_its_task_and_the_way_out(kind, caplog):
+    async def test(nodes):
+        asyncio.current_task().set_name("importer")
+        with pytest.raises(LockLostError):
+            async with getattr(nodes.client(), kind)("a", ttl=1):
+                nodes[1].pause()
+                await asyncio.sleep(2)
+        nodes[1].resume()
+
+    on_node(test)
+    [said] = [one for one in caplog.messages if "is lost" in one]
+    assert "the task 'importer', is cancelled" in said
+    assert "interrupt=False" in said
+
+
+@either
+@pytest.mark.parametrize("caller", ["service", "node", "client"])
+def test_a_task_that_wants_no_interruption_learns_of_the_loss_by_check_and_at_the_end(kind, caller, caplog):
+    app, steps = Service(), []
+
+    async def hold(one, nodes):
+        with pytest.raises(LockLostError, match="could not be renewed"):
+            async with getattr(one, kind)("a", ttl=1, interrupt=False) as value:
+                nodes.partition([nodes[1]], [nodes[2]])
+                await asyncio.sleep(2)
+                with pytest.raises(LockLostError):
+                    getattr(value, "lock", value).check()
+                steps.append("went on")
+        nodes.heal()
+
+    async def main():
+        nodes = await start_cluster(app, size=3, replay=False)
+        one = {"service": app, "node": nodes[1].node, "client": nodes.client()}[caller]
+        CURRENT.set(nodes[1].node)
+        await hold(one, nodes)
+
+    run(main())
+    assert steps == ["went on"]
+    assert ["was not interrupted" in one for one in caplog.messages if "is lost" in one] == [True]
+
+
+def test_closing_neither_cancels_a_task_that_wants_no_interruption_nor_frees_its_lock():
+    async def test(nodes):
+        client, has_ended = nodes.client(), False
+        with pytest.raises(LockLostError, match="client is closed"):
+            async with client.lock("a", ttl=60, interrupt=False) as lock:
+                await asyncio.create_task(client.close())
+                assert not lock.is_held
+                with pytest.raises(LockTimeoutError):
+                    await nodes[1].lock("a", timeout=1).__aenter__()
+                has_ended = True
+        assert has_ended
 
     on_node(test)
 
