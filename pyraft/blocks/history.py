@@ -29,8 +29,8 @@ class HistoryLostError(Exception):
         super().__init__(f"the history begins with revision {oldest}; read the keys again, and watch from there")
         self.oldest = oldest
 
-    def __reduce__(self) -> tuple[type[HistoryLostError], tuple[int]]:
-        return type(self), (self.oldest,)
+    def __reduce__(self) -> tuple[type[HistoryLostError], tuple[int], dict[str, object]]:
+        return type(self), (self.oldest,), {"args": self.args}  # the text may have been replaced
 
 
 class History:

@@ -89,8 +89,8 @@ class KeyQueries(State, dict=True):
     def changes(self, prefix: str, after: Revision) -> tuple[int, list[Event]]:
         """Return a revision, and all changes below `prefix` that came after revision `after` and up to that one."""
         keys, first = self.keys, prefix.encode()
-        if after > keys.revision:  # of another cluster
-            raise HistoryLostError(keys.history.oldest)
+        if after > keys.revision:
+            raise _future_revision(keys, after)
         history, begin = (keys.history, after + 1) if self.feeds is None else self.feeds.history_for(first, after)
         found: list[Event] = []
         size = 0
@@ -102,3 +102,12 @@ class KeyQueries(State, dict=True):
                     return event[0], found
             begin = events[-1][0] + 1
         return keys.revision, found
+
+
+def _future_revision(keys: Keyspace, revision: int) -> HistoryLostError:
+    error = HistoryLostError(keys.history.oldest)
+    error.args = (
+        f"revision {revision} is in the future: the service is at revision {keys.revision}. It may be from another "
+        "cluster, or from data that was lost; read the keys again, and watch from there",
+    )
+    return error

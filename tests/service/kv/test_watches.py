@@ -1,6 +1,7 @@
 """What watches, waiters and listings cost, and what those who give up leave behind. In virtual time."""
 
 import asyncio
+import pickle
 from contextlib import suppress
 
 import pytest
@@ -208,6 +209,19 @@ def test_a_watch_on_a_node_goes_on_after_a_snapshot(monkeypatch):
     on_cluster(
         test, options=GroupOptions(snapshot_entries=5, catch_up_entries=0, catch_up_bytes=0, slow_follower_bytes=0)
     )
+
+
+@either
+def test_a_watch_from_a_future_revision_is_told_the_present_one(pick):
+    async def test(nodes):
+        kv = pick(nodes).kv
+        revision = await kv.set("a", 1)
+        with pytest.raises(HistoryLostError, match=f"{revision + 5} is in the future: .* {revision}\\.") as caught:
+            await anext(kv.watch(after=revision + 5))
+        copy = pickle.loads(pickle.dumps(caught.value))
+        assert (str(copy), copy.oldest) == (str(caught.value), caught.value.oldest)
+
+    on_cluster(test)
 
 
 def test_a_slow_watch_is_bounded_and_takes_nothing_from_a_quiet_one(monkeypatch):
