@@ -217,7 +217,12 @@ class Locks:
                 raise
             await asyncio.wait([self._give_up(held, renewal)])
             if not has_warned:
-                logger.warning("lock %r: no answer within its ttl of %s s; trying again. Is ttl too short?", name, ttl)
+                logger.warning(
+                    "lock %r: no answer within its ttl of %s s; trying again. The service may have been unreachable, "
+                    "or without a leader or a quorum. Raise ttl only if this also happens while the service is healthy",
+                    name,
+                    ttl,
+                )
                 has_warned = True
 
     async def _enqueue(self, name: str, ttl: float, waits: bool) -> tuple[int, Place]:

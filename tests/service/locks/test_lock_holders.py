@@ -284,6 +284,20 @@ def test_a_task_inside_the_block_does_not_wait_for_itself(enter):
     on_node(test)
 
 
+def test_a_lock_that_has_waited_for_a_quorum_names_that_cause(caplog):
+    async def main():
+        nodes = await start_cluster(Service(), size=3, replay=False)
+        await nodes.leader()
+        nodes.partition([nodes[1]], [nodes[2]])
+        asyncio.get_running_loop().call_later(3, nodes.heal)
+        async with nodes.client().lock("a", ttl=1):
+            pass
+
+    run(main())
+    [said] = [one for one in caplog.messages if "no answer within its ttl" in one]
+    assert "quorum" in said
+
+
 def test_the_loss_swallows_no_cancellation_by_another():
     async def test(nodes):
         async def hold():
