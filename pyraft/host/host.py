@@ -784,7 +784,10 @@ class Host:
         if not self.failure.done():
             is_explained = isinstance(error, LogError | DataDirectoryError | OSError | NewerVersionError)  # no bugs
             logger.error(
-                "this node has stopped; end the process and start it again: %s: %s",
+                "this node has stopped; end the process and %s: %s: %s",
+                "remove the cause before the next start (if the disk is full, free some space or enlarge it)"
+                if isinstance(error, LogError) or is_of_disk(error)
+                else "start it again",
                 type(error).__name__,
                 error,
                 exc_info=None if is_explained or is_of_disk(error) else error,

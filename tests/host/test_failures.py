@@ -1,6 +1,7 @@
 """A host that fails stops all its groups, ends their calls, and says why."""
 
 import asyncio
+import errno
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -199,6 +200,31 @@ def test_a_disk_that_fails_at_the_end_is_reported_after_everybody_was_told() -> 
         assert events.heard[-1] == ("closed",)
 
     run(scenario())
+
+
+def test_a_node_with_a_full_disk_asks_for_space_before_its_next_start(caplog):
+    class Log(MemoryLog):
+        is_full = False
+
+        def commit(self, records):
+            if self.is_full:
+                raise OSError(errno.ENOSPC, "No space left on device")
+            super().commit(records)
+
+    async def scenario():
+        log = Log(cluster="c", cluster_id="one", node=1)
+        host = await Host.open(ALONE, store=log)
+        group = await host.open_group("main", Notebook())
+        await group.propose(b"x")
+        log.is_full = True
+        with pytest.raises(NotServedError):
+            await group.propose(b"y")
+        with suppress(LogError):
+            await host.close()
+
+    run(scenario())
+    [stop] = [one for one in caplog.messages if "this node has stopped" in one]
+    assert ("free some space" in stop, "start it again" in stop) == (True, False)
 
 
 # -- to stop waiting for `Host.failure` is no failure, and does not hide a later one
