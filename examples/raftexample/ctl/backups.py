@@ -53,7 +53,9 @@ async def restore(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Check a backup, then write its keys; other keys stay. It can be repeated if it was cut short."""
     saved = backup_file.read(options.file)
     batches = list(_batches(saved.pairs))
-    if saved.revision is None:
+    if saved.revision is None and not saved.pairs:
+        _warn(f"{options.file} is empty, so nothing was restored; if the store had keys, use another copy")
+    elif saved.revision is None:
         _warn(f"{options.file} has no count and checksum, so it cannot be checked: it may be incomplete or damaged")
     if not options.reuse_revisions:
         await _leave_revisions_behind(cluster, saved)

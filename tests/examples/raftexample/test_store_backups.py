@@ -115,6 +115,15 @@ def test_a_file_that_is_refused_changes_nothing(tmp_path, file, ctl):
         assert cluster.nodes[1].store.is_new
 
 
+@pytest.mark.slow
+def test_an_empty_file_succeeds_and_warns_that_nothing_was_restored(tmp_path, file, ctl):
+    file.write_bytes(b"")
+    with StoreCluster(tmp_path, 1) as cluster:
+        code, said = ctl(cluster, "restore", file)
+        assert (code, said.count("warning"), "nothing was restored" in said) == (0, 1, True)
+        assert cluster.nodes[1].store.is_new
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("is_first_version", [False, True])
 def test_revisions_of_the_old_store_mean_nothing_in_the_new_one(tmp_path, ctl, is_first_version):
