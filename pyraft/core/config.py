@@ -195,7 +195,9 @@ class Config:
 
     disable_conf_change_validation: bool = False
     """Makes a leader accept membership changes without checking them. An impossible change then fails when it is
-    applied. This option is only for recovery tools.
+    applied. As in etcd, it also lifts the rule of one change at a time. Two changes in progress can split the group
+    into two majorities that commit different entries, so propose a change only after the leader has applied the one
+    before. This option is only for recovery tools.
     """
 
     step_down_on_removal: bool = True
