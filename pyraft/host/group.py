@@ -354,6 +354,10 @@ class Group:
         Then read from your state machine directly, before the next `await`. When the call returns, no thread is saving
         or replacing the state, and no call of `apply` is running.
 
+        That holds for the task that awaits this method. `asyncio.gather`, `shield` and `create_task` run it in another
+        task, so an `async def apply` may have begun its next call when yours resumes. To limit the wait, use
+        `asyncio.timeout`.
+
         Args:
             max_age: Accept a state that is up to this many seconds old. `math.inf` accepts any state.
             forward: Whether a follower may serve the read by asking the leader.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import cast
+from typing import Final, cast
 
 from pyraft.host.base.workers import as_error
 from pyraft.host.machine import AsyncStateMachine
@@ -21,6 +21,9 @@ logger = logging.getLogger("pyraft.host.driver")
 
 CALL_REQUESTS: int = 1024
 """A call ends with the entry that brings it to this many requests."""
+_STEPS: Final = 2
+"""Steps of the event loop between the last reader who is let in and the call. A read inside `asyncio.wait_for` may run
+in a task of its own, and its caller resumes that much later."""
 
 
 class AsyncApply:
@@ -43,6 +46,8 @@ class AsyncApply:
     async def finish(self, call: Unfinished) -> float:
         """Give `call` its replies, and return the seconds that this took. Raises what the state machine does."""
         self._reads.note_torn()
+        for _ in range(_STEPS):
+            await asyncio.sleep(0)
         self._began = began = self._clock()
         await self._replica.life.scope.run_to_end("applying requests", self._apply(call))
         self._began = None

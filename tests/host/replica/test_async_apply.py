@@ -135,6 +135,35 @@ def test_under_steady_writes_a_caller_is_served_between_two_calls(call, id):
     play(scenario)
 
 
+@pytest.mark.parametrize("id", [1, 2])
+@pytest.mark.parametrize("max_age", [0, math.inf])
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda read: asyncio.wait_for(read, 5),
+        asyncio.gather,
+        lambda read: asyncio.wait_for(asyncio.shield(read), 5),
+    ],
+    ids=["wait_for", "gather", "wait_for and shield"],
+)
+def test_a_wrapped_read_that_comes_just_before_a_call_does_not_see_half_of_it(wrap, max_age, id):
+    async def scenario(hosts):
+        await start(hosts)
+        group, machine = hosts.group(id), hosts.notebooks[id, "main"]
+
+        async def look(steps):
+            await group.read()  # This returns between two calls.
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            await wrap(group.read(max_age=max_age))
+            return machine.is_applying
+
+        async with steady_writes(hosts):
+            assert [steps for steps in range(8) if await hosts.on(id, look(steps))] == []
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("in_thread", [False, True])
 def test_steady_writes_starve_no_snapshot_backup_change_or_digest(in_thread):
     class Machine(Waiting):
