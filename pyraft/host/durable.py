@@ -67,6 +67,16 @@ _NOT_ERASED: Final = (
     "%s is of a release that overwrote deleted rows with zeros. Now they may stay in the file: set PRAGMA "
     "secure_delete in set_up_connection, to ON as before, or to FAST as now"
 )
+_MARK_REPLACED: Final = """
+    PRAGMA writable_schema=ON;
+    BEGIN IMMEDIATE;
+    INSERT INTO sqlite_master VALUES (
+        'table', 'a snapshot has replaced this file: connect to database_path() again', '', 0, 'replaced'
+    );
+    PRAGMA schema_version={};
+    COMMIT;
+"""
+"""SQLite cannot parse this row. After a new `schema_version`, each query fails with the row's name in its message."""
 _INDEX: Final = struct.Struct("=16xI76xI")
 """The beginning of the index of a write-ahead log: the last page in the log, and the last that the database has.
 
@@ -142,6 +152,21 @@ class SqliteStateMachine(ABC):
         if database.has_stopped_erasing:
             logger.warning(_NOT_ERASED, path)
         return database
+
+    def database_path(self) -> Path:
+        """Return the absolute path of the current database file. You may call this method in any thread.
+
+        Installing a snapshot replaces the file with one of another name. To read outside the event loop, call this
+        method and open a new connection for each read. That connection sees the last database commit.
+
+        Example:
+            ```python
+            uri = notes.database_path().as_uri() + "?mode=ro"
+            with closing(sqlite3.connect(uri, uri=True)) as connection:
+                rows = connection.execute("SELECT text FROM notes").fetchall()
+            ```
+        """
+        return self._database.path.absolute()
 
     def set_up_connection(self, connection: sqlite3.Connection) -> None:  # noqa: B027
         """Override this method to set pragmas, and to register functions and collations.
@@ -539,8 +564,30 @@ def _names(directory: Path) -> list[str]:
 
 
 def _close_and_remove(database: _Database) -> None:
-    if database.close():
+    """Remove a replaced database, and make connections fail that would go on reading the deleted file."""
+    if not database.close():
+        return
+    # The connection outlasts the file's name: SQLite runs a checkpoint at closing, unless the file is deleted.
+    with ExitStack() as stack:
+        try:
+            connection = stack.enter_context(closing(_connect(database.path, "rw", sqlite3.Connection)))
+            _mark_replaced(connection, database.path)
+        except (sqlite3.Error, OSError) as error:
+            logger.warning("%s is replaced, but connections to it may go on reading old rows: %s", database.path, error)
         _remove(database.path)
+
+
+def _mark_replaced(connection: sqlite3.Connection, path: Path) -> None:
+    """Commit _MARK_REPLACED to the write-ahead log alone. Open transactions, such as that of a capture, keep their
+    view, and a hard link to the database keeps its contents.
+    """
+    connection.execute("PRAGMA busy_timeout=50")  # a reader that closes takes a lock for a moment
+    connection.execute("PRAGMA synchronous=OFF")
+    connection.execute("PRAGMA wal_autocheckpoint=0")
+    (version,) = connection.execute("PRAGMA schema_version").fetchone()
+    if os.stat(f"{path}-wal").st_nlink > 1:
+        raise OSError("its write-ahead log has a hard link, whose contents must not change")
+    connection.executescript(_MARK_REPLACED.format(version + 1))
 
 
 def _remove(path: Path) -> None:
