@@ -172,8 +172,9 @@ class AsyncStateMachine(Protocol):
     async def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
         """Apply committed requests in order, under the rules of `StateMachine.apply`.
 
-        The host makes one call at a time, and never cancels it. Do not await a method of the same group, because that
-        would wait for this call.
+        The host makes one call at a time. Each runs in a new task, so context variables do not last between calls. Only
+        `BlockingHost.close` cancels a call, after `HostOptions.close_seconds`. Do not await a method of the same group,
+        because that would wait for this call.
 
         Example:
             ```python

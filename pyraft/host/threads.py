@@ -196,6 +196,9 @@ class BlockingHost:
 
         In the host's own thread, the call returns without waiting. In a forked child, it does nothing.
 
+        A call of an `async def apply` that is still running after `HostOptions.close_seconds` is cancelled. A thread
+        that it awaits is not stopped.
+
         Raises:
             LogError: The last writes to the log failed.
             TimeoutError: Closing took longer than `HostOptions.close_seconds`.

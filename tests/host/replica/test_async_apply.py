@@ -2,7 +2,9 @@
 
 import asyncio
 import math
+import threading
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 import pytest
 from host_cluster import Notebook
@@ -362,3 +364,42 @@ def test_an_exit_in_a_call_fails_the_host_and_is_the_cause():
     with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
         error = host.open_group("main", Exiting()).propose(b"x").exception()
     assert isinstance(error.__cause__, SystemExit)
+
+
+def test_a_context_variable_does_not_last_between_calls():
+    variable, found = ContextVar("variable", default="unset"), []
+
+    class Setting(Waiting):
+        async def apply(self, requests):
+            found.append(variable.get())
+            variable.set("set")
+            return await super().apply(requests)
+
+    async def scenario(hosts):
+        await start(hosts, make=Setting)
+        await hosts.propose(1)
+        await hosts.propose(1)
+
+    play(scenario, size=1)
+    assert found == ["unset", "unset"]
+
+
+@pytest.mark.slow
+def test_a_blocking_host_cancels_a_call_that_outlasts_close_seconds():
+    begun, cancelled = threading.Event(), threading.Event()
+
+    class Stuck(Notebook):
+        async def apply(self, requests):
+            begun.set()
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                cancelled.set()
+                raise
+
+    host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, close_seconds=0.1))
+    host.open_group("main", Stuck()).propose(b"x")
+    assert begun.wait(30)
+    with pytest.raises(TimeoutError):
+        host.close()
+    assert cancelled.is_set()
