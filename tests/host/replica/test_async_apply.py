@@ -2,7 +2,9 @@
 
 import asyncio
 import math
+import threading
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 import pytest
 from host_cluster import Notebook
@@ -131,6 +133,35 @@ def test_under_steady_writes_a_caller_is_served_between_two_calls(call, id):
             for _ in range(3):
                 await asyncio.sleep(0.013)
                 assert not await hosts.on(id, look())
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("id", [1, 2])
+@pytest.mark.parametrize("max_age", [0, math.inf])
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda read: asyncio.wait_for(read, 5),
+        asyncio.gather,
+        lambda read: asyncio.wait_for(asyncio.shield(read), 5),
+    ],
+    ids=["wait_for", "gather", "wait_for and shield"],
+)
+def test_a_wrapped_read_that_comes_just_before_a_call_does_not_see_half_of_it(wrap, max_age, id):
+    async def scenario(hosts):
+        await start(hosts)
+        group, machine = hosts.group(id), hosts.notebooks[id, "main"]
+
+        async def look(steps):
+            await group.read()  # This returns between two calls.
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            await wrap(group.read(max_age=max_age))
+            return machine.is_applying
+
+        async with steady_writes(hosts):
+            assert [steps for steps in range(8) if await hosts.on(id, look(steps))] == []
 
     play(scenario)
 
@@ -333,3 +364,42 @@ def test_an_exit_in_a_call_fails_the_host_and_is_the_cause():
     with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
         error = host.open_group("main", Exiting()).propose(b"x").exception()
     assert isinstance(error.__cause__, SystemExit)
+
+
+def test_a_context_variable_does_not_last_between_calls():
+    variable, found = ContextVar("variable", default="unset"), []
+
+    class Setting(Waiting):
+        async def apply(self, requests):
+            found.append(variable.get())
+            variable.set("set")
+            return await super().apply(requests)
+
+    async def scenario(hosts):
+        await start(hosts, make=Setting)
+        await hosts.propose(1)
+        await hosts.propose(1)
+
+    play(scenario, size=1)
+    assert found == ["unset", "unset"]
+
+
+@pytest.mark.slow
+def test_a_blocking_host_cancels_a_call_that_outlasts_close_seconds():
+    begun, cancelled = threading.Event(), threading.Event()
+
+    class Stuck(Notebook):
+        async def apply(self, requests):
+            begun.set()
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                cancelled.set()
+                raise
+
+    host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, close_seconds=0.1))
+    host.open_group("main", Stuck()).propose(b"x")
+    assert begun.wait(30)
+    with pytest.raises(TimeoutError):
+        host.close()
+    assert cancelled.is_set()
