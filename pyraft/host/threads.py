@@ -12,6 +12,7 @@ and raises RuntimeError otherwise.
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
@@ -145,6 +146,8 @@ class BlockingHost:
             raise TypeError(f"expected a coroutine, got {type(work).__name__}")
         try:
             forks.check(self)
+            if sys.is_finalizing():  # the host's thread no longer runs
+                raise NotServedError("the interpreter is shutting down", may_still_happen=False)
             with self._lock:
                 if not self._is_open:
                     raise NotServedError("the host is closed", may_still_happen=False)

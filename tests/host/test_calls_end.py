@@ -359,3 +359,38 @@ def test_a_blocking_host_works_and_closes_at_the_exit_of_the_interpreter(tmp_pat
     command = [sys.executable, "-c", program, tmp_path]
     done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "b'1' True\n", "")
+
+
+CALLS_AT_SHUTDOWN = """
+import asyncio, gc, sys
+from pyraft.host import BlockingHost, Client, HostOptions, NotServedError
+
+async def write():
+    await Client(["localhost:1"], seconds=0.2).propose(b"")
+
+class Application:
+    def __init__(self):
+        self.host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0"))
+        self.cycle = self
+
+    def __del__(self):
+        print(sys.is_finalizing())
+        try:
+            self.host.end_drain()
+        except NotServedError as error:
+            print(error.reason)
+        try:
+            asyncio.new_event_loop().run_until_complete(write())
+        except NotServedError:
+            print("not served")
+
+gc.collect()
+gc.set_threshold(1 << 30)  # only the collection at the shutdown finds the cycle
+Application()
+"""
+
+
+@pytest.mark.slow
+def test_calls_at_the_shutdown_of_the_interpreter_fail_and_let_the_process_end():
+    done = subprocess.run([sys.executable, "-c", CALLS_AT_SHUTDOWN], capture_output=True, text=True, timeout=60)
+    assert done.stdout.splitlines() == ["True", "the interpreter is shutting down", "not served"], done.stderr

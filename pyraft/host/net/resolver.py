@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import threading
 from contextlib import suppress
 from ipaddress import ip_address
@@ -40,6 +41,8 @@ class Resolver:
         key = (host, port)
         running = self._running.get(key)
         if running is None:
+            if sys.is_finalizing():  # starting a thread would never return
+                raise OSError(f"cannot look up {host}: the interpreter is shutting down")
             if len(self._running) >= self._most:
                 raise OSError(f"cannot look up {host}: {self._most} other look-ups have not come to an end")
             running = asyncio.get_running_loop().create_future()
