@@ -392,5 +392,7 @@ Application()
 
 @pytest.mark.slow
 def test_calls_at_the_shutdown_of_the_interpreter_fail_and_let_the_process_end():
-    done = subprocess.run([sys.executable, "-c", CALLS_AT_SHUTDOWN], capture_output=True, text=True, timeout=60)
+    done = subprocess.run(
+        [sys.executable, "-c", CALLS_AT_SHUTDOWN], capture_output=True, text=True, timeout=60, check=True
+    )
     assert done.stdout.splitlines() == ["True", "the interpreter is shutting down", "not served"], done.stderr
