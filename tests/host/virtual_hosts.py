@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from host_cluster import Notebook
 from waiting import until
 
-from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, SnapshotStore
+from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, SnapshotStore, serve_clients
 from rafttest.virtual.disk import VirtualDisk
 from rafttest.virtual.host_machine import HostMachine, make_disk
 from rafttest.virtual.loop import VirtualLoop
@@ -22,6 +22,10 @@ T = TypeVar("T")
 
 def address(id: int) -> str:
     return f"10.0.0.{id}:7000"
+
+
+def client_address(id: int) -> str:
+    return f"10.0.0.{id}:8000"
 
 
 class Hosts:
@@ -77,6 +81,10 @@ class Hosts:
     ) -> Group:
         notebook = self.notebooks[id, name] = self.make_notebook()
         return await self.on(id, self.hosts[id].open_group(name, notebook, founders=founders, options=options))
+
+    async def serve_clients(self, id: int, name: str = "main", **more: Any) -> None:
+        """Open a port for the clients of a group, at `client_address(id)`."""
+        await self.on(id, serve_clients(self.group(id, name), client_address(id), system=self.hosts[id].system, **more))
 
     def kill(self, id: int, *, loses_power: bool = False) -> None:
         del self.hosts[id]

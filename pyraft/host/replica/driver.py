@@ -243,7 +243,7 @@ class Driver(Duties):
         self.sender.on_tick()
         self.transfers.on_ticks(count)
         self.sender.announce_own(ENTRY_REQUESTS, self.applier.pace.level())
-        self.fitness.on_ticks(count)
+        self.fitness.on_ticks(count, self.state.is_async and bool(self.applier.why_waiting))
         if self.state.unfinished is None or self.state.is_async:
             self.membership.on_ticks(count)
         self.applier.on_ticks(count)

@@ -3,7 +3,8 @@ member's own health is in `why_unfit`.
 
 A member is behind from its start until it has applied what its leader has committed, while it gets a snapshot, and
 whenever it takes longer than an election timeout to apply what it knows to be committed. It announces that
-(`announcements.BEHIND`), so nobody has to ask, and a group that keeps up sends nothing.
+(`announcements.BEHIND`), so nobody has to ask, and a group that keeps up sends nothing. It announces the same while a
+call of an `async def apply` runs for so long that requests time out.
 
 A heartbeat does not say how far the leader is: its commit index ends where this member's log does. An append says so,
 as do a read and the question whether the group may rest. After a start, a new leader, a lost message or a snapshot the
@@ -152,7 +153,7 @@ class Fitness:
         if self._unsure_ticks is None:
             self._unsure_ticks, self._known = 0, self._replica.state.applied
 
-    def on_ticks(self, ticks: int) -> None:
+    def on_ticks(self, ticks: int, is_in_long_call: bool = False) -> None:
         """Time passed: judge anew, announce a change, and ask how far the leader is if nothing else says so."""
         replica = self._replica
         commit, has_leader = replica.node.basic_status().commit, replica.leadership.leader != 0
@@ -179,7 +180,7 @@ class Fitness:
                     partial(self._note_answer, replica.state.applied, self._behind_ticks)
                 )
                 self.is_asking = True
-        self._sender.announce_own(BEHIND, int(bool(replica.life.refusal) or self._is_behind()))
+        self._sender.announce_own(BEHIND, int(bool(replica.life.refusal) or is_in_long_call or self._is_behind()))
 
     def _note_caught_up(self) -> None:
         self._behind_ticks = 0

@@ -27,6 +27,7 @@ from pyraft import Progress, ProgressState, Status
 from pyraft.host.base.announcements import DRAINING
 from pyraft.host.errors import ChangeRefusedError
 from pyraft.host.replica.leading.slow_disk import SlowDisk
+from pyraft.host.replica.leading.stall import Stall
 from pyraft.host.replica.replica import Replica
 
 logger = logging.getLogger("pyraft.host.handover")
@@ -45,8 +46,9 @@ class Reason(IntEnum):
     RANK = auto()
     """Another voter has a higher priority or hash, or this one still catches up (`pyraft.host.runtime.placement`)."""
     SLOW_DISK = auto()
+    STALLED = auto()
+    """It does not apply what is committed, and another voter does. From here on, the leader must go."""
     DRAINING = auto()
-    """From here on, the leader must go."""
     LEAVING = auto()
     """It is no voter in the goal of a membership change (`pyraft.host.replica.steps`)."""
     REMOVED = auto()
@@ -104,6 +106,7 @@ class Transfers:
         """The targets that have become the leader at the last attempt."""
         self._disk = SlowDisk(replica.options.election_ticks)
         self._slow_until = float("-inf")
+        self._stall = Stall(replica)
 
     @property
     def has_slow_disk(self) -> bool:
@@ -134,7 +137,7 @@ class Transfers:
         is_in_flight = status.lead_transferee or (attempt is not None and now < attempt.until)
         if is_in_flight and (attempt is None or attempt.reason >= reason or attempt.target == target):
             return False
-        back_off, must_go = self.back_off(target), reason >= Reason.DRAINING
+        back_off, must_go = self.back_off(target), reason >= Reason.STALLED
         if not (back_off.is_over(now, self._timeout) or (must_go and target in self._succeeded)):
             return False
         until = now + ticks * replica.tick_seconds
@@ -184,10 +187,11 @@ class Transfers:
         return target
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: go on with a long attempt, and give way if this node was removed or its disk is slow."""
+        """Time passed: go on with a long attempt, and give way if this node was removed, is slow or has stalled."""
         replica = self._replica
         if not replica.leads:
             self._disk.stop()
+            self._stall.stop()
             return
         if self._attempt is not None and self._clock() < self._attempt.until:
             self._ask_core(self._attempt)
@@ -197,6 +201,8 @@ class Transfers:
             self._disk.stop()
         elif self._disk.is_slower(ticks, replica.log.ticks_under_way, replica.node.basic_status()):
             self._give_way_for_disk()
+        if successors := self._stall.successors(ticks):
+            self._give_way_when_stalled(successors)
 
     def _give_way_when_removed(self) -> None:
         """No other node may win without that: logs may be short. One that was removed too says that it is behind."""
@@ -213,6 +219,14 @@ class Transfers:
             self._slow_until = self._clock() + _SLOW_DISK_WAITS * self.back_off(target).doubled(self._timeout)
             text = "group %s: the disk is slow: a write has taken %.1f s so far; node %d is faster, and is to lead"
             logger.warning(text, replica.name, replica.log.ticks_under_way * replica.tick_seconds, target)
+
+    def _give_way_when_stalled(self, successors: list[int]) -> None:
+        replica, progress = self._replica, self.core_status().progress
+        staying = [id for id in successors if not replica.host_announces(id, DRAINING)]
+        target = best_voter(staying, progress) or best_voter(successors, progress)
+        if target is not None and self.want(Reason.STALLED, target):
+            text = "group %s: entries have waited %.1f s or more to be applied; node %d keeps up, and is to lead"
+            logger.warning(text, replica.name, self._stall.limit_ticks * replica.tick_seconds, target)
 
     def _best_other_voter(self) -> int | None:
         replica, progress = self._replica, self.core_status().progress
