@@ -750,6 +750,8 @@ class Group:
         check_id("to", to or 0)
         _check_timeout(seconds)
         self._check_serving()
+        if not self.leader:
+            self._requests.note_refused_caller()
         return await self.driver.transfers.transfer(to, seconds)
 
     async def campaign(self, *, seconds: float = 5.0) -> int:
@@ -880,7 +882,9 @@ class Group:
                 raise RemovedError(REMOVED)
             raise NotServedError(self._life.refusal, may_still_happen=False) from self._life.cause
         if not forward and driver.leader != driver.id:
-            if driver.is_resting:  # the leader that it names may have gone
+            if not driver.leader:
+                self._requests.note_refused_caller()
+            elif driver.is_resting:  # the leader that it names may have gone
                 driver.wake()
             where = self._addresses(self.leader)
             raise NotLeaderError(self.leader, where.address, where.client_address)

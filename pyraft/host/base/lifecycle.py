@@ -75,6 +75,8 @@ class Lifecycle:
         """Why it serves no call: it has stopped, was removed, or is suspended. Empty if it serves."""
         self.settled = Flag()
         """Set once it serves, or has stopped."""
+        self.callers = 0
+        """The number of calls that wait in `until`."""
         self._on_failure: list[Callable[[BaseException], None]] = []
         self._on_refusal: list[Callable[[], None]] = []
         self._on_stop: list[Callable[[], None]] = [scope.cancel]
@@ -124,6 +126,7 @@ class Lifecycle:
         """Return once `condition` holds; look whenever `changed` is set. Raises NotServedError if it has stopped, and
         with `reason`, or what it returns then, after `seconds`.
         """
+        self.callers += 1
         try:
             async with asyncio.timeout(seconds):
                 while not condition():
@@ -133,6 +136,8 @@ class Lifecycle:
         except TimeoutError:
             reason = reason if isinstance(reason, str) else reason()
             raise NotServedError(reason, may_still_happen=may_still_happen) from None
+        finally:
+            self.callers -= 1
 
     # -- transitions
 

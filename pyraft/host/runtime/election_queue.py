@@ -19,9 +19,9 @@ class ElectionQueue:
         self._first: dict[int, Driver] = {}
         self._later: dict[int, Driver] = {}
         self._touched: dict[int, Driver] = {}
-        """Those that may have a leader by now, or requests."""
+        """Those that may have a leader by now, or callers."""
         self._awaited_first: dict[int, Driver] = {}
-        """Those of `_first` that had requests or reads at the last look."""
+        """Those of `_first` that had callers at the last look."""
         self._awaited_later: dict[int, Driver] = {}
 
     def __len__(self) -> int:
@@ -55,7 +55,7 @@ class ElectionQueue:
         """Time passed for the requests and reads that wait."""
         for awaited in (self._awaited_first, self._awaited_later):
             for number, group in list(awaited.items()):
-                if group.requests.is_awaited:
+                if group.requests.has_callers:
                     group.requests.time_out(ticks)
                 else:
                     del awaited[number]
@@ -67,7 +67,7 @@ class ElectionQueue:
             if group.leader:
                 self.remove(number)
                 led.append(group)
-            elif group.requests.is_awaited:
+            elif group.requests.has_callers:
                 (self._awaited_first if number in self._first else self._awaited_later)[number] = group
         return led
 

@@ -2,13 +2,24 @@
 
 import asyncio
 import threading
+from contextlib import suppress
 
 import pytest
 from host_cluster import Notebook
-from virtual_hosts import play
+from virtual_hosts import client_address, play
 from waiting import until
 
-from pyraft.host import Group, GroupDestroyedError, GroupError, Host, HostOptions, LogError, SnapshotStore
+from pyraft.host import (
+    Client,
+    Group,
+    GroupDestroyedError,
+    GroupError,
+    Host,
+    HostError,
+    HostOptions,
+    LogError,
+    SnapshotStore,
+)
 from pyraft.host.identity import cluster_id, group_number
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.snapshots.files import MemoryFiles
@@ -127,6 +138,75 @@ def test_during_a_backlog_of_openings_only_awaited_groups_elect(monkeypatch):
         await hosts.until(lambda: all(group.leader for group in groups))
 
     play(scenario, size=1)
+
+
+async def start_with_backlog(hosts, id, monkeypatch):
+    """Open the main group and, for ten seconds or more, many others. Return the opening of those."""
+    monkeypatch.setattr("pyraft.host.host._LOADS", 1)
+    await hosts.start(id)
+    hosts.disks[id].slow_seconds = 0.2
+    main = asyncio.create_task(hosts.open_group(id, "main"))
+    others = asyncio.gather(*(hosts.open_group(id, f"g{number}") for number in range(100)))
+    await main
+    return others
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("call", [Client.propose, Client.read])
+def test_a_client_is_served_during_a_backlog(call, size, monkeypatch):
+    async def scenario(hosts):
+        async def ask():
+            async with Client(list(map(client_address, hosts.founders))) as client:
+                return await call(client, b"x")
+
+        for id in hosts.founders:
+            others = await start_with_backlog(hosts, id, monkeypatch)
+            await hosts.serve_clients(id, query=lambda _: b"1")
+        await asyncio.sleep(1)
+        assert await hosts.on(1, ask()) == b"1"
+        assert not hosts.group(1, "g0").leader
+        assert not others.done()
+        for id in hosts.founders:
+            hosts.kill(id)
+
+    play(scenario, size)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda group: group.propose(b"x", forward=False),
+        lambda group: group.read(forward=False),
+        lambda group: group.transfer(),
+    ],
+    ids=["propose", "read", "transfer"],
+)
+def test_a_call_that_finds_no_leader_starts_an_election_during_a_backlog(call, monkeypatch):
+    async def scenario(hosts):
+        others = await start_with_backlog(hosts, 1, monkeypatch)
+        await asyncio.sleep(1)
+        with suppress(HostError):
+            await hosts.on(1, call(hosts.group(1)))
+        await hosts.until(lambda: hosts.group(1).leader, 2)
+        assert not others.done()
+        await others
+
+    play(scenario, size=1)
+
+
+def test_a_campaign_whose_first_attempt_fails_finds_a_leader_during_a_backlog(monkeypatch):
+    async def scenario(hosts):
+        others = await start_with_backlog(hosts, 1, monkeypatch)
+        await asyncio.sleep(1)
+        campaign = hosts.on(1, hosts.group(1).campaign(seconds=30))
+        await asyncio.sleep(1)
+        await start_with_backlog(hosts, 2, monkeypatch)
+        assert await campaign
+        assert not others.done()
+        for id in hosts.founders:
+            hosts.kill(id)
+
+    play(scenario, size=2)
 
 
 def test_a_running_group_replaces_its_leader_during_a_backlog(monkeypatch):

@@ -46,11 +46,18 @@ class Requests:
         self._loop = asyncio.get_running_loop()
         self._batch_until = float("-inf")
         self._batch_timer: asyncio.TimerHandle | None = None
+        self._refused_until = float("-inf")
+        """The loop's time up to which a caller who has found no leader is taken to try again."""
 
     @property
     def is_awaited(self) -> bool:
         """True if requests or reads wait here."""
         return bool(len(self.outbox) or len(self.reads))
+
+    @property
+    def has_callers(self) -> bool:
+        """True if anybody waits for the group: in a request, a read or another call, or before another attempt."""
+        return self.is_awaited or self._replica.life.callers > 0 or self._loop.time() < self._refused_until
 
     @property
     def why_waiting(self) -> str:
@@ -95,6 +102,11 @@ class Requests:
         reader = self.reads.add(quorum)
         self._wake()
         return reader
+
+    def note_refused_caller(self) -> None:
+        """Take note that a call finds no leader, and does not wait for one. It counts for as long as a request."""
+        self._refused_until = self._loop.time() + self._replica.options.request_seconds
+        self._wake()
 
     # -- to the core
 
