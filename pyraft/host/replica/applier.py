@@ -80,6 +80,8 @@ class Applier:
         self._members_changed = members_changed
         self._clock = asyncio.get_running_loop().time
         self._replay_to = replica.storage.initial_state()[0].commit
+        self._last_at_start = replica.storage.last_index()
+        """An earlier process may have applied the log up to here: the commit index is written later."""
         self._held_reads: list[ReadState] = []
         """Reads that the core has answered while a snapshot is being installed."""
 
@@ -358,15 +360,24 @@ class Applier:
     # -- digests
 
     def send_digest(self) -> None:
-        """Send the digest of the state as it is to the members of this digest version: release 0.4 compares any."""
+        """Send the digest of the state as it is to the members of this digest version: release 0.4 compares any.
+
+        A database that has outlived the last process is ahead of the entries that are replayed. So a digest of such an
+        index goes only to members that have differed there, for which it may end the difference.
+        """
         replica, state = self._replica, self._state
         if state.unfinished is not None:
             return
+        others = state.members.ids - {replica.id}
+        if state.index < min(self._last_at_start, replica.storage.last_index()):
+            others = frozenset(id for id, index in self.differing().items() if index == state.index)
+            if not others:
+                return
         digest = self.digests.own(state.index) or state.digest()
         for member in self.digests.add(state.index, digest, state.has_partial_digest):
             self._note_differing(member)
         self._announce_differing()
-        readers = frozenset(id for id in state.members.ids - {replica.id} if self._has_same_digest_version(id))
+        readers = frozenset(id for id in others if self._has_same_digest_version(id))
         replica.network.send_digest(replica.group, readers, state.index, digest)
 
     def compare_digest(self, member: int, index: int, digest: bytes) -> None:

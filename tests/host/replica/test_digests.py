@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 from hashlib import blake2b
@@ -9,7 +10,7 @@ from hashlib import blake2b
 import pytest
 from host_cluster import Notebook
 from virtual_cluster import Cluster, simulate
-from virtual_hosts import address
+from virtual_hosts import address, play
 
 from pyraft.host.membership import Members
 from pyraft.host.replica.machine.digests import EVERY, Digests
@@ -145,3 +146,73 @@ def test_equal_states_have_equal_digests_in_status() -> None:
         await cluster.end()
 
     simulate(scenario())
+
+
+class Outside(Digested):
+    """Its lines outlive the process, and it skips the requests that it has."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.last_index = 0
+
+    async def apply(self, requests):
+        await asyncio.sleep(0.5)
+        super().apply([one for one in requests if one.index > self.last_index])
+        self.last_index = max(self.last_index, requests[-1].index)
+        return [b""] * len(requests)
+
+
+async def restart_after_writes(hosts, machine, *, loses_power=False):
+    """Make writes and a membership change, and restart node 3 with the state machine that `machine` returns."""
+    await hosts.lead(1)
+    for number in range(12):
+        await hosts.propose(1)
+        if number == 5:
+            await hosts.on(1, hosts.group(1).change(learners={4: address(4)}))
+    await hosts.read(3)
+    hosts.kill(3, loses_power=loses_power)
+    hosts.make_notebook = machine
+    await hosts.start(3, "main")
+    await asyncio.sleep(15)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loses_power", [False, True])
+@pytest.mark.parametrize("every", [1, EVERY])
+def test_a_database_that_is_ahead_of_the_replay_is_no_difference(every, loses_power, monkeypatch, caplog):
+    monkeypatch.setattr("pyraft.host.replica.applier.EVERY", every)
+
+    async def scenario(hosts):
+        hosts.make_notebook = Outside
+        await hosts.start_all("main")
+        await restart_after_writes(hosts, lambda: hosts.notebooks[3, "main"], loses_power=loses_power)
+        assert len({(hosts.group(id).status().digest_index, hosts.group(id).status().digest) for id in (1, 2, 3)}) == 1
+
+    play(scenario)
+    assert "differs" not in caplog.text
+
+
+def test_a_state_that_differs_after_the_replay_is_named():
+    async def scenario(hosts):
+        hosts.make_notebook = Digested
+        await hosts.start_all("main")
+        await restart_after_writes(hosts, lambda: Digested(b"mine"))
+        assert hosts.group(1).status().differing.keys() == {3}
+
+    play(scenario)
+
+
+def test_a_replay_ends_a_difference_of_partial_digests_at_its_index(monkeypatch):
+    monkeypatch.setattr("pyraft.host.replica.applier.EVERY", 4)
+
+    class Partial(Outside):
+        has_partial_digest = True
+
+    async def scenario(hosts):
+        hosts.make_notebook = Partial
+        await hosts.start_all("main")
+        hosts.notebooks[3, "main"].line = b"damaged"
+        await restart_after_writes(hosts, Partial)
+        assert hosts.group(1).status().differing == {}
+
+    play(scenario)
