@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import shutil
 import threading
 from collections.abc import Callable
@@ -147,7 +148,8 @@ class States:
         for path in self._disks:
             with suppress(OSError):  # it is not made yet
                 has_states = reusable > 0 and path.stat().st_dev == self._disks[-1].stat().st_dev
-                if shutil.disk_usage(path).free + (reusable if has_states else 0) < least:
+                is_short = shutil.disk_usage(path).free + (reusable if has_states else 0) < least
+                if is_short and os.statvfs(path).f_blocks:  # Some file systems report no size.
                     shortage = f"node {self._node} has less than {least} bytes free at {path}"
         if shortage != self.shortage:
             logger.warning(

@@ -142,12 +142,18 @@ class DiskFiles:
         source.rename(target)
 
     def free(self) -> int:
-        """Return the number of bytes that are available on the disk."""
+        """Return the number of bytes that are available on the disk, or a large constant if the disk does not tell.
+
+        Some FUSE and network file systems report a size of zero, or do not support the question.
+        """
         place = self.place
         while not place.exists():
             place = place.parent
-        found = os.statvfs(place)
-        return found.f_bavail * found.f_frsize
+        try:
+            found = os.statvfs(place)
+        except OSError:  # If the disk is broken, the write says so.
+            return PLENTY
+        return found.f_bavail * found.f_frsize if found.f_blocks and found.f_frsize else PLENTY
 
 
 class MemoryFiles:

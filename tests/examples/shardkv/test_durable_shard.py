@@ -169,6 +169,13 @@ def test_free_pages_count_for_up_to_half_of_the_space_that_is_needed(tmp_path, m
         assert bool(states.shortage) == is_short
 
 
+def test_a_file_system_that_reports_no_size_is_not_short_of_space(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.statvfs", lambda _: SimpleNamespace(f_frsize=512, f_blocks=0, f_bfree=0, f_bavail=0))
+    with closing(States(StateOptions(), 1, tmp_path)) as states:
+        states.measure()
+        assert not states.shortage
+
+
 def test_the_writes_of_a_shard_get_no_warning(open_shard, caplog):
     own(open_shard("state"))
     assert caplog.messages == []
