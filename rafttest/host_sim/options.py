@@ -79,6 +79,8 @@ _WAITING: Final[Mapping[str, tuple[float, float]]] = {
     "quorum-reads": (1.0, 0.8),
 }
 """Faults that only the seeds of `_may_wait` can have."""
+_STUCK: Final = "stuck-apply"
+"""A fault that only seeds with `async-apply` can have."""
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **_TUNED,
     **{
@@ -89,6 +91,7 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **_RESERVED,
     **_SMALL,
     **_WAITING,
+    _STUCK: (1.0, 0.6),
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
@@ -115,6 +118,7 @@ hold for a whole run, or not at all:
     many       there are 4 or 18 groups from the start
     check      when the other faults end, nodes are restarted, each as soon as `status --check` passes
     async-apply   the built-in state machine has an `async def apply` that waits, unless it is durable
+    stuck-apply   at the end, that `apply` waits on a leader until the others have served a client
     quorum-reads  some reads ask the quorum, even if the group reads by lease
 """
 _THEMES: Final = (
@@ -181,7 +185,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     place = seed % len(_THEMES)
     faults = {}
     for name, (seconds, likely) in FAULTS.items():
-        if name in _SMALL or name in _WAITING or (name in _RESERVED and place not in _RESERVED_PLACES):
+        if name in (*_SMALL, *_WAITING, _STUCK) or (name in _RESERVED and place not in _RESERVED_PLACES):
             continue
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
@@ -253,6 +257,8 @@ def _with_waiting(options: Options) -> Options:
         faults.pop("durable", None)
         if random.random() < 0.4:
             faults["files"] = FAULTS["files"][0]
+        if Random(f"{options.seed} {_STUCK}").random() < FAULTS[_STUCK][1]:
+            faults[_STUCK] = FAULTS[_STUCK][0]
     return replace(options, faults=faults)
 
 

@@ -27,6 +27,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "state machines slowed down": "up to 0.15 s a request, also in later processes",
     "calls of apply that waited": "in an `async def apply`, with half of the requests applied",
     "calls of apply that waited long": "up to several election timeouts",
+    "calls of apply that were stuck on a leader": "until another voter has served a client",
     "groups stopped during a call of apply": "and closing waited for the call",
     "snapshots that arrived during a call of apply": "and were installed only afterwards",
     "nodes started with much to apply": "and their state machines are slow",

@@ -49,4 +49,6 @@ LAWS: Final[Mapping[str, str]] = {
     "H31": "While an `async def apply` waits, nothing reads, captures or replaces its state, asks for its digest, or "
     "calls `apply` again. The call is never cancelled.",
     "H32": "A leader never answers a read with `quorum=True` from its lease.",
+    "H33": "While the `async def apply` of a leader does not return, the group serves a `Client`, provided that "
+    "another voter applies entries.",
 }

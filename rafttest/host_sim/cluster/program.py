@@ -30,6 +30,7 @@ from rafttest.virtual.process import Process
 T = TypeVar("T")
 
 _REOPEN_SECONDS: Final = 0.3
+_RETRY_SECONDS: Final = 0.25
 _LINGER_SECONDS: Final = 5.0
 """After `close`, the calls that were under way have so long to end."""
 _EXCLUSIVE: Final = frozenset({"capture", "install", "install_files", "save"})
@@ -58,6 +59,8 @@ class Program(Site):
         """It has opened its groups, and has not closed its host."""
         self.raises_in_apply = False
         """The next `apply` raises."""
+        self.stuck: set[str] = set()
+        """The groups whose `async def apply` waits, as for a database that is down."""
         self.process = process
         self.newest = newest
         """The newest version of the state machines that it knows."""
@@ -164,6 +167,11 @@ class Program(Site):
     async def _wait_in_apply(self, name: str, requests: int) -> None:
         """Wait for a drawn time. A state machine that is slowed down waits for that too, and blocks nobody."""
         sim, group = self._sim, self.host.groups.get(name)
+        if name in self.stuck:
+            self._was_slow = True
+            sim.count("calls of apply that were stuck on a leader", int(group is not None and group.leader == self.id))
+            while name in self.stuck:
+                await asyncio.sleep(_RETRY_SECONDS)
         seconds = sim.wait_seconds()
         if slow_seconds := requests * self._apply_seconds():
             sim.meet("slow apply", name)

@@ -4,6 +4,7 @@
     a minority stays down ─> check ─> all nodes start ─> check ─> all members have the same state ─> idle
     check:   a leader, though nobody asks ─> a write and a read through a Client ─> the same on each member
     idle:    `status --check` passes ─> each member keeps no more than its options allow
+    in some seeds, last: the leader's `apply` is stuck ─> a write and a read through a Client ─> it catches up
 
 The order matters, because a local call wakes a group that rests, and so may hide that it would never wake by itself.
 """
@@ -13,10 +14,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from random import Random
 from typing import Final
 
 from pyraft.host import HasDigest, Members
 from rafttest.host_sim.calls import serves
+from rafttest.host_sim.checker.waiting_machine import Waiting
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.load import status_check
@@ -91,6 +94,8 @@ class LivenessPhase:
             if self._is_owed(name) and len(set(digests.values())) > 1:
                 sim.report("H7", f"all members of {name} have applied the same, and their states differ: {digests}")
         await self._check_idle()
+        if "stuck-apply" in sim.options.faults:
+            await self._check_stuck_leader()
 
     async def _check_idle(self) -> None:
         """Expect that healthy groups pass the check, and that members keep no more than they may."""
@@ -114,6 +119,31 @@ class LivenessPhase:
                     if sim.loop.now > end:
                         sim.report("H25", f"after {_SECONDS:g} idle seconds, node {id} keeps of group {name} {excess}")
                     await asyncio.sleep(_IDLE_LOOK_SECONDS)
+
+    async def _check_stuck_leader(self) -> None:
+        """Let `apply` hang on the leader of a group, and on some other voters but not on all. Expect service."""
+        sim, cluster = self._sim, self._cluster
+        random = Random(f"{sim.options.seed} stuck members")
+        names = [name for name in self._healthy() if len(cluster.groups[name].members.voters) > 1]
+        if not names:
+            return
+        name = random.choice(names)
+        await self._until(name, "has a quorum and no leader", partial(self._has_leader, name))
+        leader = cluster.leader_of(name)
+        if leader is None or not isinstance(leader.machine(name), Waiting):
+            return
+        others = sorted(cluster.groups[name].members.voters - {leader.id})
+        ids = [leader.id, *random.sample(others, random.randrange(len(others)))]
+        programs = [program for id in ids if (program := cluster.nodes[id].program) is not None]
+        for program in programs:
+            sim.note(f"stuck {program.id} group={name}")
+            program.stuck.add(name)
+        self._law = "H33"
+        await self._retry(name, f"serves no Client while nodes {ids} are stuck", partial(serves, cluster, name, None))
+        self._law = "H10"
+        for program in programs:
+            program.stuck.remove(name)
+        await self._until(name, "has members that lag after they were stuck", partial(self._agree, name))
 
     def _heal(self) -> None:
         sim = self._sim

@@ -18,6 +18,7 @@ from pyraft.host.log.interface import Write
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.options import Unset
 from pyraft.host.replica.leadership import Leadership
+from pyraft.host.replica.leading.stall import Stall
 from pyraft.host.replica.leading.transfers import Transfers
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.machine.owned_state import OwnedState
@@ -462,6 +463,11 @@ def a_lease_is_never_given_up(patch: pytest.MonkeyPatch) -> tuple[Application, O
     return Ledger(), replace(CALM, faults={"leases": 1.0, "quorum-reads": 1.0})
 
 
+def a_stuck_leader_stays(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Stall, "successors", lambda self, ticks: [])
+    return Ledger(), replace(CALM, faults={"async-apply": 1.0, "stuck-apply": 1.0})
+
+
 WRONG = {
     members_disagree: "H7",
     a_host_fails: "H8",
@@ -496,6 +502,7 @@ WRONG = {
     a_state_is_captured_during_a_call: "H31",
     closing_cancels_a_call: "H31",
     a_lease_is_never_given_up: "H32",
+    a_stuck_leader_stays: "H33",
 }
 
 

@@ -74,6 +74,13 @@ def test_a_fault_of_a_group_leads_to_its_rare_state(fault: str, reached: str) ->
     pytest.fail(f"no seed has {reached}")
 
 
+@pytest.mark.slow
+def test_a_client_is_served_while_the_apply_of_the_leader_is_stuck() -> None:
+    result = run(1, options=replace(draw(1), founders=3, seconds=1.0, faults={"async-apply": 1.0, "stuck-apply": 1.0}))
+    assert result.violation is None
+    assert result.counts["calls of apply that were stuck on a leader"]
+
+
 @pytest.mark.long
 def test_a_seed_is_one_history_in_every_process() -> None:
     def hashes(hash_seed: str) -> str:
