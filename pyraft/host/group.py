@@ -384,10 +384,11 @@ class Group:
         if max_age > 0 and asyncio.get_running_loop().time() - self._requests.reads.fresh_at <= max_age:
             if not self.driver.applier.is_readable:
                 await self.driver.applier.wait_readable()
-            return
-        await self._requests.read(bool(quorum))
-        while self._requests.reads.is_state_torn:  # That has happened since this reader was let in.
-            await self.driver.applier.wait_until_whole()
+        else:
+            await self._requests.read(bool(quorum))
+            while self._requests.reads.is_state_torn:  # That has happened since this reader was let in.
+                await self.driver.applier.wait_until_whole()
+        self._requests.reads.has_served = True
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
         """Start a read, and return a future that completes when the local state is up to date.

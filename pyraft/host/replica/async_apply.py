@@ -46,8 +46,10 @@ class AsyncApply:
     async def finish(self, call: Unfinished) -> float:
         """Give `call` its replies, and return the seconds that this took. Raises what the state machine does."""
         self._reads.note_torn()
-        for _ in range(_STEPS):
-            await asyncio.sleep(0)
+        if self._reads.has_served:
+            self._reads.has_served = False
+            for _ in range(_STEPS):
+                await asyncio.sleep(0)
         self._began = began = self._clock()
         await self._replica.life.scope.run_to_end("applying requests", self._apply(call))
         self._began = None

@@ -59,6 +59,8 @@ class Reads:
         """The loop's time at which this node's state was last known to be as new as any."""
         self.is_state_torn = False
         """The state is half changed, so nobody may read it: a request has raised, or a call of `apply` is awaited."""
+        self.has_served = False
+        """True if `Group.read` has returned since the last call of an `async def apply` began."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._nonce = nonce
