@@ -34,12 +34,12 @@ from rafttest.view.timeline import WORLD
 _LAST_EVENTS: Final = 40
 _MEMORY_DIRECTORY: Final = "/dev/shm"
 _ONE_RUN_AT_A_TIME: Final = threading.Lock()
-"""A run replaces functions and the working directory, which all threads share."""
+"""Serializes runs. A run patches functions and changes the working directory, which all threads share."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The result of one simulated run. It is true if nothing was violated, and `str` explains it.
+    """The result of one simulated run. It is truthy if no invariant was violated. `str(result)` explains it.
 
     Attributes:
         violation: The first violation, or None if the run passed. Its `invariant` is a name such as `equal-states`.
@@ -64,7 +64,7 @@ class Result:
         return self.violation is None
 
     def __str__(self) -> str:
-        """Return the verdict, and a line for each thing that was not checked."""
+        """Return the outcome, followed by one line for each check that was skipped."""
         verdict = "passes" if self.violation is None else f"violates {self.violation}"
         return "\n".join([f"seed {self.options.seed} {verdict}", *(f"unchecked: {gap}" for gap in self.unchecked)])
 
@@ -80,7 +80,7 @@ def run(
 ) -> Result:
     """Run a cluster of your program under random faults, then end the faults and check that it recovers.
 
-    The run stops at the first violation. It is then repeated to draw a page for a browser, which opens at the cause.
+    The run stops at the first violation. It is then repeated to render an HTML timeline that opens at the cause.
 
     Args:
         seed: The seed for all random choices.
@@ -91,7 +91,8 @@ def run(
         pages: The directory for the page of a failure, or None for no page.
 
     Returns:
-        The result of the run. A violation raises no exception. Its text has the page and the command that repeats it.
+        The result of the run. A violation raises no exception. The violation's text gives the page's path and a command
+        that repeats the run.
 
     Raises:
         TypeError: `program` is not an instance of `Program`.
@@ -123,7 +124,7 @@ def simulate(one: LoopSeed, program: Program, *, keeps_all: bool = False) -> Res
 
 
 def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path) -> str:
-    """Repeat a failed run to draw its page. Return a line that says where the page is, or why there is none."""
+    """Repeat a failed run to write its HTML timeline. Return a line with the page's path, or why there is no page."""
     again, html = _simulate(one, program, keeps_all=False, draws=True)
     if again.violation is None or again.trace_hash != failure.trace_hash:
         return (
@@ -183,7 +184,7 @@ def _result(sim: Simulation, keeps_all: bool) -> Result:
 
 @contextmanager
 def _temporary_home() -> Iterator[Path]:
-    """Work in a temporary directory. Relative entries of the module path must keep their meaning there."""
+    """Change to a temporary directory. Make `sys.path` absolute first, so that imports still work there."""
     parent = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
     with (
         patch.object(sys, "path", [os.path.abspath(entry) for entry in sys.path]),
@@ -195,7 +196,7 @@ def _temporary_home() -> Iterator[Path]:
 
 @contextmanager
 def _quiet_finalizers() -> Iterator[None]:
-    """Hide the complaints about what killed processes have left open. They would fail a later test."""
+    """Suppress warnings about resources that killed processes left open. They would fail a later test."""
     with warnings.catch_warnings(action="ignore"), patch.object(sys, "unraisablehook", lambda _: None):
         yield
 

@@ -1,7 +1,7 @@
-"""The course of a run: faults, recovery, a follower that lags, a new member, a power loss of all, and the last checks.
+"""The phases of a run: faults, recovery, a lagging follower, a new member, a cluster-wide power loss, final checks.
 
-The new member has to be sent a snapshot, and after the power loss every node restarts from its own. So each run tries
-both ways of restoring a state, whichever faults its seed has.
+The new member has to be sent a snapshot, and after the power loss every node restarts from its own snapshot. So each
+run tests both ways of restoring a state, whichever faults its seed chooses.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from rafttest.view.timeline import WORLD, Kind
 
 _CLIENTS: Final = 4
 _RECOVERY_SECONDS: Final = 40.0
-"""Enough to notice a dead connection, to dial again, to elect a leader and to send a snapshot."""
+"""The recovery timeout: enough to detect a dead connection, reconnect, elect a leader and send a snapshot."""
 _ANSWER_SECONDS: Final = 2.0
 _CALLS_IN_A_ROW: Final = 3
-"""A group has recovered when each member has handled so many calls, and none of them has taken longer than that."""
+"""The cluster has recovered when each member has handled this many calls, each within `_ANSWER_SECONDS`."""
 
 Problem = tuple[int, str]
-"""A node that has not recovered yet, and a sentence about it."""
+"""The ID of a node that has not recovered yet, and a description of its problem."""
 
 
 class Scenario:
-    """Plays one run, and ends the report."""
+    """Runs the phases of one simulation, and then finishes the report."""
 
     def __init__(self, sim: Simulation, cluster: Cluster) -> None:
         self._sim = sim
@@ -52,7 +52,7 @@ class Scenario:
         sim.report.note(Kind.NOTE, WORLD, "the faults are over")
         await self._recover()
 
-        if "last-lag" in faults:  # Amid other faults, there is often no quorum that could leave a follower behind.
+        if "last-lag" in faults:  # During other faults, there is often no quorum to leave a follower behind.
             for _ in range(2):
                 await self._faults.lose_appends()
         if "last-member" in faults and defines(sim.program, "add_member"):
@@ -82,7 +82,7 @@ class Scenario:
         deadline = sim.loop.now + _RECOVERY_SECONDS
         while (problem := await attempt()) is not None:
             if sim.loop.now > deadline:
-                self._clients.check_history()  # A wrong answer would be the earlier fault.
+                self._clients.check_history()  # A wrong answer happened earlier, so report it first.
                 id, sentence = problem
                 sim.report.fail(
                     "progress", f"After {_RECOVERY_SECONDS:.0f} s without faults, {sentence}{self._warnings(id)}", id

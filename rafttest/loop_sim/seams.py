@@ -1,7 +1,7 @@
 """Every place at which the simulator reaches into pyraft, including all private names that it depends on.
 
-pyraft has no hooks for this. The methods are wrapped while a run lasts, and the running process tells whose call it is.
-Compiled code would bypass a wrapper, so only methods that interpreted code calls are listed.
+pyraft has no hooks for this. The methods are wrapped during a run, and each call is attributed to the simulated process
+that is running. Compiled code would bypass a wrapper, so only methods that interpreted code calls are listed.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def _defer(node: NodeProcess, real: Any, *arguments: Any) -> None:
 
 
 def _needs_snapshot(node: NodeProcess, real: Any, storage: SqliteStorage, *arguments: Any, **options: Any) -> Any:
-    def needs_snapshot(node: Any, every: int = NO_LIMIT) -> Any:  # The program may pass either by name.
+    def needs_snapshot(node: Any, every: int = NO_LIMIT) -> Any:  # The program may pass these as keywords.
         return real(storage, node, min(int(every), most))
 
     most = node.sim.options.snapshot_entries
@@ -115,6 +115,6 @@ SEAMS: Final = (
 
 
 def watch_pyraft(patches: Patches) -> None:
-    """Wrap the seams."""
+    """Wrap each pyraft method listed in `SEAMS`."""
     for owner, name, wrapper in SEAMS:
         patches.substitute(owner, name, wrapper)

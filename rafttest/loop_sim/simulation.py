@@ -29,11 +29,11 @@ class Simulation:
         self.random = Random(f"{options.seed} events")
         self.has_faults = True
         self.last_process: Process | None = None
-        """The process that has taken the last step. Its directory is the working directory."""
+        """The process that ran most recently. Its directory is the current working directory."""
         self.lagging: set[int] = set()
-        """The nodes whose appends are lost."""
+        """The IDs of the nodes whose append messages are being dropped."""
         self.on_snapshot: Callable[[int], None] = lambda _: None
-        """Is called with a node that has stored a snapshot of its own state."""
+        """Called with a node's ID after that node has stored a snapshot of its own state."""
         self._delays = Random(f"{options.seed} delays")
         self.loop = ProgramLoop(self._thread_seconds, program.errors)
         self.ended = self.loop.create_future()
@@ -46,7 +46,7 @@ class Simulation:
         return self.options.latency * (1.0 + self._delays.random())
 
     def _thread_seconds(self) -> float:
-        """Never 0, for which the virtual loop would start a real thread."""
+        """Return a random duration for an executor job. Never 0, which would make the loop start a real thread."""
         is_slow = self.has_faults and self._delays.random() < 0.5
         return self._delays.uniform(0.0001, self.options.thread_seconds if is_slow else _QUICK_JOB_SECONDS)
 

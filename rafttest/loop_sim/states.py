@@ -12,14 +12,14 @@ from typing import Any, Final
 
 _PLAIN: Final = frozenset({int, str, bytes, bool, type(None)})
 _RUNTIME_MODULES: Final = frozenset({"asyncio", "logging", "threading", "concurrent"})
-"""Their objects belong to one process, and lead to the whole interpreter."""
+"""Objects from these modules are not copied: they are process-local, and they reference the whole interpreter."""
 
 _SHORT: Final = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = 80
 
 
 class _Attributes(dict[str, Any]):
-    """The copy of an object."""
+    """The frozen copy of an object: its attributes by name."""
 
 
 def short(value: object) -> str:
@@ -77,7 +77,7 @@ def freeze(state: object, on_skip: Callable[[type], None]) -> Any:
             if names := _attribute_names(value):
                 return _Attributes({name: copy(getattr(value, name, None)) for name in names})
             try:
-                return copy(value.__reduce_ex__(2)[1:3])  # how pickle sees a date, a Decimal or an array
+                return copy(value.__reduce_ex__(2)[1:3])  # Copy a date, Decimal or array by its pickle state.
             except TypeError:
                 pass
         on_skip(type(value))

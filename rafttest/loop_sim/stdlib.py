@@ -29,11 +29,11 @@ from rafttest.loop_sim.simulation import Simulation
 from rafttest.virtual.process import PROCESS, Process
 
 Substitute = Callable[..., Any]
-"""Takes the calling node, the real function, and the arguments of the call."""
+"""A replacement function. It takes the calling node, the real function, and the arguments of the call."""
 
 _EPOCH: Final = 1_800_000_000.0
 _SKEW_SECONDS: Final = 0.43
-"""Each machine's wall clock is this much ahead of that of the machine before it."""
+"""Each machine's wall clock is this many seconds ahead of the previous machine's."""
 
 _USE_EXECUTOR: Final = "Pass the work to asyncio.to_thread or loop.run_in_executor, and await it."
 _REFUSED: Final = (
@@ -114,7 +114,7 @@ def _replace_clocks(patches: Patches, sim: Simulation) -> None:
 
 
 def _contain_process(patches: Patches, sim: Simulation) -> None:
-    """Keep what a node does to its own process from reaching the other nodes and the test runner."""
+    """Isolate process-wide calls (signals, exit, fsync) so that they affect neither other nodes nor the test runner."""
     loop = sim.loop
 
     def close_generator(generator: AsyncGenerator[Any, Any]) -> None:
@@ -134,7 +134,7 @@ def _contain_process(patches: Patches, sim: Simulation) -> None:
             patches.substitute(os, name, lambda node, *_: node.disk.wait_for_sync(node.process))
     patches.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
     sys.set_asyncgen_hooks(firstiter=None, finalizer=close_generator)
-    # A collection would run finalizers at a moment that the seed does not decide.
+    # Garbage collection would run finalizers at times that the seed does not determine.
     if gc.isenabled():
         patches.callback(gc.enable)
         gc.disable()

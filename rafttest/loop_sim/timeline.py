@@ -1,4 +1,4 @@
-"""Draws a run as a timeline of the viewer. Watching a run does not change it. Moments are milliseconds."""
+"""Records a run as a timeline for the viewer, without affecting the run. Times are in milliseconds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rafttest.view.timeline import Event, Kind, NodeState, Recorder, Timeline
 
 
 class Drawing:
-    """The observer of a run's report."""
+    """Observes a run's report, and builds a timeline from its events."""
 
     def __init__(self, sim: Simulation, cluster: Cluster) -> None:
         program = sim.program
@@ -22,14 +22,14 @@ class Drawing:
         def describe(data: bytes) -> str:
             try:
                 return program.describe(data)
-            except Exception:  # The page matters more than one label.
+            except Exception:  # A label that cannot be decoded must not prevent the page.
                 return quote(data)
 
         self._timeline = Timeline(
             f"{type(program).__name__}, seed {sim.options.seed}",
             unit="tick",
             moments_per_tick=round(1000 * TICK_SECONDS),
-            spaces_evenly=True,  # On an axis of time, a whole election would have a few pixels.
+            spaces_evenly=True,  # On a linear time axis, a whole election would be a few pixels wide.
             describe_data=describe,
         )
         self._sim = sim
@@ -83,5 +83,5 @@ class Drawing:
             return None if before is None else replace(before, is_up=False)
         try:
             return self._inspector.see(id, node.raw, node.raw.storage, node.applied, before.conf if before else "")
-        except Exception:  # The program has closed its storage, or the storage is what is wrong.
+        except Exception:  # The program has closed its storage, or the storage is faulty.
             return before

@@ -1,6 +1,6 @@
-"""Script: the answers that were recorded, given in order to a core that is replayed.
+"""Stand-ins for a replayed core's storage, random source and logger. They return the recorded results in order.
 
-A question that was not the recorded one means that the core has gone another way.
+If the core makes a different call than the recorded one, the replay has diverged.
 """
 
 from __future__ import annotations
@@ -15,39 +15,39 @@ from rafttest.record.values import Cursor
 
 
 class DivergedError(Exception):
-    """The core asks another question than when it was recorded. Raised into the core, and caught by the player."""
+    """The replayed core made a different call than the recorded one. Raised into the core, and caught by the player."""
 
 
 class RecordedAnswers:
-    """The recorded answers of one call, to be given in order."""
+    """The recorded storage, random and logger results of one node call, to be replayed in order."""
 
     def __init__(self) -> None:
         self.divergence = ""
-        """The first question that was not the recorded one, for people; empty if there was none."""
+        """A description of the first call that differed from the recording, or empty if none did."""
         self._waiting: list[tuple[Question, tuple[int, ...], Answer]] = []
         self._next = 0
         self._log_calls = 0
 
     def load(self, cursor: Cursor) -> None:
-        """Take the answers of the next call."""
+        """Read the recorded results of the next node call from `cursor`."""
         self.divergence = ""
         self._waiting = [_answer(cursor) for _ in range(cursor.count())]
         self._next = 0
         self._log_calls = 0
 
     def left(self) -> str:
-        """The next question that the recorded core asked and this one did not; empty if there is none."""
+        """Describe the next recorded call that the replayed core has not made. Return "" if none is left."""
         if self._next == len(self._waiting):
             return ""
         question, arguments, _ = self._waiting[self._next]
         return question.describe(arguments)
 
     def questions(self) -> list[str]:
-        """The recorded questions, for people."""
+        """Return a readable description of each recorded storage, random or logger call."""
         return [question.describe(arguments) for question, arguments, _ in self._waiting]
 
     def ask(self, question: Question, *arguments: int) -> Answer:
-        """The recorded answer."""
+        """Return or raise the recorded result. Raise DivergedError if this is not the next recorded call."""
         if self._next < len(self._waiting) and not self.divergence:
             recorded, recorded_arguments, answer = self._waiting[self._next]
             if recorded is question and recorded_arguments == arguments:
@@ -63,7 +63,7 @@ class RecordedAnswers:
         raise DivergedError(self.divergence)
 
     def log(self) -> None:
-        """Count a call of a logger; raise if the recorded one did at this place."""
+        """Count a logger call. If the same call raised during recording, raise that exception."""
         self._log_calls += 1
         if self._next < len(self._waiting):
             question, arguments, answer = self._waiting[self._next]
@@ -87,36 +87,36 @@ def _answer(cursor: Cursor) -> tuple[Question, tuple[int, ...], Answer]:
 
 
 class ReplayedStorage:
-    """Gives the answers that were recorded."""
+    """A Storage that returns the recorded results."""
 
     def __init__(self, script: RecordedAnswers) -> None:
         self._script = script
         self.is_building = True
-        """While a node is built from a state it asks for the ends of the log, which the state then replaces."""
+        """True while the node is being restored. It then reads the log's bounds, which the saved state overwrites."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Never asked of a node that is built from a state."""
+        """Raise DivergedError: a node restored from a saved state never calls this."""
         raise DivergedError("the core asks for its initial state")
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """As `Storage.entries`."""
+        """Return the recorded result of `Storage.entries`."""
         answer = self._script.ask(calls.ENTRIES, lo, hi, max_size)
         return answer if isinstance(answer, list) else []
 
     def term(self, index: int, /) -> int:
-        """As `Storage.term`."""
+        """Return the recorded result of `Storage.term`."""
         return self._integer(calls.TERM, index)
 
     def first_index(self) -> int:
-        """As `Storage.first_index`."""
+        """Return the recorded result of `Storage.first_index`."""
         return 1 if self.is_building else self._integer(calls.FIRST_INDEX)
 
     def last_index(self) -> int:
-        """As `Storage.last_index`."""
+        """Return the recorded result of `Storage.last_index`."""
         return 0 if self.is_building else self._integer(calls.LAST_INDEX)
 
     def snapshot(self) -> Snapshot:
-        """As `Storage.snapshot`."""
+        """Return the recorded result of `Storage.snapshot`."""
         answer = self._script.ask(calls.SNAPSHOT)
         return answer if isinstance(answer, Snapshot) else Snapshot()
 
@@ -126,39 +126,34 @@ class ReplayedStorage:
 
 
 class ReplayedRandom:
-    """Draws the recorded numbers."""
+    """A random source that returns the recorded numbers."""
 
     def __init__(self, script: RecordedAnswers) -> None:
         self._script = script
 
     def randrange(self, stop: int, /) -> int:
-        """As `RandomSource.randrange`."""
+        """Return the next recorded random number."""
         answer = self._script.ask(calls.RANDRANGE, stop)
         return answer if isinstance(answer, int) else 0
 
 
 class ReplayedLogger:
-    """Says nothing, and raises where the real one did."""
+    """A logger that discards all output, and raises wherever the recorded logger raised."""
 
     def __init__(self, script: RecordedAnswers) -> None:
         self._script = script
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """As `Logger.debug`."""
         self._script.log()
 
     def info(self, msg: str, /, *args: object) -> None:
-        """As `Logger.info`."""
         self._script.log()
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """As `Logger.warning`."""
         self._script.log()
 
     def error(self, msg: str, /, *args: object) -> None:
-        """As `Logger.error`."""
         self._script.log()
 
     def trace_event(self, event: TraceEvent, /) -> None:
-        """As `TraceLogger.trace_event`."""
         self._script.log()

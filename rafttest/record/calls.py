@@ -1,7 +1,7 @@
-"""Calls: all that can be asked of a node, and all that a node asks of its collaborators, each with its codecs.
+"""Two tables, with codecs: the calls that a node accepts, and the calls it makes to its storage, RNG and logger.
 
-The recorder writes by these two tables, and the player reads and calls by them: nothing else says how a call becomes
-bytes. `output` has the forms of what a node returns.
+The recorder and the player both work from these tables, the only definition of how a call is serialized. The encoders
+for a node's return values are in `output`.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ class Call:
     encode_output: Callable[[Any], bytes] = output.of_nothing
 
     def encode(self, arguments: Sequence[object]) -> bytes:
-        """The record up to the answers. Raises what the codecs raise if an argument is no such value."""
+        """Encode the record kind and the arguments. An invalid argument raises whatever its codec raises."""
         head = varint(self.kind)
         if not self.arguments:
             return head
         return head + b"".join([codec.encode(value) for codec, value in zip(self.arguments, arguments, strict=True)])
 
     def decode(self, cursor: Cursor) -> tuple[Any, ...]:
-        """The arguments. Raises BadValueError."""
+        """Decode the call's arguments. Raise BadValueError if they are malformed."""
         return tuple([codec.decode(cursor) for codec in self.arguments])
 
     def describe(self, arguments: Sequence[object]) -> str:
-        """The call as a line of text."""
+        """Format the call as one line of text."""
         shown = [codec.describe(value) for codec, value in zip(self.arguments, arguments, strict=True)]
         return f"{self.name}({', '.join(shown)})"
 
@@ -48,7 +48,7 @@ TICK: Final = Call(RecordKind.TICK, "tick", (codecs.TICKS,))
 STEP: Final = Call(RecordKind.STEP, "step", (codecs.MESSAGE,))
 STEP_STORAGE: Final = Call(RecordKind.STEP_STORAGE, "step_storage", (codecs.MESSAGE,))
 STEP_STORAGE_BY_NUMBER: Final = Call(RecordKind.STEP_STORAGE_BY_NUMBER, "step_storage", (codecs.NUMBER,))
-"""The message is one that a Ready of this segment has brought; its number stands for it."""
+"""A `step_storage` call whose message came from a Ready in this segment, and so is stored only as a number."""
 PROPOSE: Final = Call(RecordKind.PROPOSE, "propose", (codecs.PAYLOAD,))
 PROPOSE_CONF_CHANGE: Final = Call(RecordKind.PROPOSE_CONF_CHANGE, "propose_conf_change", (codecs.CONF_CHANGE,))
 APPLY_CONF_CHANGE: Final = Call(
@@ -63,7 +63,7 @@ REPORT_UNREACHABLE: Final = Call(RecordKind.REPORT_UNREACHABLE, "report_unreacha
 REPORT_SNAPSHOT: Final = Call(RecordKind.REPORT_SNAPSHOT, "report_snapshot", (codecs.SIGNED, codecs.SNAPSHOT_STATUS))
 BOOTSTRAP: Final = Call(RecordKind.BOOTSTRAP, "bootstrap", (codecs.PEERS,))
 STATUS: Final = Call(RecordKind.STATUS, "status")
-"""Recorded only if the core has asked its Storage for it; `basic_status` then counts as `status`."""
+"""Recorded only if the core read its Storage to compute the status. `basic_status` is recorded as `status`."""
 
 CALLS: Final[dict[RecordKind, Call]] = {
     call.kind: call
@@ -76,12 +76,12 @@ CALLS: Final[dict[RecordKind, Call]] = {
 """Every call that is recorded, by the kind of its record."""
 
 NOT_RECORDED: Final = frozenset({"has_ready", "basic_status", "export_state"})
-"""The other methods of a node: they change nothing; see STATUS for `basic_status`."""
+"""Node methods that have no record kind because they change nothing. For `basic_status`, see STATUS."""
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A question of the core to a collaborator: its number in a recording, its count of integers, and its answer."""
+    """A call from the core to its storage, RNG or logger: its ID in a recording, argument count and result codec."""
 
     number: int
     name: str
@@ -89,7 +89,7 @@ class Question:
     answer: Codec[Any]
 
     def describe(self, arguments: Sequence[int]) -> str:
-        """The question as a line of text."""
+        """Format the call as one line of text."""
         if self is LOG:
             return "a logger, which raised"
         return f"{self.name}({', '.join(map(str, arguments))})"
@@ -106,7 +106,7 @@ ENTRIES: Final = Question(3, "entries", 3, codecs.ENTRIES)
 SNAPSHOT: Final = Question(4, "snapshot", 0, codecs.SNAPSHOT)
 RANDRANGE: Final = Question(5, "randrange", 1, codecs.SIGNED)
 LOG: Final = Question(6, "log", 1, Codec(lambda _: b"", _refuse_answer))
-"""A call of a logger, by its number within the call of the node. It is recorded only if it raises."""
+"""A logger call, identified by its position within the node call. It is recorded only if it raises."""
 
 QUESTIONS: Final = (FIRST_INDEX, LAST_INDEX, TERM, ENTRIES, SNAPSHOT, RANDRANGE, LOG)
-"""By their numbers."""
+"""All `Question`s, indexed by `number`."""

@@ -1,6 +1,6 @@
-"""Codecs: each kind of value in a recording, with how it is written, read and shown.
+"""Codecs that encode, decode and display each kind of value in a recording.
 
-Calls (`calls`) and the state (`state`) are tables of these.
+The modules `calls` and `state` build their tables from these codecs.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ E = TypeVar("E", bound=Enum)
 
 @dataclass(frozen=True, slots=True)
 class Codec(Generic[T]):
-    """A kind of value. `encode` raises what it likes, `decode` BadValueError alone; `describe` is for people."""
+    """Encodes, decodes and displays one type. `encode` may raise anything; `decode` raises only BadValueError."""
 
     encode: Callable[[T], bytes]
     decode: Callable[[Cursor], T]
@@ -48,7 +48,7 @@ class Codec(Generic[T]):
 
 
 def tuple_of(item: Codec[T]) -> Codec[tuple[T, ...]]:
-    """Any number of `item`, with their count before them."""
+    """Return a codec for a tuple of `item` values, prefixed with their count."""
 
     def encode(values: Iterable[T]) -> bytes:
         encoded = [item.encode(value) for value in values]
@@ -61,19 +61,19 @@ def tuple_of(item: Codec[T]) -> Codec[tuple[T, ...]]:
 
 
 def list_of(item: Codec[T]) -> Codec[list[T]]:
-    """The same in a list."""
+    """Return a codec for a list of `item` values, prefixed with their count."""
     items = tuple_of(item)
     return Codec(lambda values: items.encode(tuple(values)), lambda cursor: list(items.decode(cursor)))
 
 
 def dict_of(key: Codec[K], value: Codec[T]) -> Codec[dict[K, T]]:
-    """Pairs, in the order of their insertion."""
+    """Return a codec for a dict, stored as key-value pairs in insertion order."""
     pairs = tuple_of(pair_of(key, value))
     return Codec(lambda values: pairs.encode(tuple(values.items())), lambda cursor: dict(pairs.decode(cursor)))
 
 
 def pair_of(first: Codec[K], second: Codec[T]) -> Codec[tuple[K, T]]:
-    """Two values."""
+    """Return a codec for a pair of values."""
     return Codec(
         lambda pair: first.encode(pair[0]) + second.encode(pair[1]),
         lambda cursor: (first.decode(cursor), second.decode(cursor)),
@@ -81,7 +81,7 @@ def pair_of(first: Codec[K], second: Codec[T]) -> Codec[tuple[K, T]]:
 
 
 def optional(item: Codec[T]) -> Codec[T | None]:
-    """Either `item` or None."""
+    """Return a codec for an `item` value or None."""
     return Codec(
         lambda value: b"\0" if value is None else b"\1" + item.encode(value),
         lambda cursor: item.decode(cursor) if cursor.flag() else None,
@@ -89,7 +89,7 @@ def optional(item: Codec[T]) -> Codec[T | None]:
 
 
 def object_of(make: Callable[..., T], **fields: Codec[Any]) -> Codec[T]:
-    """An object with these attributes, which `make` takes by position in this order."""
+    """Return a codec for an object with the attributes in `fields`. `make` takes them positionally, in order."""
 
     def encode(value: T) -> bytes:
         return b"".join([codec.encode(getattr(value, name)) for name, codec in fields.items()])
@@ -98,7 +98,7 @@ def object_of(make: Callable[..., T], **fields: Codec[Any]) -> Codec[T]:
 
 
 def member_of(kind: type[E]) -> Codec[E]:
-    """A member of an enumeration, by its place there."""
+    """Return a codec that stores an enum member as its position in the enum."""
     members = tuple(kind)
 
     def decode(cursor: Cursor) -> E:

@@ -1,6 +1,6 @@
-"""The collaborators that a core asks while it works: Storage, random source, and loggers, which may raise.
+"""Recording wrappers for the core's dependencies: its Storage, its random source and its loggers, which may raise.
 
-Each question and its answer is written down on the way through; `answers` gives the answers when it is replayed.
+The wrappers record each call and its result. The module `answers` returns those results during a replay.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ T = TypeVar("T")
 
 
 class Answers:
-    """The answers of the call that is under way, while anything is recorded at all."""
+    """Collects the storage, random and logger results of the current node call, while recording is on."""
 
     def __init__(self) -> None:
         self.is_on = False
         self.problem: Exception | None = None
-        """The reason why an answer could not be written down; the recording must not go on then."""
+        """The error that prevented a result from being encoded, or None. If it is set, recording must stop."""
         self.log_calls = 0
         self._items: list[bytes] = []
 
     def ask(self, question: Question, collaborator: Callable[..., T], *arguments: int) -> T:
-        """Put `question` to a collaborator, and write down what it answers or raises.
+        """Call `collaborator`, and record what it returns or raises.
 
-        An answer that is none, and so cannot be written down, is returned all the same: the core will complain.
+        An invalid result cannot be recorded, but is still returned, so that the core can reject it.
         """
         try:
             answer = collaborator(*arguments)
@@ -44,7 +44,7 @@ class Answers:
         return answer
 
     def note_raised(self, question: Question, arguments: tuple[int, ...], error: BaseException) -> None:
-        """Write down that the answer was an exception. Never raises."""
+        """Record that a call raised `error`. This method never raises."""
         if self.is_on:
             self._note(question, arguments, lambda: b"\1" + encode_text(name_of(error)) + encode_text(str(error)))
 
@@ -57,7 +57,9 @@ class Answers:
         self._items.append(b"".join(parts))
 
     def take(self) -> bytes:
-        """Return all of them, with their count; the next call begins. Raises what kept one from being written down."""
+        """Return the encoded results, prefixed with their count, and reset for the next call. Raise `problem` if
+        set.
+        """
         self.log_calls = 0
         if self.problem is not None:
             raise self.problem
@@ -67,65 +69,63 @@ class Answers:
         return varint(len(items)) + b"".join(items)
 
     def has_any(self) -> bool:
-        """True if the call under way has asked anything."""
+        """Return True if the current node call has produced a result to record, or an encoding error."""
         return bool(self._items) or self.problem is not None
 
     def clear(self) -> None:
-        """Forget all of them."""
+        """Discard the collected results and any encoding error."""
         self._items = []
         self.problem = None
         self.log_calls = 0
 
 
 class RecordingStorage:
-    """A Storage in front of another, which it asks everything."""
+    """A Storage that forwards every call to another Storage and records the result."""
 
     def __init__(self, storage: Storage, answers: Answers) -> None:
         self.recorded_storage = storage
-        """`RawNode.storage` looks for this name."""
+        """The wrapped Storage. `RawNode.storage` looks up this attribute by name."""
         self._ask = answers.ask
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Asked by the constructor only, which comes before the recording."""
+        """Forward the call unrecorded: only the node's constructor makes it, before recording starts."""
         return self.recorded_storage.initial_state()
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """As `Storage.entries`."""
+        """Call `Storage.entries` and record the result."""
         return self._ask(calls.ENTRIES, self.recorded_storage.entries, lo, hi, max_size)
 
     def term(self, index: int, /) -> int:
-        """As `Storage.term`."""
+        """Call `Storage.term` and record the result."""
         return self._ask(calls.TERM, self.recorded_storage.term, index)
 
     def first_index(self) -> int:
-        """As `Storage.first_index`."""
+        """Call `Storage.first_index` and record the result."""
         return self._ask(calls.FIRST_INDEX, self.recorded_storage.first_index)
 
     def last_index(self) -> int:
-        """As `Storage.last_index`."""
+        """Call `Storage.last_index` and record the result."""
         return self._ask(calls.LAST_INDEX, self.recorded_storage.last_index)
 
     def snapshot(self) -> Snapshot:
-        """As `Storage.snapshot`."""
+        """Call `Storage.snapshot` and record the result."""
         return self._ask(calls.SNAPSHOT, self.recorded_storage.snapshot)
 
 
 class RecordingRandom:
-    """A random source in front of another."""
+    """Wraps a random source and records the numbers that it returns."""
 
     def __init__(self, random: RandomSource, answers: Answers) -> None:
         self._random = random
         self._ask = answers.ask
 
     def randrange(self, stop: int, /) -> int:
-        """As `RandomSource.randrange`."""
+        """Return a number from the wrapped source, and record it."""
         return self._ask(calls.RANDRANGE, self._random.randrange, stop)
 
 
 class RecordingLogger:
-    """A logger, and a trace logger, in front of others. Their lines are not recorded; that one raises is, since the
-    core stops then.
-    """
+    """Wraps a logger and a trace logger. Records only their exceptions, which interrupt the core, not their output."""
 
     def __init__(self, logger: Logger, trace_logger: TraceLogger | None, answers: Answers) -> None:
         self._logger = logger
@@ -133,19 +133,15 @@ class RecordingLogger:
         self._answers = answers
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """As `Logger.debug`."""
         self._log(self._logger.debug, msg, args)
 
     def info(self, msg: str, /, *args: object) -> None:
-        """As `Logger.info`."""
         self._log(self._logger.info, msg, args)
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """As `Logger.warning`."""
         self._log(self._logger.warning, msg, args)
 
     def error(self, msg: str, /, *args: object) -> None:
-        """As `Logger.error`."""
         self._log(self._logger.error, msg, args)
 
     def _log(self, log: Callable[..., object], msg: str, args: tuple[object, ...]) -> None:
@@ -157,7 +153,7 @@ class RecordingLogger:
             raise
 
     def trace_event(self, event: TraceEvent, /) -> None:
-        """As `TraceLogger.trace_event`."""
+        """Forward the event to the trace logger, if there is one, and record any exception."""
         self._answers.log_calls += 1
         try:
             if self._trace_logger is not None:

@@ -1,8 +1,8 @@
-"""Format 1, which release ae89cbd wrote: its Header and its records in today's terms.
+"""Converts the Header and records of format 1, which release ae89cbd wrote, to the current format.
 
-The Header has other names for four options, lacks the later ones, and has the state as flat fields in encodings of
-their own. The records differ in one argument. Today's core asks its Storage other questions for the same outputs, so
-only outputs are compared.
+The old Header has different names for four options, lacks the options added later, and stores the state as flat fields
+with their own encodings. The records differ in one argument. The current core makes different Storage calls to produce
+the same outputs, so only the outputs are compared.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _LATER_SWITCHES: Final = (
     "recheck_reads",
     "retry_auto_leave",
 )
-"""With these off, today's core does what that one did."""
+"""Options added after format 1. With them off, the current core behaves like the core that wrote format 1."""
 
 _LATER_ANOMALIES: Final = ("foreign_log_suspected", "foreign_appends")
 
@@ -53,7 +53,7 @@ NOT_RECORDED: Final = frozenset(
         *(f"anomalies.{name}" for name in _LATER_ANOMALIES),
     }
 )
-"""Fields of today's state of which the Header says nothing, or not all."""
+"""Fields of the current state that a format 1 Header omits, or stores only in part."""
 
 _NUMBERS: Final = (
     *("id", "term", "vote", "leader", "election_elapsed", "heartbeat_elapsed", "randomized_election_timeout", "ticks"),
@@ -80,10 +80,10 @@ CALLS: Final[dict[RecordKind, Call]] = calls.CALLS | {
 
 
 class UnorderedAnswers(RecordedAnswers):
-    """The recorded answers of one call, for a core that may ask its Storage fewer, more or other questions."""
+    """The recorded results of one node call, for a core that may make fewer, more or different Storage calls."""
 
     def __init__(self, entries: Mapping[int, Entry]) -> None:
-        """`entries`: those that the player has seen, by index."""
+        """`entries` holds the log entries that the player has seen, by index."""
         super().__init__()
         self._entries = entries
 
@@ -91,7 +91,7 @@ class UnorderedAnswers(RecordedAnswers):
         return ""
 
     def ask(self, question: Question, *arguments: int) -> Answer:
-        """The recorded answer. A term that the recorded core did not ask for is that of the entry, or unavailable."""
+        """Return the recorded result, in any order. For an unrecorded term, use `entries` or raise UnavailableError."""
         asked = [(one, its_arguments) for one, its_arguments, _ in self._waiting]
         if (question, arguments) in asked[self._next :]:
             position = asked.index((question, arguments), self._next)
@@ -104,7 +104,7 @@ class UnorderedAnswers(RecordedAnswers):
 
 
 def update_config(fields: Fields) -> None:
-    """Make the recorded options those that `state.decode_config` reads."""
+    """Rename and complete the recorded options, so that `state.decode_config` can read them."""
     for old, new in RENAMED_OPTIONS.items():
         fields.add(new, fields.take(old).data)
     for name in _LATER_SWITCHES:
@@ -141,7 +141,7 @@ def _whole(cursor: Cursor, decode: Callable[[Cursor], object]) -> object:
 
 
 def _each(decode: Callable[[Cursor], object]) -> Callable[[Cursor], object]:
-    """A count, and as many items, each with its length before it."""
+    """Return a decoder for a count followed by that many length-prefixed items."""
     return lambda cursor: tuple([_whole(Cursor(cursor.blob()), decode) for _ in range(cursor.count())])
 
 
@@ -180,9 +180,9 @@ def decode_state(fields: Fields, segment: Segment) -> CoreState:
 
 
 def _applied_batches(segment: Segment) -> Iterator[tuple[int, int]]:
-    """Last index and bytes of each batch that the apply thread confirms, but no Ready of this segment has brought.
+    """Yield the last index and byte size of each applied batch that did not come from a Ready in this segment.
 
-    Of the batches that were out when the segment began, the Header has only the sum of their bytes.
+    For the batches that were being applied when the segment began, the Header stores only their total size.
     """
     for record in segment.records:
         if record.kind is RecordKind.STEP_STORAGE:
