@@ -1,12 +1,12 @@
-"""Bytes <-> values, in protobuf's wire format: field for field what etcd's raftpb writes.
+"""Encode and decode Raft's values in protobuf's wire format, with the same fields as etcd's raftpb.
 
-For each value type an `encode_x(value) -> bytes` and a `decode_x(data) -> value`. Invariants: `decode_x(encode_x(v)) ==
-v`; the bytes are those that `raft_pb2` would write; EncodeError for what cannot be written, DecodeError for bytes that
-are not a value, and nothing else whatever the bytes. There is no frame and no checksum: both are the transport's.
+Each value type has an `encode_x(value) -> bytes` and a `decode_x(data) -> value`. Invariants: `decode_x(encode_x(v)) ==
+v`, and the bytes equal those that `raft_pb2` would write. A value that cannot be encoded raises EncodeError. Invalid
+bytes raise DecodeError and never another exception. Framing and checksums are left to the transport.
 
-Written by hand, though protobuf could do it, because every message crosses it twice: compiled, it is five to eighty
-times as fast as the way through `raft_pb2`'s objects; interpreted, about as fast, but for long appends, which take up
-to three times as long to read. Tests hold it to `raft_pb2` in both directions.
+The codec does not use the protobuf library, because every message is both encoded and decoded, so speed matters.
+Compiled, it is five to eighty times as fast as going through `raft_pb2` objects. Interpreted, it is about as fast,
+except that long appends take up to three times as long to decode. Tests compare it with `raft_pb2` in both directions.
 
 Source: etcd raftpb/raft.proto.
 """

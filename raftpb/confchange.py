@@ -176,15 +176,15 @@ _TYPE_OF: Final[dict[str, ConfChangeType]] = {letter: change_type for change_typ
 
 
 def format_changes(changes: Iterable[ConfChangeSingle]) -> str:
-    """The text form: `v1 l2 r3` (etcd ConfChangesToString)."""
+    """Format changes as short text, such as `v1 l2 r3` (etcd ConfChangesToString)."""
     return " ".join(f"{_LETTER_OF[change.type]}{change.node_id}" for change in changes)
 
 
 def parse_changes(text: str) -> list[ConfChangeSingle]:
-    """Read the text form; steps are separated by single spaces, the empty text has none.
+    """Parse changes such as `v1 l2 r3`, separated by single spaces. Empty text gives an empty list.
 
-    Raises ValueError, in the reference's words because traces show them, for a token that is too short, an unknown
-    letter, or an id that is not a decimal number in [0, 2^63) (etcd ConfChangesFromString).
+    Raises ValueError for a token that is too short, an unknown letter, or an id that is not a decimal number in [0,
+    2^63). The error texts match etcd/raft's, because traces show them (etcd ConfChangesFromString).
     """
     changes: list[ConfChangeSingle] = []
     text = text.strip()

@@ -1,14 +1,15 @@
-"""Bytes to values: the reading half of `raftpb.codec`.
+"""The decoding half of `raftpb.codec`.
 
-The bytes come from the network or from a disk, so nothing about them is believed. Invariants: only DecodeError is
-raised, whatever the bytes; the work is linear in their number; a length is compared with what remains before anything
-is cut out. What protobuf refuses is refused. What protobuf accepts is read as protobuf reads it (unknown fields are
-skipped, and so is a known number with another wire type; the last of two numbers wins; two submessages are merged;
-lists of numbers come packed or not), except what is refused beyond that: a number of 2^63 or more, an enum number that
-the schema does not name, a varint of more than 64 bits, and field number 0 within an unknown group.
+The bytes come from the network or a disk and are not trusted. Invariants: invalid bytes raise only DecodeError, the
+work is linear in the input size, and each length is checked against the remaining input before slicing.
 
-`_message` and `_entry` read a tag and the first byte of its number or length, mostly the only one, in place, and the
-values that they fill are nobody else's yet; the others, which are rarely read, leave it all to `wire.read_field`.
+Input that protobuf rejects is rejected, and other input is read as protobuf reads it. Unknown fields and known fields
+with the wrong wire type are skipped. If a field occurs twice, the last number wins and submessages are merged. Lists of
+numbers may be packed or unpacked. Unlike protobuf, the decoder also rejects a number of 2^63 or more, an unknown enum
+value, a varint of more than 64 bits, and field number 0 within an unknown group.
+
+`_message` and `_entry` read each tag and the first (usually the only) byte of its number or length inline. They fill in
+new objects, which are not shared yet. The other types are rarely decoded and simply use `wire.read_field`.
 
 Source: etcd raftpb/raft.proto.
 """
@@ -78,33 +79,33 @@ def decode_message(data: bytes) -> Message:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Read an Entry. Raises as `decode_message` does."""
+    """Decode an Entry. Raises the same errors as `decode_message`."""
     return _entry(data, 0, _size(data), MAX_DEPTH)
 
 
 def decode_snapshot(data: bytes) -> Snapshot:
-    """Read a Snapshot. Raises as `decode_message` does."""
+    """Decode a Snapshot. Raises the same errors as `decode_message`."""
     parts = _SnapshotParts()
     parts.read_snapshot(data, 0, _size(data), MAX_DEPTH)
     return parts.snapshot()
 
 
 def decode_snapshot_metadata(data: bytes) -> SnapshotMetadata:
-    """Read a SnapshotMetadata. Raises as `decode_message` does."""
+    """Decode a SnapshotMetadata. Raises the same errors as `decode_message`."""
     parts = _SnapshotParts()
     parts.read_metadata(data, 0, _size(data), MAX_DEPTH)
     return parts.metadata()
 
 
 def decode_conf_state(data: bytes) -> ConfState:
-    """Read a ConfState. Raises as `decode_message` does."""
+    """Decode a ConfState. Raises the same errors as `decode_message`."""
     parts = _SnapshotParts()
     parts.read_conf_state(data, 0, _size(data), MAX_DEPTH)
     return parts.conf_state()
 
 
 def decode_hard_state(data: bytes) -> HardState:
-    """Read a HardState. Raises as `decode_message` does."""
+    """Decode a HardState. Raises the same errors as `decode_message`."""
     end = _size(data)
     pos: u64 = 0
     state = HardState()
@@ -120,7 +121,7 @@ def decode_hard_state(data: bytes) -> HardState:
 
 
 def decode_conf_change(data: bytes) -> ConfChange:
-    """Read a ConfChange. Raises as `decode_message` does."""
+    """Decode a ConfChange. Raises the same errors as `decode_message`."""
     end = _size(data)
     pos: u64 = 0
     change = ConfChange()
@@ -138,9 +139,9 @@ def decode_conf_change(data: bytes) -> ConfChange:
 
 
 def decode_conf_change_v2(data: bytes) -> ConfChangeV2:
-    """Read a ConfChangeV2; no bytes at all are the change that leaves a joint configuration.
+    """Decode a ConfChangeV2. Empty data decodes to the change that leaves a joint configuration.
 
-    Raises as `decode_message` does.
+    Raises the same errors as `decode_message`.
     """
     end = _size(data)
     pos: u64 = 0
@@ -187,7 +188,7 @@ def decode_change(entry: Entry) -> AnyConfChange:
 
 
 def leaves_joint(entry: Entry) -> bool:
-    """Tell whether the membership change in a log entry is the end of another; False for bytes that are no change."""
+    """Return whether the entry's membership change leaves a joint configuration. Undecodable data gives False."""
     try:
         return decode_change(entry).as_v2().leaves_joint()
     except DecodeError:
@@ -336,10 +337,10 @@ def _entry(data: bytes, pos: u64, end: u64, depth: u64) -> Entry:
 @final
 @mypyc_attr(acyclic=True)
 class _SnapshotParts:
-    """A snapshot, its metadata and its configuration as far as they have been read.
+    """Collects the fields of a snapshot, its metadata and its configuration during decoding.
 
-    Each may come in several pieces that are to be merged, and from a hostile sender in very many: hence one place that
-    grows instead of values that are copied.
+    Each of the three may arrive in several pieces that must be merged, and a hostile sender can send very many pieces.
+    Updating one mutable object avoids a copy per piece.
     """
 
     __slots__ = ("auto_leave", "data", "index", "learners", "learners_next", "term", "voters", "voters_outgoing")
@@ -404,7 +405,7 @@ class _SnapshotParts:
 
 
 def _add_ids(ids: list[int], data: bytes, tag: u64, value: u64, end: u64) -> None:
-    """Add one id, or those packed in `[value, end)`: the schema says the former, protobuf reads both."""
+    """Append one id, or the ids packed in `data[value:end]`. The schema says unpacked, but protobuf accepts both."""
     if tag & 7 == 0:
         ids.append(_number(value))
     elif tag & 7 == 2:

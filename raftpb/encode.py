@@ -1,11 +1,11 @@
-"""Values to bytes: the writing half of `raftpb.codec`.
+"""The encoding half of `raftpb.codec`.
 
-Invariants: a field is written when it differs from its default, in the order of its number, so the bytes are those that
-any protobuf library writes; only a membership change carries its types, node ids and transition always, as the
-reference's do. What has been written can be read and is equal to what was given. Only EncodeError is raised: for a
-number outside [0, 2^63), such as the id of a local thread, and for responses nested deeper than a reader would follow.
+Invariants: fields that differ from their default are written in field-number order, so the bytes are those that any
+protobuf library writes. As in etcd/raft, a membership change always includes its types, node ids and transition.
+Decoding the output gives an equal value. Only EncodeError is raised: for a number outside [0, 2^63), such as the id of
+a local thread, and for responses nested deeper than the decoder accepts.
 
-Numbers reach the writer as plain `int`: compiled, that is what its `append` takes without a detour.
+Numbers are passed to the writer as plain `int`, the type that its compiled `append` takes directly.
 
 Source: etcd raftpb/raft.proto.
 """
@@ -24,7 +24,7 @@ from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, Snaps
 from raftpb.wire import HEAD_TAGS, MAX_DEPTH
 
 _SNAPSHOT_DEPTH: Final = 3
-"""Levels that the deepest field of a message takes: snapshot, metadata, configuration."""
+"""Nesting levels needed by a message's deepest field: snapshot, metadata, configuration."""
 
 
 def encode_message(message: Message) -> bytes:
@@ -121,7 +121,7 @@ def encode_conf_change_v2(change: ConfChangeV2) -> bytes:
 
 
 def _message(message: Message, depth: u64) -> bytes:
-    """`depth`: how many levels may follow this message."""
+    """Encode a message. `depth` is the number of nesting levels still allowed below it."""
     if depth < _SNAPSHOT_DEPTH:
         raise EncodeError("responses are nested too deep to be read again")
     _check_message(message)
@@ -167,7 +167,7 @@ def _message(message: Message, depth: u64) -> bytes:
 
 
 def _put_head(writer: BytesWriter, message: Message) -> None:
-    """Write type, receiver, sender and term, where one of them is 0 or above 127."""
+    """Write the type, receiver, sender and term. This is the slow path, used if any of them is 0 or above 127."""
     if message.type is not MSG_HUP:
         writer.append(1 << 3)
         _put_varint(writer, message.type)
@@ -183,7 +183,7 @@ def _put_head(writer: BytesWriter, message: Message) -> None:
 
 
 def _check_message(m: Message) -> None:
-    """Check all in one comparison: a negative number makes the union negative, one of 2^63 or more too large."""
+    """Check that all numbers of the message are in [0, 2^63). One test of their bitwise OR covers both bounds."""
     if (m.to | m.from_ | m.term | m.log_term | m.index | m.commit | m.reject_hint | m.vote) >> 63 != 0:
         for number in (m.to, m.from_, m.term, m.log_term, m.index, m.commit, m.reject_hint, m.vote):
             _check(number)
@@ -192,8 +192,8 @@ def _check_message(m: Message) -> None:
 def _put_entries(writer: BytesWriter, entries: list[Entry]) -> None:
     """Write the entries of a message.
 
-    They resemble each other: one term, indexes that differ in their low seven bits, often one length. Then what lies
-    before and behind that byte is the same as for the entry before, and is not made again.
+    Consecutive entries usually share a term, often have the same length, and differ only in the low seven bits of the
+    index. In that case the header bytes around those bits are reused from the previous entry.
     """
     term: u64 = -1
     high: u64 = -1
@@ -218,7 +218,7 @@ def _put_entries(writer: BytesWriter, entries: list[Entry]) -> None:
 
 
 def _around_low_bits(entry: Entry) -> tuple[bytes, bytes]:
-    """Return the bytes before and after the low seven bits of the index, up to the data."""
+    """Return the entry's encoded header in two parts: before and after the byte with the index's low seven bits."""
     _check(entry.term)
     _check(entry.index)
     before = BytesWriter()
@@ -261,7 +261,7 @@ def _put_entry(writer: BytesWriter, entry: Entry) -> None:
 
 
 def _put_varint(writer: BytesWriter, value: int) -> None:
-    """Write seven bits a byte, the lowest first, the top bit set in each but the last; `value` lies in [0, 2^63)."""
+    """Write `value`, which must be in [0, 2^63), as a protobuf base-128 varint."""
     while value >= 128:
         writer.append(value & 127 | 128)
         value >>= 7
@@ -274,7 +274,7 @@ def _put_number(writer: BytesWriter, field: int, value: int) -> None:
 
 
 def _put_id(writer: BytesWriter, field: int, value: int) -> None:
-    """Write a number field, also when it is 0."""
+    """Write a number field, even if it is 0."""
     _check(value)
     writer.append(field << 3)
     _put_varint(writer, value)
@@ -291,13 +291,13 @@ def _check(value: int) -> None:
 
 
 def _put_bytes(writer: BytesWriter, field: int, data: bytes) -> None:
-    """Write a bytes field, or a submessage that is its default when it encodes to nothing."""
+    """Write a bytes field or an encoded submessage. Empty data is the default and is omitted."""
     if data:
         _put_submessage(writer, field, data)
 
 
 def _put_submessage(writer: BytesWriter, field: int, data: bytes) -> None:
-    """Write a submessage whose presence means something, also when it encodes to nothing."""
+    """Write a submessage even if it is empty, for fields whose presence is significant."""
     writer.append(field << 3 | 2)
     _put_varint(writer, len(data))
     writer.write(data)

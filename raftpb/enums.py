@@ -1,7 +1,7 @@
-"""The named numbers of raft.proto.
+"""The enums of raft.proto.
 
-Members carry the names of the schema, so that `str(member)` is what every Raft tool prints (`MsgApp`). The constants
-in capitals are the same members: code compares with them by identity, which is cheap both compiled and interpreted.
+Members keep the schema's names, so `str(member)` is what other Raft tools print (`MsgApp`). The upper-case constants
+are aliases of the members. Code compares with them by identity, which is cheap both compiled and interpreted.
 
 Source: etcd raftpb/raft.proto.
 """
@@ -76,7 +76,7 @@ MSG_FORGET_LEADER: Final = MessageType.MsgForgetLeader
 
 
 class EntryType(NamedInt):
-    """Kinds of log entries: the meaning of their data."""
+    """The type of a log entry, which says how to interpret its data."""
 
     EntryNormal = 0
     EntryConfChange = 1
@@ -104,9 +104,7 @@ ADD_LEARNER_NODE: Final = ConfChangeType.ConfChangeAddLearnerNode
 
 
 class ConfChangeTransition(NamedInt):
-    """Ways from one configuration to the next: directly or through a joint one, left by the leader or by the
-    application.
-    """
+    """Whether a membership change uses a joint configuration, and whether the leader or the application ends it."""
 
     ConfChangeTransitionAuto = 0
     ConfChangeTransitionJointImplicit = 1

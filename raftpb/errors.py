@@ -1,8 +1,8 @@
-"""Errors about what arrives on the wire.
+"""The library's base exceptions, and the errors for invalid messages.
 
-They are the base of the library's error tree, defined here because the codec, which lies below everything else, raises
-them too. A transport needs one `except StepError` around decoding and stepping a message: whatever a peer sends, the
-node is unchanged when one of these leaves.
+They are defined here because the codec, the lowest layer, raises them too. A transport needs only one `except
+StepError` around decoding and stepping a message. Whatever a peer sends, the node is unchanged when such an error is
+raised.
 """
 
 from enum import Enum
@@ -10,8 +10,9 @@ from typing import Any
 
 
 def reduce_error(error: BaseException) -> tuple[Any, ...]:
-    """Serve as `__reduce__` of an error whose `__init__` does not take its `args`: `pickle` and `copy` then keep its
-    class, text and attributes.
+    """Implement `__reduce__` for an exception whose `__init__` does not accept its `args`.
+
+    `pickle` and `copy` then preserve the exception's class, text and attributes.
     """
     return _new_error, (type(error), error.args), vars(error)
 
@@ -31,7 +32,7 @@ class StepError(RaftError):
 
 
 class InvalidReason(Enum):
-    """The reason why a message cannot have been sent to this node."""
+    """The reason why a message was rejected as invalid."""
 
     MALFORMED = "malformed"
     """The message cannot be decoded, has a number out of range, or has a type that the method does not accept."""
@@ -110,6 +111,6 @@ class EncodeError(RaftError, ValueError):
 
 
 def with_cause(error: BaseException, cause: BaseException | None) -> BaseException:
-    """Return `error` with its `__cause__`, for compiled modules: mypyc leaves out the `from` of a `raise`."""
+    """Set `error.__cause__` and return the error. Compiled modules need this because mypyc drops `raise ... from`."""
     error.__cause__ = cause
     return error

@@ -1,9 +1,9 @@
-"""The one integer type of the wire and of the core.
+"""The integer type used by the wire format and the core.
 
-Every term, index, id, size and tick is a `u64`: the field's name for it, held in a signed 64-bit integer so that the
-compiled build keeps it in a register. Compiled arithmetic wraps at 2^63 and interpreted arithmetic does not, hence the
-law of this project: no number below 0 or above `MAX_INTEGER` gets past `Config`, the codec or `RawNode.step`. A real
-term or index never comes near it.
+Every term, index, id, size and tick is a `u64`. Despite the conventional name, it is a signed 64-bit integer, so that
+the compiled build can keep it in a register. Compiled arithmetic wraps at 2^63 and interpreted arithmetic does not.
+Therefore `Config`, the codec and `RawNode.step` reject numbers below 0 or above `MAX_INTEGER`. A real term or index
+never comes near that limit.
 """
 
 from typing import Final

@@ -1,11 +1,11 @@
-"""The values that Raft is made of: entries, messages, snapshots, hard state.
+"""Raft's value types: entries, messages, snapshots and hard state.
 
-Native slotted values rather than protobuf objects: they are created and read on every step, and a protobuf object costs
-ten times as much (docs/contributing/decisions). The wire format is protobuf all the same (`raftpb.codec`), field
-for field that of etcd's raft.proto.
+These are slotted classes, because they are created and read on every step and a protobuf object costs ten times as much
+(docs/contributing/decisions). The wire format is still protobuf (`raftpb.codec`), with the same fields as etcd's
+raft.proto.
 
-Invariants: a value is never changed once it has been handed over, by either side; an absent field and its default are
-the same thing; every number lies in [0, 2^63) except the two local thread ids, which never reach a wire.
+Invariants: neither the library nor the application changes a value after passing it to the other. An absent field
+equals its default. Every number is in [0, 2^63), except the two local thread ids, which are never encoded.
 
 Source: etcd raftpb/raft.proto; raft.go (LocalAppendThread, LocalApplyThread); util.go entsSize.
 """
@@ -21,20 +21,20 @@ from raftpb.enums import ENTRY_NORMAL, EntryType, MessageType
 from raftpb.integers import u64
 
 NONE_ID: Final = 0
-"""No node: no leader known, no vote given, sender not set. Never a valid id."""
+"""The id that means "no node": no known leader, no vote cast, or no sender. Never a valid node id."""
 
 LOCAL_APPEND_THREAD: Final = -1
-"""Target of MsgStorageAppend and sender of its response; the reference's 2^64 - 1."""
+"""The pseudo node id that receives MsgStorageAppend and sends its response. etcd/raft uses 2^64 - 1."""
 
 LOCAL_APPLY_THREAD: Final = -2
-"""Target of MsgStorageApply and sender of its response; the reference's 2^64 - 2."""
+"""The pseudo node id that receives MsgStorageApply and sends its response. etcd/raft uses 2^64 - 2."""
 
 T = TypeVar("T")
 
 
 @mypyc_attr(native_class=False)
 class _SharedEmpty(list[T]):
-    """The one empty list that all messages without entries (or responses) share; it refuses to grow."""
+    """An empty list that raises TypeError on insertion, so that messages without entries or responses can share it."""
 
     def append(self, item: T) -> NoReturn:
         raise TypeError(_GIVE_AT_CREATION)
@@ -55,10 +55,10 @@ class _SharedEmpty(list[T]):
 _GIVE_AT_CREATION: Final = "messages are values: pass entries= or responses= when you create one"
 
 NO_ENTRIES: Final[list[Entry]] = _SharedEmpty()
-"""Shared by all messages and Readys that carry no entries. Never grows."""
+"""The immutable empty list shared by all messages and Readys that have no entries."""
 
 NO_MESSAGES: Final[list[Message]] = _SharedEmpty()
-"""Shared by all messages that carry no responses. Never grows."""
+"""The immutable empty list shared by all messages that have no responses."""
 
 
 @final
@@ -83,8 +83,10 @@ class Entry:
         self.data = data
 
     def encoded_size(self) -> u64:
-        """Bytes of this entry's own protobuf encoding, without framing: the unit of every limit named `..._size`
-        except the uncommitted and in-flight ones, which count `len(data)` (etcd util.go entsSize, payloadSize).
+        """Return the size in bytes of this entry's protobuf encoding, without framing.
+
+        Every limit named `..._size` counts this size, except the uncommitted and in-flight limits, which count
+        `len(data)` (etcd util.go entsSize, payloadSize).
         """
         size: u64 = 0
         if self.type is not ENTRY_NORMAL:
@@ -116,7 +118,7 @@ class Entry:
 
 
 def varint_size(value: u64) -> u64:
-    """Bytes of the base-128 varint of `value` in [0, 2^63)."""
+    """Return the size in bytes of `value`, which must be in [0, 2^63), as a base-128 varint."""
     if value < 1 << 7:
         return 1
     if value < 1 << 14:
@@ -158,11 +160,11 @@ class ConfState:
         self.auto_leave = auto_leave
 
     def is_empty(self) -> bool:
-        """True if nobody takes part: what a node that is still to be caught up starts from."""
+        """Return True if the configuration has no members, as on a new node that has yet to catch up."""
         return not (self.voters or self.learners or self.voters_outgoing or self.learners_next or self.auto_leave)
 
     def equivalent(self, other: ConfState) -> bool:
-        """True if both name the same configuration, whatever the order of the lists (etcd ConfState.Equivalent)."""
+        """Return True if both describe the same configuration, ignoring list order (etcd ConfState.Equivalent)."""
         return (
             sorted(self.voters) == sorted(other.voters)
             and sorted(self.learners) == sorted(other.learners)
@@ -200,9 +202,7 @@ class ConfState:
 @final
 @mypyc_attr(acyclic=True)
 class SnapshotMetadata:
-    """The position of a snapshot: it stands for the log up to and including (`index`, `term`), and the configuration at
-    that index.
-    """
+    """The index and term of the last entry that a snapshot covers, and the configuration at that index."""
 
     __slots__ = ("conf_state", "index", "term")
     __hash__ = None  # type: ignore[assignment]
@@ -243,7 +243,7 @@ class Snapshot:
         self.metadata: SnapshotMetadata = metadata if metadata is not None else SnapshotMetadata()
 
     def is_empty(self) -> bool:
-        """True if it stands for no log at all (etcd IsEmptySnap)."""
+        """Return True if the snapshot covers no entries, that is, its index is 0 (etcd IsEmptySnap)."""
         return self.metadata.index == 0
 
     def __eq__(self, other: object) -> bool:
@@ -297,14 +297,18 @@ class HardState:
 @final
 @mypyc_attr(acyclic=True, free_list_len=1)
 class Message:
-    """One message between nodes, or between a node and its own clock, storage and application.
+    """A message between nodes, or between a node and its own clock, storage or application (etcd's Message).
 
-    `from_`, `to`: node ids. `term`: the sender's term; 0 on local messages, MsgProp and MsgReadIndex. `index`,
-    `log_term`: a position in the log, usually the one before `entries` or the one acknowledged. `commit`: the sender's
-    commit index as far as it concerns the receiver. `reject`, `reject_hint`: a refusal and where to try next; in an
-    election, the hint is the term of the entry at `commit`. `context`: opaque bytes (a read position, the reason for a
-    vote). `snapshot`: only on MsgSnap and on the two messages to and from the append thread. `vote`: only on
-    MsgStorageAppend. `responses`: what the storage thread has to deliver once its work is done. Etcd's Message.
+    - `from_`, `to`: node ids.
+    - `term`: the sender's term. It is 0 in local messages, MsgProp and MsgReadIndex.
+    - `index`, `log_term`: a log position, usually the entry before `entries` or the acknowledged entry.
+    - `commit`: the sender's commit index, as far as it applies to the receiver.
+    - `reject`, `reject_hint`: a rejection and where to retry. In an election, the hint is the term of the entry at
+      `commit`.
+    - `context`: opaque bytes, such as a read position or the reason for a vote.
+    - `snapshot`: set only in MsgSnap and in the two messages to and from the append thread.
+    - `vote`: set only in MsgStorageAppend.
+    - `responses`: the messages that the storage thread must deliver once its work is done.
     """
 
     __slots__ = (

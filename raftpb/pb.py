@@ -1,10 +1,10 @@
-"""Values <-> the objects of `raft_pb2`, for programs whose own schemas or gRPC services embed raftpb messages.
+"""Convert to and from `raft_pb2` objects, for programs whose own schemas or gRPC services embed raftpb messages.
 
-A schema imports `raftpb/raft.proto` and names `raftpb.Message`; the program moves between its generated objects and the
-library's values with `to_pb` and `from_pb`. Both go by way of the encoded bytes, so that what the codec refuses is
-refused here: EncodeError for a number outside [0, 2^63) in a value, DecodeError for one of 2^63 or more in an object.
-An object cannot show an enum number that it does not know and keeps it among its unknown fields; that is refused, too,
-unless `DiscardUnknownFields()` has thrown it away before, which leaves the field unset.
+The schema imports `raftpb/raft.proto` and refers to `raftpb.Message`, and the program converts with `to_pb` and
+`from_pb`. Both go through the encoded bytes, so the codec's checks apply: `to_pb` raises EncodeError for a number
+outside [0, 2^63), and `from_pb` raises DecodeError for a number of 2^63 or more. A protobuf object keeps an unknown
+enum value among its unknown fields. That value is rejected too, unless `DiscardUnknownFields()` has removed it, which
+leaves the field unset.
 
 This is the only module of the library that imports protobuf.
 """
@@ -70,9 +70,9 @@ def to_pb(value: ConfChangeSingle) -> raft_pb2.ConfChangeSingle: ...
 @overload
 def to_pb(value: ConfChangeV2) -> raft_pb2.ConfChangeV2: ...
 def to_pb(value: AnyValue) -> AnyPb:
-    """The object of the generated module that stands for `value`; it shares nothing with it.
+    """Convert `value` to the corresponding `raft_pb2` object. The result is an independent copy.
 
-    Raises EncodeError where the codec does, and TypeError for what is not one of the library's values.
+    Raises EncodeError if the codec rejects the value, and TypeError if it is not one of the library's value types.
     """
     if isinstance(value, Message):
         return raft_pb2.Message.FromString(encode_message(value))
@@ -114,9 +114,10 @@ def from_pb(pb: raft_pb2.ConfChangeSingle) -> ConfChangeSingle: ...
 @overload
 def from_pb(pb: raft_pb2.ConfChangeV2) -> ConfChangeV2: ...
 def from_pb(pb: AnyPb) -> AnyValue:
-    """The value that a generated object stands for; unset fields have their defaults.
+    """Convert a `raft_pb2` object to the corresponding library value. Unset fields get their defaults.
 
-    Raises DecodeError, which is an InvalidMessageError, where the codec does; TypeError for another schema's object.
+    Raises DecodeError (an InvalidMessageError) if the codec rejects the object, and TypeError if the object belongs to
+    another schema.
     """
     if isinstance(pb, raft_pb2.Message):
         return decode_message(pb.SerializeToString())

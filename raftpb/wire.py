@@ -1,13 +1,13 @@
-"""The protobuf wire format, as far as the codec needs it: varints, fields, and skipping what is unknown.
+"""The parts of the protobuf wire format that the codec needs: varints, fields, and skipping unknown fields.
 
-A message is a row of fields; a field is a tag (field number << 3 | wire type) and what the wire type says: 0 a varint,
-1 eight bytes, 2 a length and as many bytes, 5 four bytes, 3 and 4 the begin and end of a group. A varint carries seven
-bits a byte, the lowest first, and the top bit of each byte but the last.
+A message is a sequence of fields. Each field is a tag (field number << 3 | wire type) and a payload that depends on the
+wire type: 0 is a varint, 1 is eight bytes, 2 is a length and that many bytes, 5 is four bytes, and 3 and 4 start and
+end a group. A varint holds seven bits per byte, lowest first, with the top bit set in every byte but the last.
 
-Laws of reading: `[pos, end)` is what remains of a message, and no byte at or after `end` is looked at; whatever the
-bytes, only DecodeError is raised; each function takes time linear in the bytes that it consumes. `depth` is how many
-levels of submessages or groups may still follow. A number of 2^63 or more is read as -1, since it is refused only if
-its field matters; a varint of more than 64 bits is always refused, as in Go (other libraries drop the excess).
+Invariants: `[pos, end)` is the unread part of a message, and no byte at or after `end` is read. Invalid bytes raise
+only DecodeError. Each function takes time linear in the bytes that it consumes. `depth` is the number of nesting levels
+still allowed. A number of 2^63 or more is returned as -1, because it is rejected only if its field is used. A varint of
+more than 64 bits is always rejected, as in Go (other libraries drop the extra bits).
 
 Source: the protobuf encoding guide.
 """
@@ -28,19 +28,23 @@ TOO_DEEP: Final = "messages or groups nested more than 100 deep"
 TOO_LARGE: Final = "a number is 2^63 or more"
 
 HEAD_TAGS: Final = 0x20_00_18_00_10_00_08
-"""The first eight bytes of a message, as a number whose lowest byte comes first: the tags of type, receiver, sender and
-term. The byte above each is the field itself, if that is below 128, as it mostly is: then all four are written and read
-at once.
+"""The tags of type, receiver, sender and term in a message's first eight bytes, as a little-endian integer.
+
+Each tag is followed by a one-byte value if that value is below 128. This is the usual case, and it lets the codec read
+or write all four fields at once.
 """
 
 HEAD_MASK: Final = 0xFF_80_FF_80_FF_80_FF
-"""The bits of such a head that are `HEAD_TAGS`; the top bit, which must be 0 too, is the sign."""
+"""Selects the tags and continuation bits of a message's first eight bytes, for comparison with `HEAD_TAGS`.
+
+The last continuation bit must be 0 too. It is the sign bit and is checked separately.
+"""
 
 _MAX_32_BITS: Final = 2**32 - 1
 
 
 def read_varint(data: bytes, pos: u64, end: u64) -> tuple[u64, u64]:
-    """The number at `pos`, or -1 if it is 2^63 or more, and where it ends."""
+    """Read the varint at `pos`. Return its value (-1 if 2^63 or more) and the position after it."""
     value: u64 = 0
     shift: u64 = 0
     stop = pos + 9 if end - pos > 9 else end
@@ -59,7 +63,10 @@ def read_varint(data: bytes, pos: u64, end: u64) -> tuple[u64, u64]:
 
 
 def read_length(data: bytes, pos: u64, end: u64) -> tuple[u64, u64]:
-    """The length at `pos`, of at most 32 bits in five bytes, and where it ends; it may be more than what remains."""
+    """Read the length or tag at `pos`, and return it and the position after it.
+
+    It may have at most 32 bits in five bytes. A length is not checked against the remaining input.
+    """
     value: u64 = 0
     shift: u64 = 0
     while pos < end and shift < 35:
@@ -73,11 +80,12 @@ def read_length(data: bytes, pos: u64, end: u64) -> tuple[u64, u64]:
 
 
 def read_rest(data: bytes, pos: u64, end: u64, tag: u64, value: u64) -> tuple[u64, u64, u64]:
-    """As `read_head`, where its first two bytes, `tag` and `value`, lie before `pos` and one of them has more to come.
+    """Finish reading a field header whose tag or value has several bytes, and return the same as `read_head`.
 
-    Two or three bytes are what nearly all such numbers and lengths take.
+    `tag` and `value` are the two bytes already read before `pos`. There is a fast path for numbers and lengths of two
+    or three bytes, which covers nearly all cases.
     """
-    if tag & 0x85 == 0 and pos < end:  # a tag of one byte, of wire type 0 or 2
+    if tag & 0x85 == 0 and pos < end:  # a one-byte tag with wire type 0 or 2
         byte: u64 = data[pos]
         value += (byte - 1) << 7
         if byte < 128:
@@ -91,9 +99,9 @@ def read_rest(data: bytes, pos: u64, end: u64, tag: u64, value: u64) -> tuple[u6
 
 
 def read_head(data: bytes, pos: u64, end: u64) -> tuple[u64, u64, u64]:
-    """The tag at `pos`, the number or length that follows, and where that ends.
+    """Read the field header at `pos`. Return the tag, the number or length after it, and the next position.
 
-    Wire types that have neither take up a byte all the same, for `skip_field` to reckon with.
+    For wire types with neither a number nor a length, one byte is still consumed. `skip_field` allows for that.
     """
     tag, pos = read_length(data, pos, end)
     value: u64 = 0
@@ -111,9 +119,10 @@ def read_head(data: bytes, pos: u64, end: u64) -> tuple[u64, u64, u64]:
 
 
 def read_field(data: bytes, pos: u64, end: u64, depth: u64) -> tuple[u64, u64, u64]:
-    """The tag of the field at `pos`, its number or where its bytes begin, and where it ends.
+    """Read the field at `pos` and return `(tag, value, next_pos)`.
 
-    The bytes of a length-delimited field are `[second, third)`. Wire types that no field has give 0.
+    For a varint field, `value` is the number. For a length-delimited field, the payload is `data[value:next_pos]`. The
+    schema uses no other wire type, and `value` has no meaning for them.
     """
     tag, value, pos = read_head(data, pos, end)
     if tag & 7 == 0:
@@ -122,7 +131,7 @@ def read_field(data: bytes, pos: u64, end: u64, depth: u64) -> tuple[u64, u64, u
 
 
 def skip_field(data: bytes, pos: u64, end: u64, tag: u64, value: u64, depth: u64) -> u64:
-    """Return the end of the field whose `tag` and `value` (number or length) have been read up to `pos`."""
+    """Return the position after a field. Its `tag` and `value` (number or length) were already read, up to `pos`."""
     wire = tag & 7
     if tag < 8:
         raise DecodeError(FIELD_ZERO)
