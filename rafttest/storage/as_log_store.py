@@ -1,6 +1,7 @@
-"""Lets the crash explorer check a Storage: it is shown as a log store with one group and no identity.
+"""Adapts a `Storage` for the crash checks by presenting it as a log store with one group and no identity.
 
-How much a Storage compacts is its own affair. So its model is never compacted, and `promises` compares what is left.
+A `Storage` decides for itself how much to compact, so its model is never compacted, and `promises` compares the entries
+that remain.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ _GROUP: Final = GroupRecord(tour.GROUP, "storage", 1)
 
 
 def open_as_log_store(open_store: Callable[[Path], object], directory: Path) -> LogStore:
-    """Call `open_store`, which returns a log store or a WrittenStorage."""
+    """Open the store in `directory`, and wrap it as a log store if it is a `WrittenStorage`."""
     opened: Any = open_store(directory)
     store: LogStore = opened if hasattr(opened, "commit") and hasattr(opened, "groups") else _OneGroup(opened)  # type: ignore[assignment]
     return store
 
 
 def batch_for(store: object, state: StoreState, draw: Draw) -> list[Record]:
-    """Return a batch that `store` takes; for a Storage, what one call of it writes."""
+    """Return a random batch that is valid for `store`. For a `Storage`, the batch corresponds to a single call."""
     if not isinstance(store, _OneGroup):
         return next_batch(state, draw)
     log = state.groups.get(_GROUP.group, GroupState(_GROUP))
@@ -42,9 +43,9 @@ def batch_for(store: object, state: StoreState, draw: Draw) -> list[Record]:
 
 
 def tour_for(store: Any) -> Iterator[list[Record]]:
-    """Yield the batches of the tour for a new store."""
+    """Yield the fixed sequence of batches from the `tour` module, adapted to a new `store`."""
     if not isinstance(store, _OneGroup):
-        # Larger values take long to record, and `check_log_store` reopens a log store with them.
+        # Larger values are slow to record, and `check_log_store` already tests reopening with them.
         yield from tour.batches(store.identity.cluster_id, large=2**16 + 1)
         return
     first, *others = map(for_storage, tour.writes())
@@ -59,7 +60,7 @@ def is_compaction(write: Write) -> bool:
 
 
 def for_storage(write: Write) -> Write:
-    """Return `write` as a Storage gets it: a ReadyWrite, or else a snapshot of the application."""
+    """Convert `write` for a `Storage`: to a `ReadyWrite`, or to an unsynced write of an application snapshot."""
     if write.snapshot is not None and write.hard_state is None:
         return Write(write.group, snapshot=write.snapshot, sync=False)  # A crash may undo it.
     return ReadyWrite(write.group, write.entries, write.hard_state, write.snapshot, sync=write.sync)

@@ -1,4 +1,4 @@
-"""The work of `python -m rafttest storage`: runs the checks and prints a line for each law."""
+"""Implements `python -m rafttest storage`: runs the checks and prints a line for each invariant."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Check what the command line names, and print a line for each law."""
+    """Check the store named on the command line, print a line for each invariant, and return the exit status."""
     if options.examples < 1 or options.states < 0:
         print("expected --examples of at least 1, and --states of at least 0", file=sys.stderr)
         return 2
@@ -75,7 +75,7 @@ def _check(options: argparse.Namespace, opened: OpenStore, tries: settings) -> i
 
 
 def _search(options: argparse.Namespace) -> None:
-    """Try the crash states, and say how many there were."""
+    """Run the crash checks with a progress bar, and print how many crash states were tried."""
     bar = ProgressBar(options.states, sys.stderr)
     last = CrashReport()
     began = time.monotonic()
@@ -96,7 +96,7 @@ def _search(options: argparse.Namespace) -> None:
 
 
 def _note(broken: dict[str, str], check: Callable[[], None]) -> None:
-    """Run one check, and keep what it found under the law's name."""
+    """Run one check, and record any violation in `broken` under the invariant's name."""
     try:
         check()
     except BrokenLawError as error:

@@ -1,6 +1,6 @@
-"""Failing: commands that raise on one, some or all members, in a second cluster of the seed.
+"""Simulates commands that raise on one, some or all members. Each seed runs this as its second cluster.
 
-Here nodes do stop, and an operator corrects their programs, so this cluster has its own laws and further faults.
+Nodes may stop here, and an operator then fixes their programs, so this cluster has its own invariants and extra faults.
 """
 
 from __future__ import annotations
@@ -24,31 +24,33 @@ from rafttest.sim.service.options import Options
 
 _EVERYWHERE: Final = 1
 _KINDS: Final = (_EVERYWHERE, 2, 3)
-"""The kinds of calls at which a program may fail. None fails at kind 0."""
+"""The values of `kind` for which a program's `pay` command may raise. Kind 0 never raises."""
 _BESIDE_READS: Final = 4
 _BEFORE_BLACKOUT: Final = 5
-"""Two kinds that are called only at the end, so that programs which fail at them can still apply the earlier calls."""
+"""Two call kinds used only at the end of a run, so that programs that raise for them can still apply earlier calls."""
 _CORRECT: Final[frozenset[int]] = frozenset()
 _SECONDS: Final = 6.0
 _SKIP_SECONDS: Final = 1.0
 _MEAN_SECONDS: Final = 0.7
-"""The time between two faults of a kind, on average."""
+"""The mean time between two faults of the same kind."""
 _HEALING_SECONDS: Final = 60.0
 _LOAD_SECONDS: Final = 0.8
-"""The time in which calls fail beside reads. One skip often ends while the next call is being committed."""
+"""The duration of the phase with failing calls and concurrent reads. One skip often ends while the next call
+commits.
+"""
 _STUTTER_SECONDS: Final = 0.05
 _LARGE_BYTES: Final = 40_000
 _BLACKOUT_SECONDS: Final = 0.004
-"""The longest time from an answer until all members crash."""
+"""The maximum delay between a call's response and the crash of all members."""
 
 
 class PlantedError(Exception):
-    """What a command raises and does not declare."""
+    """The undeclared exception that a deliberately faulty command raises."""
 
 
 @cache
 def _program(failing: frozenset[int]) -> Service:
-    """Return the service whose command fails at these kinds, half way through."""
+    """Return a service whose `pay` command raises halfway through if its `kind` is in `failing`."""
 
     class Ledger(State):
         calls: list[int] = []  # noqa: RUF012
@@ -76,7 +78,7 @@ def _awaits_verdict(node: ClusterNode) -> bool:
 
 
 async def play_failing(judge: Judge, random: Random, options: Options) -> None:
-    """Run the cluster to its end."""
+    """Run the simulated cluster with failing commands to completion."""
     loop = virtual_loop()
     assert isinstance(loop, _Loop)
     loop.thread_seconds = lambda: random.random() * options.thread_seconds
@@ -93,10 +95,10 @@ async def play_failing(judge: Judge, random: Random, options: Options) -> None:
 
 
 class _FailingRun(NodeFaults[ClusterNode]):
-    """Calls, faults and deploys for some seconds; then all programs are corrected, and the members compared.
+    """Runs calls, faults and deploys for a few seconds, then fixes all programs and compares the members' states.
 
-    Two coincidences follow that faults at random times hardly ever bring about: reads at the moment of a failure, and a
-    crash of all members just after an answer.
+    It then stages two cases that randomly timed faults rarely produce: reads at the moment a command fails, and a crash
+    of all members just after a response.
     """
 
     def __init__(
@@ -108,13 +110,13 @@ class _FailingRun(NodeFaults[ClusterNode]):
         self._faults = options.faults
         self._numbers = count(1)
         self._applied: set[int] = set()
-        """The calls that were acknowledged, or that a query has shown."""
+        """The numbers of the calls that were acknowledged or seen in a query result."""
         self._skipped: set[int] = set()
         self._is_mixed = random.random() < 0.5
-        """Programs differ, and deploys change them."""
+        """True if members may run different programs, which deploys then change."""
 
     async def play(self) -> None:
-        """Run it to its end."""
+        """Run all phases of the scenario."""
         cluster = self._cluster
         for node in cluster:
             node.service = self._draw_program(always_fails=True)
@@ -150,7 +152,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
     # -- calls
 
     async def _skip_in_peace(self) -> None:
-        """Without faults, the skip takes no longer than a few round trips."""
+        """Check that, without faults, a command that fails on all members is skipped within a few round trips."""
         node, number = self._cluster[1], next(self._numbers)
         if node.node.level == 1:
             return
@@ -192,25 +194,24 @@ class _FailingRun(NodeFaults[ClusterNode]):
     # -- faults
 
     def nodes(self) -> list[ClusterNode]:
-        """As NodeFaults."""
         return list(self._cluster)
 
     def weight(self, node: ClusterNode) -> int:
-        """As NodeFaults: a node is preferred while a command waits there for its verdict."""
+        """Make faults prefer a node on which a failed command awaits the decision whether to skip it."""
         return 4 if _awaits_verdict(node) else 1
 
     def check(self, node: ClusterNode) -> None:
-        """As NodeFaults, but a planted error may stop a node."""
+        """Raise the error that stopped the node, unless it is the expected `PlantedError`."""
         if not isinstance(node.failure, PlantedError):
             super().check(node)
 
     async def restart(self, node: ClusterNode) -> None:
-        """As NodeFaults; half of the time with another program."""
+        """Restart the node after a delay, half of the time with a newly chosen random program."""
         await self.wait(0.5)
         await self._start(node, self._draw_program() if self._random.random() < 0.5 else node.service)
 
     async def _with_some_node(self, what: str, work: Callable[[ClusterNode], Awaitable[object]]) -> None:
-        if not self.free_nodes():  # All may have stopped for good, so do not wait for one.
+        if not self.free_nodes():  # All nodes may have stopped permanently, so do not wait for a free node.
             return
         async with self.take() as node:
             point = "faults while a command waits for its verdict" if _awaits_verdict(node) else ""
@@ -225,7 +226,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             self._judge.note(f"no start {node.id}")
 
     async def _crash_during_a_skip(self) -> None:
-        """Kill a node at one of the steps of a skip, which a crash at a random time seldom hits."""
+        """Kill a node while it is skipping a failed command. Randomly timed crashes rarely hit that window."""
 
         async def crash(node: ClusterNode) -> None:
             for _ in range(500):
@@ -263,13 +264,14 @@ class _FailingRun(NodeFaults[ClusterNode]):
             self.release(node)
 
     async def _revive(self) -> None:
-        """Start the nodes that have stopped; mostly with a program that has at least this fault no more."""
+        """Restart stopped nodes, usually with the correct program."""
         for node in self._cluster:
             if not self.is_busy(node) and (not node.is_up or self._has_stopped(node)):
                 self.reserve(node)
                 await self._start(node, node.service if self._random.random() < 0.2 else _program(_CORRECT))
                 if node.is_up and self._random.random() < 0.7:
-                    with suppress(HostError):  # once a snapshot is past the fault, the fault may come back
+                    # once a snapshot covers the failing command, the bug can be deployed again
+                    with suppress(HostError):
                         await node.run(node.node.group.snapshot(seconds=0.5))
                         await self._start(node, self._draw_program(always_fails=True))
                 self.release(node)
@@ -283,7 +285,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
     # -- the end
 
     async def _fail_beside_reads(self) -> None:
-        """Let a few calls fail on all members, while the members are read in every way."""
+        """Make a few calls that fail on all members, while reading concurrently through every read API."""
         cluster = self._cluster
         ledger = _ledger(cluster[1].service)
         leader = next((node for node in cluster if node.node.group.leader == node.id), cluster[1])
@@ -301,7 +303,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             await node.kv.set("large", bytes(_LARGE_BYTES))
 
         async def pay_after_a_large_entry(_: ClusterNode) -> None:
-            """A node applies such an entry alone, so it may let readers in between the two."""
+            """Submit a failing call behind a large entry, which is applied alone, so that reads can run in between."""
             await asyncio.gather(soon(write_large, 0.0), soon(pay, _STUTTER_SECONDS / 10))
 
         async def read(node: ClusterNode) -> None:
@@ -309,12 +311,12 @@ class _FailingRun(NodeFaults[ClusterNode]):
 
         async with cluster.client(seconds=_SKIP_SECONDS) as client:
             with suppress(HostError):
-                await client.call(ledger.read)  # The client connects.
+                await client.call(ledger.read)  # Connect the client in advance.
             works = [pay, pay_after_a_large_entry] * 2 + [read] * 40
             await asyncio.gather(self._stutter(leader), *map(soon, works))
 
     async def _stutter(self, node: ClusterNode) -> None:
-        """Hold a node up again and again, as load does. It then lets a reader in and applies a call in one step."""
+        """Pause a node repeatedly, as load would, so that it admits a read and applies a call in the same step."""
         end = asyncio.get_running_loop().time() + 1.5 * _LOAD_SECONDS
         while "pause" in self._faults and asyncio.get_running_loop().time() < end:
             node.pause()
@@ -342,7 +344,9 @@ class _FailingRun(NodeFaults[ClusterNode]):
         return calls
 
     async def _crash_all_after_an_answer(self) -> None:
-        """Kill all members before their disks say that a call is committed; start a program that fails at it."""
+        """Kill all members before they persist that a call is committed, then start a program that fails on the
+        call.
+        """
         cluster, random = self._cluster, self._random
         node, number = random.choice(list(cluster)), next(self._numbers)
         with suppress(HostError):
@@ -354,10 +358,10 @@ class _FailingRun(NodeFaults[ClusterNode]):
             node.kill(loses_power="power" in self._faults)
         for node in cluster:
             await self._start(node, _program(frozenset({_BESIDE_READS, _BEFORE_BLACKOUT})))
-        await asyncio.sleep(3 * _SKIP_SECONDS)  # An election, and the skip that must not happen.
+        await asyncio.sleep(3 * _SKIP_SECONDS)  # Leave time for an election and for a wrongful skip.
 
     async def _correct_and_compare(self, correct: Service) -> None:
-        """Restart all members with a program that fails at no call so far, and compare their states."""
+        """Restart all members with a program that can apply every call made so far, and compare their states."""
         cluster = self._cluster
         for node in cluster:
             self._has_stopped(node)
@@ -379,7 +383,8 @@ class _FailingRun(NodeFaults[ClusterNode]):
             if lost := sorted(known - set(calls)):
                 self._judge.report("P25", f"node {node.id} lacks the calls {lost}, which were applied")
             self._see(node, calls)
-            if any(one != other for one, other in zip(calls, states[0], strict=False)):  # a late call may follow
+            # one list may be longer, by a late call
+            if any(one != other for one, other in zip(calls, states[0], strict=False)):
                 self._judge.report("P27", f"node {node.id} has {calls}, and node 1 {states[0]}")
 
     def _judge_differences(self, node: ClusterNode) -> None:

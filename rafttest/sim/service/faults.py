@@ -1,4 +1,4 @@
-"""Faults: what happens to the nodes and clients of a run, besides the common faults."""
+"""The faults that the service simulator injects into nodes and clients, in addition to the common faults."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ _FIRST_CLIENT: Final = 1001
 _MOST_MEMBERS: Final = 4
 _HIGHEST_LATENCY: Final = 1.0
 _AWAY_SECONDS: Final = 4.0
-"""Longer than most leases, together with the lateness that is allowed."""
+"""How long the `away` fault keeps a member down: longer than most leases plus their allowed lateness."""
 _INSTALL_TICKS: Final = 20
 _LEAST_DOWNTIME: Final = 2.0
-"""The seconds that a restore takes. Epochs are whole seconds of the wall clock."""
+"""The minimum downtime of a restore in seconds, because epochs are whole seconds of wall-clock time."""
 
 
 class Nemesis(NodeFaults[ClusterNode]):
-    """Causes the faults, and runs the processes of the clients."""
+    """Injects the faults and runs the client processes."""
 
-    pause_seconds = 1.5  # Many pauses are to outlast the lease of a lock.
+    pause_seconds = 1.5  # Long enough that many pauses outlast a lock's lease.
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         self._clients: dict[int, VirtualMachine] = {}
 
     async def start(self) -> None:
-        """Start the nodes, each with its clock, then the clients and the faults."""
+        """Give each node a random clock rate and start it, then start the clients and the faults."""
         cluster = self._cluster
         for node in cluster:
             node.clock_rate = self._draw_rate()
@@ -86,7 +86,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         self.begin(self._faults)
 
     async def heal(self) -> bool:
-        """Return True when the faults have ended, and all members run version 2."""
+        """End the faults, restart members as needed so that all run version 2, and return True."""
         await self.end()
         self._judge.note("heal")
         for node in self._cluster.members:
@@ -96,11 +96,10 @@ class Nemesis(NodeFaults[ClusterNode]):
         return True
 
     def nodes(self) -> list[ClusterNode]:
-        """As NodeFaults."""
         return self._cluster.members
 
     def weight(self, node: ClusterNode) -> int:
-        """As NodeFaults: the leader is chosen twice as often."""
+        """Make faults choose the leader twice as often as other nodes."""
         return 2 if node.node.group.leader == node.id else 1
 
     def _draw_rate(self) -> float:
@@ -111,7 +110,7 @@ class Nemesis(NodeFaults[ClusterNode]):
 
     @asynccontextmanager
     async def _some_node(self, what: str) -> AsyncIterator[ClusterNode]:
-        """Take a node that no other fault has, and count `what`."""
+        """Reserve a node that no other fault is using, and count the coverage point `what`."""
         async with self.take() as node:
             self._judge.note(f"{what} {node.id}", what)
             yield node
@@ -128,7 +127,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             await self.restart(node)
 
     async def restart(self, node: ClusterNode) -> None:
-        """As NodeFaults; the node may get another version."""
+        """Restart the node after a delay, possibly with another application version."""
         await self.wait(0.5)
         services, service = self._workload.services, node.service
         if "rollback" in self._faults:
@@ -162,7 +161,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             await self._kill_and_restart(node, "restarts from an own snapshot")
 
     async def _stay_away(self) -> None:
-        """Keep a member down until it needs a snapshot, and kill it again just after it has got one."""
+        """Keep a member down until it needs a snapshot, then kill it again just after it installs the snapshot."""
         cluster, options = self._cluster, self._options
         if len(cluster.members) < 3:
             return
@@ -188,7 +187,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         await self.restart(node)
 
     async def _upgrade(self) -> None:
-        if "rollback" in self._faults:  # a node that goes back during an upgrade stops, and is meant to
+        if "rollback" in self._faults:  # a node that is rolled back during an upgrade stops, by design
             return
         async with self._some_node("upgrades") as node:
             try:
@@ -202,7 +201,8 @@ class Nemesis(NodeFaults[ClusterNode]):
         async with self._some_node("attempts to raise the level") as node:
             if node.node.level == LEVELS.newest:
                 return
-            if "rollback" in self._faults and node.service is self._workload.services[2]:  # it would raise the version
+            # the upgrade would also activate application version 2
+            if "rollback" in self._faults and node.service is self._workload.services[2]:
                 return
             with suppress(HostError):
                 await node.upgrade()
@@ -212,7 +212,7 @@ class Nemesis(NodeFaults[ClusterNode]):
     # -- the network
 
     async def _change_latency(self) -> None:
-        """For a while, let it be lower or higher than the nodes were set up for."""
+        """Temporarily make the network latency lower or higher than the nodes were configured for."""
         usual = self._options.latency
         self._cluster.latency = min(max(usual, 0.03) * 10 ** self._random.uniform(-0.5, 1.2), _HIGHEST_LATENCY)
         self._judge.note(f"latency {self._cluster.latency:.3f}", "changes of latency")
@@ -220,7 +220,9 @@ class Nemesis(NodeFaults[ClusterNode]):
         self._cluster.latency = usual
 
     async def _delay_answers(self) -> None:
-        """Let a holder get its answers late, but in time. Afterwards its requests may be held up beyond its lease."""
+        """Delay responses to a lock holder, within its lease. Then perhaps block its requests for longer than the
+        lease.
+        """
         cluster, ttl = self._cluster, self._options.ttl
         if not (holders := self._holders()):
             return
@@ -237,7 +239,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             cluster.network.open(ways)
         self._workload.staying.remove(machine)
         cluster.late[machine] = 0.0
-        await asyncio.sleep(delay)  # what was delayed is still under way
+        await asyncio.sleep(delay)  # delayed messages are still in flight
         del cluster.late[machine]
 
     # -- members and restores
@@ -279,11 +281,11 @@ class Nemesis(NodeFaults[ClusterNode]):
         self.check(node)
         node.kill()
         cluster.members.remove(node)
-        for client in self._clients.values():  # they are given the new addresses
+        for client in self._clients.values():  # restart the clients with the new addresses
             self._start_client(client)
 
     async def _restore(self) -> None:
-        """Take a backup, lose the cluster a little later, and found another at the same addresses."""
+        """Take a backup, kill all nodes a little later, and bootstrap a new cluster from it at the same addresses."""
         cluster, archive = self._cluster, b""
         async with self._some_node("backups") as node:
             with suppress(HostError):
@@ -297,7 +299,8 @@ class Nemesis(NodeFaults[ClusterNode]):
         for node in cluster.members:
             self.check(node)
             node.kill()
-        await asyncio.sleep(max(self._options.ttl, _LEAST_DOWNTIME))  # two clusters do not exclude each other's holders
+        # let old leases expire: the new cluster's locks do not exclude the old cluster's holders
+        await asyncio.sleep(max(self._options.ttl, _LEAST_DOWNTIME))
         self._judge.end_cluster()
         saved = cluster.restore(archive)
         values = {key.decode(): msgspec.msgpack.decode(pair[0]) for key, pair in saved.keys.pairs.items()}
@@ -316,7 +319,7 @@ class Nemesis(NodeFaults[ClusterNode]):
     # -- clients
 
     def _start_client(self, machine: VirtualMachine) -> None:
-        """Start a client, in place of the one that runs there."""
+        """Start a client on `machine`, replacing any client that runs there."""
         machine.clock_rate = self._draw_rate()
         machine.start()
         client = self._cluster.client(self._workload.services[1], seconds=3.0 * self._options.pace)

@@ -1,4 +1,4 @@
-"""The laws of keys, locks and jobs, and the judge that checks them."""
+"""The invariants of keys, locks and jobs, and their checker, `Judge`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FAILING_LAWS: Final[Mapping[str, str]] = {
     "P28": "A command that fails on all members is skipped within a second. Once the application is fixed, the "
     "cluster always continues.",
 }
-"""Those of the second cluster, whose commands fail (`failing`)."""
+"""The invariants of a seed's second cluster, whose commands fail (`failing_commands`)."""
 
 REPORT_LAWS: Final[Mapping[str, str]] = {
     "P30": "A report commits if it conflicts only with other transactions and needs less than half of its timeout.",
@@ -30,7 +30,7 @@ REPORT_LAWS: Final[Mapping[str, str]] = {
     "than the requested `limit` only if no more keys follow. Its `more` field says whether more keys follow, and its "
     "`last` field says where to continue.",
 }
-"""Those of the third cluster, in which reports run beside writers (`reports`)."""
+"""The invariants of a seed's third cluster, where slow transactions run alongside writers (`long_transactions`)."""
 
 LAWS: Final[Mapping[str, str]] = {
     "P1": "A lock has at most one holder at a time, where each holder judges expiry by its own clock.",
@@ -73,7 +73,7 @@ LAWS: Final[Mapping[str, str]] = {
 }
 
 SHOWN: Final = ("crashes", "locks held", "turns", "keys written")
-"""The counts that a campaign shows while it runs."""
+"""The counters that are displayed while a batch of seeds runs."""
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "locks lost": "a holder was interrupted",
     "leases that ran out": "a lock went to the next holder although the last had not released it",
@@ -127,19 +127,19 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
 }
 
 TABLES: Final = "t/"
-"""The prefix of the keys that transactions write. `serial` judges their values."""
+"""The prefix of the keys that transactions write. `serializability` checks their values."""
 
 MOST_DRIFT: Final = 0.09
-"""The share by which a clock may run too fast or too slow."""
+"""The maximum fraction by which a clock may run fast or slow."""
 
 
 def virtual_loop() -> VirtualLoop:
-    """Return the loop of the run."""
+    """Return the running event loop as a `VirtualLoop`."""
     return cast(VirtualLoop, asyncio.get_running_loop())
 
 
 def running_process() -> Process:
-    """Return the node or client whose code calls this."""
+    """Return the simulated process (node or client) in which the caller runs."""
     process = PROCESS.get()
     assert process is not None
     return process
@@ -147,20 +147,20 @@ def running_process() -> Process:
 
 @dataclass(slots=True)
 class Timeline:
-    """The keys in one cluster. A restore begins another."""
+    """The history of the keys in one cluster. A restore starts a new timeline."""
 
     revision: int
     """The revision up to which all changes are known."""
     expiries: dict[str, float | None] = field(default_factory=dict)
-    """The earliest time at which each key may expire; None: never."""
+    """The earliest time at which each key may expire; None means never."""
     changes: dict[int, Change] = field(default_factory=dict)
-    """By revision, as far as a watch of all keys has brought them."""
+    """The changes seen so far by watches of all keys, by revision."""
     has_ended: bool = False
 
 
 @dataclass(slots=True)
 class Watched:
-    """A watch, and what it has brought."""
+    """A watch and the changes it has delivered."""
 
     timeline: Timeline
     process: Process
@@ -171,8 +171,10 @@ class Watched:
 
 
 class Judge(Trace):
-    """Hears what every process sees. Its times are those of the simulation, unless they say otherwise. `drift`: the
-    share by which the clocks of this run may be too fast or too slow.
+    """Checks what every process observes against the invariants.
+
+    Times are simulation time unless stated otherwise. `drift` is the fraction by which the clocks of this run may be
+    fast or slow.
     """
 
     def __init__(self, drift: float) -> None:
@@ -183,9 +185,9 @@ class Judge(Trace):
         self.holders: dict[str, tuple[Held, Process]] = {}
         """The last holder of each lock."""
         self._highest = 0
-        """The highest revision that anybody has seen."""
+        """The highest revision that any process has seen."""
         self._spent = 0
-        """What that was at the last restore."""
+        """The value of `_highest` at the last restore."""
         self._timelines = [self.timeline]
         self._watches: list[Watched] = []
         self._acknowledged: list[Change] = []
@@ -194,7 +196,7 @@ class Judge(Trace):
     # -- locks and jobs
 
     def hold(self, held: Held) -> None:
-        """The running process has entered the block of a lock."""
+        """Record and check that the current process has acquired a lock."""
         self.note(f"hold {held.name} {held.token}", "locks held")
         if held.name in self.holders:
             last, its_process = self.holders[held.name]
@@ -208,7 +210,7 @@ class Judge(Trace):
         self.holders[held.name] = (held, running_process())
 
     def take(self, turn: Turn, every: float) -> None:
-        """The running process has begun a turn of a job."""
+        """Record and check that the current process has started a run (`turn`) of a job."""
         name = turn.lock.name
         self.note(f"turn {name} {turn.number}", "turns")
         if turn.number <= self.turns.get(name, 0):
@@ -221,24 +223,24 @@ class Judge(Trace):
     # -- keys
 
     def value(self, ttl: float | None) -> float | None:
-        """Return the value for a key that is about to be written: the earliest time of its expiry."""
+        """Return the value to write to a key with this `ttl`: the earliest time at which the key may expire."""
         return None if ttl is None else virtual_loop().now + ttl / (1 + self.drift)
 
     def acknowledge(self, write: Change) -> None:
-        """A write has returned."""
+        """Record an acknowledged write."""
         self.note(f"set {write.key} {write.revision}", "keys written")
         self._highest = max(self._highest, write.revision)
         self._acknowledged.append(write)
 
     def begin_watch(self, prefix: str, back: int) -> Watched:
-        """The running process begins a watch, at most `back` changes before the last one that is known."""
+        """Record that the current process starts a watch, at most `back` changes before the last known change."""
         timeline = self.timeline
         after = timeline.revision - min(back, len(timeline.changes))
         self._watches.append(Watched(timeline, running_process(), prefix, after))
         return self._watches[-1]
 
     def see(self, watch: Watched, change: Change) -> None:
-        """A watch has brought a change."""
+        """Record and check a change that a watch has delivered."""
         watch.brought.append(change)
         self._highest = max(self._highest, change.revision)
         timeline = watch.timeline
@@ -260,13 +262,13 @@ class Judge(Trace):
             self.report("P3", f"{change.key} has expired at {virtual_loop().now:.3f}; it had until {earliest}")
 
     def lose_history(self, watch: Watched) -> None:
-        """A watch has raised HistoryLostError. No run has more changes than the history keeps."""
+        """Record a watch's HistoryLostError. Only a restore justifies it, since no run overflows the history."""
         self.note("history lost", "watches that lost their history")
         if not watch.timeline.has_ended:
             self.report("P5", f"a watch of {watch.prefix!r} after {watch.after} has lost its history without a restore")
 
     def check_watches(self) -> None:
-        """Compare all watches and acknowledged writes with the timelines, as far as they go: a write may still come."""
+        """Compare all watches and acknowledged writes with the known part of the timelines. Writes may be in flight."""
         known = {revision: change for one in self._timelines for revision, change in one.changes.items()}
         for write in self._acknowledged:
             if known.get(write.revision, write) != write:
@@ -280,7 +282,7 @@ class Judge(Trace):
                 self.report("P5", f"a watch of {prefix!r} after {after} has the revisions {got}; expected {expected}")
 
     def has_lagging_watches(self) -> bool:
-        """Return True if a watch that is still being read has not brought a change that is known."""
+        """Return True if a watch that is still being read has not yet delivered a known change."""
         for watch in self._watches:
             if watch.is_open and watch.process.is_alive:
                 reached = watch.brought[-1].revision if watch.brought else watch.after
@@ -292,14 +294,14 @@ class Judge(Trace):
     # -- restores
 
     def end_cluster(self) -> None:
-        """All nodes are gone, and a backup is about to be restored. It may lack turns and commands."""
+        """Record that all nodes are gone and a backup is about to be restored. It may lack job runs and commands."""
         self.timeline.has_ended = True
         self._spent = self._highest
         self.turns.clear()
         self._totals.clear()
 
     def begin_cluster(self, revision: int, values: dict[str, float | None]) -> None:
-        """The restored cluster has begun with these keys; its history has the changes after `revision`."""
+        """Record that the restored cluster starts with `values`, and that its history begins after `revision`."""
         self.note(f"restored at {revision}", "restores")
         if revision <= self._spent:
             self.report(
@@ -315,6 +317,6 @@ class Judge(Trace):
     # -- versions
 
     def compare(self, node: int, changes: int, total: int) -> None:
-        """A node has this `total` after so many changes of its state."""
+        """Check that all nodes have the same `total` after the same number of state `changes`."""
         if self._totals.setdefault(changes, total) != total:
             self.report("P6", f"after {changes} changes node {node} has {total}, and another {self._totals[changes]}")

@@ -1,7 +1,7 @@
-"""Reports: a cluster without faults, in which slow transactions read whole tables beside busy writers.
+"""Simulates a fault-free cluster in which slow transactions ("reports") read whole tables alongside busy writers.
 
-The writers do not conflict with each other, so all their waiting is due to the reports. Meanwhile keys may expire in
-the tables, and other transactions read pages around their own writes.
+The writers do not conflict with each other, so only reports make them wait. Meanwhile keys in the tables may expire,
+and other transactions read pages between their own writes.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _LATENCY: Final = 0.02
 _TIMEOUT: Final = 6.0
 _WRITERS: Final = 8
 _SPARE_SECONDS: Final = 60 * _LATENCY
-"""What a writer may wait beyond the runs of reports: for the commands of locks, and for its own commit."""
+"""How long a writer may wait in addition to the reports' run time, to allow for lock commands and its own commit."""
 _MEASURED_SECONDS: Final = 1.0
 _TABLES: Final = (Table("accounts/", int), Table("user:", int))
 _TOTALS: Final = Table("totals/", int)
@@ -37,7 +37,7 @@ class _Plan:
     writes: str
     """What each writer does: "add" to its key, list a "range" of its own and add, or "set" a key without reading."""
     reports: int
-    """How many run at once."""
+    """The number of concurrent reports."""
     rounds: int
     run_seconds: float
     prefix: str
@@ -61,7 +61,7 @@ def _draw_plan(random: Random) -> _Plan:
 
 
 async def play_reports(judge: Judge, random: Random) -> None:
-    """Run the cluster to its end."""
+    """Run the simulated cluster with reports and writers to completion."""
     plan = _draw_plan(random)
     judge.note(str(plan))
     cast(_Loop, virtual_loop()).latency = lambda *_: _LATENCY
@@ -73,7 +73,7 @@ async def play_reports(judge: Judge, random: Random) -> None:
 
 
 class _ReportRun:
-    """Writers alone, then with reports, then alone again."""
+    """One run in three phases: writers alone, writers with reports, and writers alone again."""
 
     def __init__(self, judge: Judge, random: Random, plan: _Plan, callers: list[AsyncParts]) -> None:
         self._judge = judge
@@ -83,8 +83,9 @@ class _ReportRun:
         self._tables = _TABLES[: plan.tables]
         self._commits = 0
         self._began: dict[int, float] = {}
-        """By writer: when the transaction began that it is waiting for."""
-        # Reports share their locks. But after expiry has spoiled a run, each tries with a lock of its own.
+        """The start time of each writer's pending transaction, by writer number."""
+        # Reports normally share their locks, but once an expiring key aborts an attempt, each retries with its own
+        # lock.
         runs = plan.reports if plan.has_expiry else 1
         self._longest_wait = runs * plan.tables * (plan.run_seconds + _SPARE_SECONDS)
 
@@ -132,7 +133,7 @@ class _ReportRun:
             except ContentionError:
                 self._judge.note(f"writer {number} gives up")
             self._check_wait(self._began.pop(number))
-            await asyncio.sleep(_LATENCY)  # A lone node answers in no time.
+            await asyncio.sleep(_LATENCY)  # A single node responds in zero virtual time.
 
     def _check_wait(self, began: float) -> None:
         waited = virtual_loop().now - began
@@ -140,7 +141,7 @@ class _ReportRun:
             self._judge.report("P31", f"a writer waits {waited:.2f} s for reports of {self._plan.run_seconds} s")
 
     async def _visit(self) -> None:
-        """Keep keys expiring. They are written by `kv`, which no lock holds up."""
+        """Keep writing keys that soon expire. Writes through `kv` are not blocked by the reports' locks."""
         for number in count():
             await self._callers[-1].kv.set(f"{self._tables[0].prefix}w-guest{number}", 0, ttl=0.5)
             await asyncio.sleep(0.2)
@@ -153,7 +154,8 @@ class _ReportRun:
             for table in self._tables:
                 total += sum((await tx.items(table, plan.prefix)).values())
                 await asyncio.sleep(plan.run_seconds / plan.tables)
-            total += await tx.get(_TOTALS, "carried over", 0)  # Only a later read tells a reader of a conflict.
+            # A read-only transaction detects a conflict only on a later read.
+            total += await tx.get(_TOTALS, "carried over", 0)
             if not plan.is_read_only:
                 tx.set(_TOTALS, str(number), total)
 

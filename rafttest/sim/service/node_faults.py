@@ -1,4 +1,4 @@
-"""NodeFaults: the fault loop for the nodes of a service. It starts those that have died, and keeps faults apart."""
+"""The fault loop for a service's nodes. It restarts dead nodes and keeps two faults from using the same node."""
 
 from __future__ import annotations
 
@@ -18,11 +18,14 @@ N = TypeVar("N", bound=ClusterNode)
 
 _POLL_SECONDS: Final = 0.05
 _DOOM_SECONDS: Final = 1.0
-"""A doomed process is killed after so long. An idle one might never reach the step or the call at which it dies."""
+"""Timeout after which a process scheduled to crash is killed. An idle process might never reach its crash point."""
 
 
 class NodeFaults(FaultLoop, Generic[N]):
-    """See the module. Its tasks belong to `tasks`. A node is busy while a fault stops it, starts it or calls it."""
+    """Injects faults into a service's nodes and restarts dead nodes, in tasks that belong to `tasks`.
+
+    A node is busy while a fault stops it, starts it or calls it.
+    """
 
     def __init__(
         self, cluster: Cluster, trace: Trace, tasks: asyncio.TaskGroup, random: Random, pace: float = 1.0
@@ -31,31 +34,31 @@ class NodeFaults(FaultLoop, Generic[N]):
         self._trace = trace
         self._task_group = tasks
         self._busy: set[int] = set()
-        """The numbers of the machines whose nodes are busy."""
+        """The machine numbers of the busy nodes."""
 
-    # -- what a simulator supplies
+    # -- hooks for subclasses
 
     @abstractmethod
     def nodes(self) -> Sequence[N]:
-        """Return the nodes that may have faults, whether they are up or not."""
+        """Return the nodes that faults may target, whether they are up or not."""
 
     @abstractmethod
     async def restart(self, node: N) -> None:
-        """Start a busy node that is down, after some time."""
+        """Restart a reserved node that is down, after a delay."""
 
     def weight(self, node: N) -> int:
-        """Return how often faults choose a node that is up, compared with others."""
+        """Return the relative probability that a fault chooses this running node."""
         return 1
 
     def check(self, node: N) -> None:
-        """Raise the error that has stopped a node, before a fault hides it."""
+        """Raise the error that stopped the node, if any, before a fault can hide it."""
         if node.failure is not None:
             raise node.failure
 
     # -- busy nodes
 
     def is_busy(self, node: N) -> bool:
-        """Return True if a fault has the node."""
+        """Return True if a fault has reserved the node."""
         return node._vm.number in self._busy
 
     def reserve(self, node: N) -> None:
@@ -63,7 +66,7 @@ class NodeFaults(FaultLoop, Generic[N]):
         self._busy.add(node._vm.number)
 
     def release(self, node: N) -> None:
-        """End `reserve`."""
+        """Make a reserved node available to other faults again."""
         self._busy.remove(node._vm.number)
 
     def free_nodes(self) -> list[N]:
@@ -76,7 +79,7 @@ class NodeFaults(FaultLoop, Generic[N]):
 
     @asynccontextmanager
     async def take(self, node: N | None = None) -> AsyncIterator[N]:
-        """Reserve this node, or any that is up, as soon as it is free."""
+        """Reserve `node`, or by default a random running node, as soon as it is free."""
         if node is None:
             await self.until(self.free_nodes)
             node = self._choose_node()
@@ -90,42 +93,39 @@ class NodeFaults(FaultLoop, Generic[N]):
             self.release(node)
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Let time pass until `condition()` is true."""
+        """Sleep until `condition()` is true."""
         while not condition():
             await self._poll()
 
     async def _poll(self) -> None:
         await asyncio.sleep(self._pace * _POLL_SECONDS)
 
-    # -- for the fault loop
+    # -- FaultLoop overrides
 
     def machines(self) -> list[VirtualMachine]:
-        """As FaultLoop."""
         return [node._vm for node in self.nodes()]
 
     def note(self, text: str) -> None:
-        """As FaultLoop."""
         self._trace.note(text)
 
     def count(self, point: str) -> None:
-        """As FaultLoop."""
+        """Count a coverage point."""
         self._trace.note(point, point)
 
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """As FaultLoop."""
         return self._task_group.create_task(work)
 
     def choose(self) -> VirtualMachine | None:
-        """As FaultLoop; a busy node is spared."""
+        """Return the machine of a random running node that is not busy, or None."""
         return self._choose_node()._vm if self.free_nodes() else None
 
     def leader(self) -> VirtualMachine | None:
-        """As FaultLoop."""
+        """Return the machine of a running leader, or None."""
         leaders = [node._vm for node in self.nodes() if node.is_up and node.node.group.leader == node.id]
         return leaders[0] if leaders else None
 
     def expect_death(self, machine: VirtualMachine) -> None:
-        """Reserve the node until it has died and runs again."""
+        """Reserve the machine's node until it has crashed and restarted."""
         node = next(node for node in self.nodes() if node._vm is machine)
         self.check(node)
         self.reserve(node)

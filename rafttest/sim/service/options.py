@@ -1,4 +1,4 @@
-"""Options: what a seed decides before its run begins."""
+"""The options of a run, generated from its seed before the run begins."""
 
 from __future__ import annotations
 
@@ -14,48 +14,50 @@ _MAIN_FAULTS: Final[Mapping[str, float]] = {
     "stop": 0.6,
     "transfer": 0.6,
     "snapshot": 0.6,
-    "clients": 0.6,  # they are paused and killed
-    "clocks": 0.5,  # each machine's has a rate of its own
-    "upgrade": 0.6,  # restarts bring version 2, and an operator tries to put it into force
-    "rollback": 0.25,  # restarts bring either version, and nobody upgrades
-    "latency": 0.5,  # it changes during the run
-    "late": 0.6,  # what is sent to one holder of a lock comes late
-    "members": 0.3,  # they are added, removed and replaced
-    "restore": 0.25,  # a new cluster begins with a backup
-    "level": 0.25,  # the cluster begins at level 1, and an operator raises it
+    "clients": 0.6,  # clients are paused and killed
+    "clocks": 0.5,  # each machine's clock runs at its own rate
+    "upgrade": 0.6,  # nodes restart with version 2, and an operator tries to activate it
+    "rollback": 0.25,  # nodes restart with either version, and version 2 is not activated
+    "latency": 0.5,  # network latency changes during the run
+    "late": 0.6,  # messages to one lock holder are delayed
+    "members": 0.3,  # members are added, removed and replaced
+    "restore": 0.25,  # a new cluster starts from a backup
+    "level": 0.25,  # the cluster starts at protocol version 1, and an operator raises it
 }
 _FURTHER_FAULTS: Final[Mapping[str, float]] = {
-    "away": 0.2,  # a member is down for long, catches up by a snapshot, and starts from that
-    "reload": 0.15,  # a node makes a snapshot, and starts from it
+    "away": 0.2,  # a member is down for long, catches up from a snapshot, and restarts from it
+    "reload": 0.15,  # a node takes a snapshot and restarts from it
     "thresholds": 0.3,  # pages, pieces, batches and windows are small
 }
-"""They have a random stream of their own, so a new row changes only the seeds that get it."""
+"""Faults chosen from a separate random stream, so that adding one changes only the seeds that select it."""
 FAULTS: Final[Mapping[str, float]] = {**_MAIN_FAULTS, **_FURTHER_FAULTS}
-"""Each kind, and the share of the seeds that have it."""
+"""Every fault kind, with the fraction of seeds that enable it."""
 _INTERRUPTING: Final = (*COMMON_SHARES, "stop", "transfer", "late", "members", "restore", "reload")
-"""They can excuse lateness. Some seeds leave them out, so that long leases are timed from beginning to end."""
+"""Faults that can justify a missed deadline. Some seeds omit them, so that long leases are timed from start to end."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The decisions of a seed. Times are in virtual seconds."""
+    """The options of one run, generated from its seed. Times are in virtual seconds."""
 
     nodes: int
     clients: int
     seconds: float
-    """The time for which there are faults."""
+    """The duration of the phase with faults."""
     latency: float
-    """One way through the network, unless the fault of that name has changed it."""
+    """The one-way network latency, unless the `latency` fault has changed it."""
     pace: float
-    """The factor by which ticks, leases and the pauses between actions are longer, as a slow network demands."""
+    """The factor by which ticks, leases and pauses between actions are stretched to suit a slow network."""
     thread_seconds: float
-    """The longest time before work in a thread has its effect, and again before its result comes."""
+    """The maximum delay before work in a thread takes effect, and again before its result arrives."""
     ttl: float
-    """That of locks."""
+    """The lease duration of locks."""
     every: float
     """The period of jobs."""
     long_lease: float
-    """The ttl of some keys and the period of one more job, beside heavy writing of short ones; 0: none of these."""
+    """The ttl of some keys and the period of an extra job, under heavy writes of short-lived keys. 0 disables all
+    three.
+    """
     snapshot_entries: int
     faults: tuple[str, ...]
 

@@ -1,4 +1,4 @@
-"""Pages: a transaction that reads pages between its own writes, and compares each with the single keys."""
+"""A transaction that reads pages between its own writes, and compares each page with the individually read keys."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _KEYS: Final = "abcdef"
 
 
 async def read_pages(tx: Transaction, judge: Judge, random: Random) -> None:
-    """Write, delete and list some keys."""
+    """Write and delete random keys in `tx`, and check that the pages it then reads reflect those changes."""
     values = await asyncio.gather(*(tx.get(_TABLE, key) for key in _KEYS))
     expected = {key: value for key, value in zip(_KEYS, values, strict=True) if value is not None}
     for number in range(3):

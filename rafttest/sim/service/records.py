@@ -1,4 +1,4 @@
-"""Records: the tables of the transactions, and what each request of the log does to them."""
+"""The values in the transactions' tables, and a reader that reports how each logged request changes them."""
 
 from __future__ import annotations
 
@@ -16,20 +16,22 @@ from pyraft.service.store.state import PartsState
 from rafttest.sim.service.invariants import TABLES
 
 FENCE: Final = "fence"
-"""The lock by which transactions are fenced."""
+"""The name of the lock that fences transactions."""
 
 
 @dataclass(frozen=True)
 class Cell:
-    """The value of every key of the tables. No two attempts write the same one."""
+    """A value stored in the tables. It names the transaction attempt that wrote it, so attempts never write equal
+    values.
+    """
 
     attempt: int
     expiry: float | None = None
-    """The earliest time at which it may expire; None: never."""
+    """The earliest time at which the key may expire; None means never."""
 
 
 Writes = dict[str, Cell | None]
-"""By key; None: it is deleted."""
+"""The new value of each written key; None means deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +41,11 @@ class Step:
     index: int
     changes: Writes
     holder: int
-    """The token that held the lock `FENCE` just before; 0: none."""
+    """The token of the holder of the lock `FENCE` just before the request; 0 if the lock was free."""
 
 
 class LogReader:
-    """Applies all that any node has applied to a machine of its own, one request at a time."""
+    """Replays the requests that any node has applied on a separate state machine, one request at a time."""
 
     def __init__(self, schema: Schema, entries: Mapping[int, Sequence[Request]]) -> None:
         self._machine = Machine(schema)
@@ -54,7 +56,7 @@ class LogReader:
         self._changes: Writes = {}
 
     def steps(self) -> Iterator[Step]:
-        """Yield those that have come since the last time."""
+        """Yield a `Step` for each request that has changed the tables since the previous call."""
         for index in range(self._index, max(self._entries, default=0) + 1):
             if index > self._index:
                 self._index, self._position = index, 0

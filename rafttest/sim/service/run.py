@@ -1,4 +1,4 @@
-"""Run: one seed from beginning to end, and the search for a smaller run that fails."""
+"""Runs one seed of the service simulator, and shrinks a failing run."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _MOST_RUNS: Final = 30
 
 
 class PartsRun(Seed):
-    """A run of a service's parts."""
+    """A simulator run of a service's built-in store: keys, locks and jobs."""
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown fault."""
@@ -46,8 +46,10 @@ class PartsRun(Seed):
 
 
 def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
-    """Run a seed: faults first, then a time without; then its clusters with commands that fail, with reports, and
-    with rivals. It stops at the first violation.
+    """Run a seed's four clusters in order, stopping at the first violation.
+
+    The main cluster runs with faults and then without. The others test failing commands, slow transactions and write
+    races.
     """
     result = simulate_parts(one, keeps_all)
     for simulate_next in (simulate_failing, simulate_reports, simulate_rivals):
@@ -65,7 +67,7 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
 
 
 def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
-    """Run only the seed's cluster with keys, locks and jobs."""
+    """Run only the seed's main cluster, which tests keys, locks and jobs."""
     options = one.options()
     judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
     thresholds = draw_thresholds(Random(f"{one.seed} thresholds")) if "thresholds" in options.faults else {}
@@ -80,14 +82,14 @@ def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
 
 
 def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
-    """Run only the seed's cluster with reports. It has no faults."""
+    """Run only the seed's cluster with slow transactions (reports). It has no faults."""
     judge, random = Judge(0.0), Random(f"{one.seed} reports")
     play = partial(play_reports, judge, random)
     return run_judged(play, judge, one.options(), law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
-    """Run only the seed's cluster with rivals. Of the faults it has only the small thresholds."""
+    """Run only the seed's cluster with write races. The only fault that applies is `thresholds`."""
     judge, random, options = Judge(0.0), Random(f"{one.seed} rivals"), one.options()
     thresholds = draw_thresholds(random) | draw_short_history(random)
     play = partial(play_rivals, judge, random)
@@ -128,7 +130,7 @@ async def _play(seed: int, options: Options, judge: Judge) -> None:
 async def _check_the_end(
     cluster: SimulatedCluster, nemesis: Nemesis, transactions: Transactions, judge: Judge, pace: float
 ) -> None:
-    """Without faults, all parts must work again, and all members be equal."""
+    """Check that, after the faults end, keys, locks and jobs work again and all members have the same state."""
     demand = partial(_demand, judge, pace)
     await demand("P8", "a change of members or a restore does not end", nemesis.heal)
     first, turn = cluster.members[0], judge.turns.get("job:report", 0)
@@ -146,7 +148,7 @@ async def _check_the_end(
 
     async def expire() -> bool:
         items, watched = await first.kv.items(), judge.begin_watch("", 0)
-        watched.is_open = False  # nobody reads it beyond the items
+        watched.is_open = False  # this watch is not read past the revision of `items`
         watch = first.kv.watch(after=watched.after)
         while judge.timeline.revision < items.revision:
             judge.see(watched, await anext(watch))
@@ -200,7 +202,7 @@ async def _demand(judge: Judge, pace: float, law: str, failure: str, attempt: Ca
 
 
 def shrink(one: PartsRun, law: str) -> PartsRun:
-    """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
+    """Return the smallest run found, within a few attempts, that still violates the invariant `law`."""
     options = one.options()
     ticks = round(options.seconds / options.tick)
     return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)

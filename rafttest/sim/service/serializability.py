@@ -1,7 +1,7 @@
-"""Serial: the laws of transactions. The order of the log must be one in which they could have run one by one.
+"""Checks that transactions are serializable in the order of the log.
 
-Each value names the attempt that wrote it. So the judge compares values alone: what a function was given with what
-the tables held just before its commit. It knows nothing of revisions, nor of how a commit is encoded or checked.
+Each value names the attempt that wrote it, so the checker compares only values: what a transaction function read, and
+what the tables held just before its commit. It does not depend on revisions or on how a commit is encoded or validated.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from rafttest.sim.service.records import Cell, LogReader, Step, Writes
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A read of one key, or of the keys that begin with `key`, and what it has returned."""
+    """A read of one key, or of all keys with the prefix `key`, and its result."""
 
     key: str
     got: dict[str, Cell]
     own: Writes
-    """What the attempt had written before."""
+    """The writes that the attempt made before this read."""
     is_range: bool = False
     after: str = ""
     last: str | None = None
-    """The end of a page after which more follow."""
+    """The last key of the page if more keys follow; otherwise None."""
 
     def of(self, tables: Mapping[str, Cell]) -> dict[str, Cell]:
-        """Return what it gives if the tables hold this."""
+        """Return the result that this read should have if the tables contain `tables`."""
         seen = {key: cell for key, cell in {**tables, **self.own}.items() if cell is not None}
         keys = [key for key in seen if (key.startswith(self.key) if self.is_range else key == self.key)]
         return {key: seen[key] for key in keys if self.after < key <= (self.last or key)}
@@ -39,32 +39,32 @@ class Call:
 
     name: str
     oldest: int
-    """The oldest of `Ledger._states` that it may read: that of the last acknowledged commit."""
+    """The index of the oldest state in `Ledger._states` that the call may read: the last acknowledged commit's."""
     applied_at: int = 0
-    """The index of its commit in the log of the present cluster; 0: none."""
+    """The log index of the call's commit in the current cluster; 0 if there is none."""
     refusal: str = ""
-    """The error that has said that it has no effect."""
+    """The error that told the caller that the call had no effect; empty if there was none."""
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One run of the function of a call."""
+    """One execution of the function passed to `transact`."""
 
     call: Call
     number: int
     reads: list[Read] = field(default_factory=list)
     writes: Writes = field(default_factory=dict)
-    """If there are any, one is no deletion."""
+    """The attempt's writes. Unless empty, they include at least one that is not a deletion."""
     fence: int = 0
     state: int = 0
-    """The one of `Ledger._states` that its commit has made; 0: none."""
+    """The index in `Ledger._states` of the state that the attempt's commit produced; 0 if it has not committed."""
 
     def __str__(self) -> str:
         return f"attempt {self.number} ({self.call.name})"
 
 
 class Ledger:
-    """Hears what each transaction reads, writes and is told, and compares it with the log."""
+    """Records each transaction's reads, writes and outcome, and checks them against the log."""
 
     def __init__(self, judge: Judge, read_log: Callable[[], LogReader]) -> None:
         self._judge = judge
@@ -72,24 +72,24 @@ class Ledger:
         self._log = read_log()
         self._attempts: list[Attempt] = []
         self._states: list[tuple[int, dict[str, Cell]]] = [(0, {})]
-        """All that the tables have held, each with its index in the log. A restore repeats one."""
+        """Every state that the tables have had, with its log index. A restore appends an earlier state again."""
         self._lineage = [0]
-        """Those of them that have led to the last."""
+        """The indexes in `_states` of the current state and its ancestors, without states lost in a restore."""
         self._acknowledged = 0
 
     # -- what callers see
 
     def begin_call(self, name: str) -> Call:
-        """The running process calls `transact`."""
+        """Record that the current process calls `transact`."""
         return Call(name, self._acknowledged)
 
     def begin_attempt(self, call: Call) -> Attempt:
-        """The function of a call begins to run."""
+        """Record that the transaction function of `call` starts another attempt."""
         self._attempts.append(Attempt(call, len(self._attempts)))
         return self._attempts[-1]
 
     def see(self, attempt: Attempt, read: Read) -> None:
-        """A read has returned. There must be a moment at which the tables held all that the attempt has got."""
+        """Record a read, and check that all reads of the attempt match one state of the tables."""
         self.catch_up()
         attempt.reads.append(read)
         for number in reversed(range(len(self._states))):
@@ -100,7 +100,7 @@ class Ledger:
         self._judge.report("P18", f"the tables never held what {attempt} has read: {attempt.reads}")
 
     def acknowledge(self, call: Call, number: int) -> None:
-        """`transact` has returned the result of this attempt."""
+        """Record and check that `transact` returned the result of attempt `number`."""
         self.catch_up()
         attempt = self._attempts[number]
         self._judge.note(f"returned {attempt}", "transactions")
@@ -109,7 +109,7 @@ class Ledger:
         self._acknowledged = max(self._acknowledged, attempt.state)
 
     def refuse(self, call: Call, error: Exception) -> None:
-        """`transact` has raised an error which says that it has no effect, and never will."""
+        """Record that `transact` raised an error that guarantees that the call never takes effect."""
         self.catch_up()
         call.refusal = f"{type(error).__name__}: {error}"
         self._check_refusal(call)
@@ -121,7 +121,7 @@ class Ledger:
     # -- what the log says
 
     def catch_up(self) -> None:
-        """Judge what has been applied since the last time."""
+        """Check the requests that were applied since the previous call."""
         for step in self._log.steps():
             before = self._states[-1][1]
             after = {key: cell for key, cell in {**before, **step.changes}.items() if cell is not None}
@@ -153,7 +153,7 @@ class Ledger:
                 report(law, f"{attempt} {got}, which had {held.get(key)} before its commit at index {step.index}")
 
     def _check_writes(self, index: int, expected: Writes, after: dict[str, Cell]) -> None:
-        """Beside the writes of one attempt, a request may only let keys expire whose time has come."""
+        """Check that a request made only one attempt's writes, apart from removing keys that were due to expire."""
         for key in sorted({*expected, *after}):
             due, got = expected.get(key), after.get(key)
             if got is None and due is not None and due.expiry is not None and due.expiry <= virtual_loop().now:
@@ -162,7 +162,7 @@ class Ledger:
                 self._judge.report("P20", f"after index {index}, {key} has {got}; expected {due}")
 
     def restore(self, index: int) -> None:
-        """The log has lost its entries after `index`. `catch_up` was called before."""
+        """Record that a restore discarded the log entries after `index`. Call `catch_up` before the restore."""
         self._lineage = [number for number in self._lineage if self._states[number][0] <= index]
         self._add_state(*self._states[self._lineage[-1]])
         for attempt in self._attempts:

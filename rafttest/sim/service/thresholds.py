@@ -1,7 +1,7 @@
-"""Thresholds: small values for the sizes at which a service splits its work or takes another path.
+"""Small test values for the size thresholds at which a service splits its work or takes another code path.
 
-All nodes and clients of a run have the same values, because some of them decide what a logged command does. None of
-these modules is ever compiled.
+All nodes and clients of a run use the same values, because some thresholds affect what a logged command does. None of
+the patched modules is ever compiled.
 """
 
 from __future__ import annotations
@@ -35,16 +35,18 @@ _SHORT_HISTORY: Final[Mapping[str, tuple[int, ...]]] = {
     "pyraft.service.store.watch_feeds.MAX_FORGOTTEN_BYTES": (0, 70_000),
 }
 _SHARE: Final = 0.7
-"""The others keep their usual values, because one small value can hide the code behind another."""
+"""The probability that a threshold is lowered. Not all are, since one small value can hide another's code path."""
 
 
 def draw_thresholds(random: Random) -> dict[str, int]:
-    """Return small values for some constants, by their dotted names."""
+    """Return small values for a random subset of the thresholds, keyed by dotted name."""
     return _draw(random, _SMALL)
 
 
 def draw_short_history(random: Random) -> dict[str, int]:
-    """As `draw_thresholds`, for the history of changes. The judge of the first cluster needs all of it."""
+    """Return random small limits for the change history. Not for the main cluster, whose checker needs the full
+    history.
+    """
     return _draw(random, _SHORT_HISTORY)
 
 

@@ -1,4 +1,4 @@
-"""Transactions: what nodes and clients do with tables, beside the rest of the workload. `serial` judges it."""
+"""The transactions that nodes and clients run alongside the rest of the workload. `serializability` checks them."""
 
 from __future__ import annotations
 
@@ -42,18 +42,18 @@ _MEAN_SECONDS: Final = 0.8
 _RACE_SHARE: Final = 0.4
 """The share of the seeds that end with a race between a slow transaction and quick ones."""
 _RACE_LATENCY: Final = 0.05
-"""The highest latency for a race."""
+"""The race runs only if the network latency is at most this many seconds."""
 _RACE_MACHINES: Final = (2001, 2002)
 _MOST_ATTEMPTS: Final = 12
-"""The slow transaction of a race starves if it needs more."""
+"""The slow transaction of a race counts as starved if it needs more attempts than this."""
 
 
 class _DeclinedError(Exception):
-    """What a function raises after it has written."""
+    """Raised by a transaction function to abort after it has written."""
 
 
 class _Recorder:
-    """A transaction whose reads and writes the ledger hears of. Keys are those within the table."""
+    """Wraps a transaction and reports its reads and writes to the `Ledger`. Keys omit the table's prefix."""
 
     def __init__(self, tx: Transaction, attempt: Attempt, ledger: Ledger) -> None:
         self._tx = tx
@@ -74,7 +74,9 @@ class _Recorder:
         return list(items)
 
     async def read_many(self) -> None:
-        """Read keys that nobody writes. Those who have read many find out in another way what has changed."""
+        """Read many keys that nobody writes, because a transaction with many reads detects changes by another code
+        path.
+        """
 
         async def read(number: int) -> None:
             await self._tx.get(_CELLS, f"none/{number}")
@@ -98,7 +100,7 @@ _Body = Callable[[_Recorder], Awaitable[None]]
 
 
 class Transactions:
-    """See the module. Make it before the nodes start."""
+    """Adds transactions on tables to the workload and checks them. Create it before the nodes start."""
 
     def __init__(
         self, cluster: SimulatedCluster, workload: Workload, judge: Judge, random: Random, options: Options
@@ -115,7 +117,7 @@ class Transactions:
         workload.others.append(self._use)
 
     async def _use(self, caller: AsyncParts) -> None:
-        """Do what a node or a client does, until the faults are over."""
+        """Run random transactions on a node or client until the faults end."""
         bodies = (self._move, self._move, self._skew, self._book, self._book, self._audit, self._decline, None)
         while True:
             await asyncio.sleep(self._options.pace * self._random.expovariate(1 / _MEAN_SECONDS))
@@ -162,10 +164,10 @@ class Transactions:
     async def _think(self) -> None:
         await asyncio.sleep(self._options.pace * self._random.choice((0, 0, 0.05, 0.3)))
 
-    # -- the functions
+    # -- transaction functions
 
     async def _move(self, tx: _Recorder) -> None:
-        """Write what was read."""
+        """Read two keys and write both."""
         keys = self._random.sample(_ACCOUNTS, 2)
         for key in keys:
             await tx.get(key)
@@ -174,14 +176,14 @@ class Transactions:
             tx.set(key)
 
     async def _skew(self, tx: _Recorder) -> None:
-        """Write one key because of another."""
+        """Read one key and write another, to provoke write skew."""
         read, written = self._random.sample(_ACCOUNTS, 2)
         await tx.get(read)
         await self._think()
         tx.set(written)
 
     async def _book(self, tx: _Recorder) -> None:
-        """Add or delete a key because of a range or a page, and perhaps read that back."""
+        """Read a range or a page, add or delete a key in it, and sometimes read the range again."""
         random = self._random
         guests = await tx.items("g/", random.choice((None, None, "g/1")), random.choice((None, None, 1, 2)))
         await self._think()
@@ -195,7 +197,7 @@ class Transactions:
             await tx.items("g/", limit=random.choice((None, 2)))
 
     async def _audit(self, tx: _Recorder) -> None:
-        """Only read."""
+        """Read ranges and keys without writing."""
         if self._random.random() < 0.3:
             await tx.read_many()
         await tx.items(self._random.choice(("a/", "g/")))
@@ -205,14 +207,14 @@ class Transactions:
         await tx.items("")
 
     async def _decline(self, tx: _Recorder) -> None:
-        """Write without reading, and perhaps raise."""
+        """Write a key before reading it, and sometimes abort by raising."""
         tx.set(key := self._random.choice(_ACCOUNTS))
         await tx.get(key)
         if self._random.random() < 0.5:
             raise _DeclinedError
 
     async def _use_lock(self, caller: AsyncParts) -> None:
-        """Write under a lock; or after its release, as a holder does that has not noticed its loss."""
+        """Write while holding a lock, or after releasing it, like a holder that has not noticed losing the lock."""
 
         async def write(held: Held, tx: _Recorder) -> None:
             tx.fence(held)
@@ -231,13 +233,15 @@ class Transactions:
     # -- the end
 
     async def check_the_end(self) -> None:
-        """Judge the rest of the log. Call it when the faults are over, and the newest level is in force."""
+        """Check the rest of the log. Call this once the faults are over and the newest protocol version is active."""
         if self._has_race:
             await self._race()
         self._ledger.catch_up()
 
     async def _race(self) -> None:
-        """A slow transaction must commit, although another process tries to write its key during each attempt."""
+        """Check that a slow transaction commits even though another process tries to write its key during each
+        attempt.
+        """
         attempts, has_read, has_written = count(1), asyncio.Event(), asyncio.Event()
         patience = 0.1 + 12 * (self._options.latency + 2 * self._options.thread_seconds)
 

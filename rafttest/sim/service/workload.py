@@ -34,19 +34,19 @@ from rafttest.sim.service.options import Options
 
 _LOOK_SECONDS: Final = 0.05
 _MOST_LOOKS: Final = 3
-"""An interruption takes no virtual time, so a holder that looks this often in vain has not had one."""
+"""A holder that sees this many times that it lost its lock was not interrupted: an interrupt takes no virtual time."""
 _KEYS: Final = ("a/1", "a/2", "b/1", "b/2")
 _HEAVY_PER_SECOND: Final = 25
 
 
 class Sum(State):
-    """Version 1. The total depends on the order of all changes."""
+    """Version 1 of the application state. The total depends on the order of all changes."""
 
     changes: int = 0
     total: int = 0
     numbers: list[int] = []  # noqa: RUF012
     totals: dict[int, int] = {}  # noqa: RUF012
-    """These two grow, so that snapshots have slices and digests have windows."""
+    """`numbers` and `totals` grow, so that snapshots are split into slices and digests cover only a window."""
 
     @command
     def add(self, number: int) -> None:
@@ -58,11 +58,11 @@ class Sum(State):
 
 
 class SignedSum(Sum):
-    """Version 2."""
+    """Version 2 of the application state, which adds `subtract`."""
 
     @migration(2)
     def shift(self) -> None:
-        """Change the total, so that it shows when this has run."""
+        """Change the total, so that the state shows when the migration ran."""
         self.add(500_000)
 
     @command(since=2)
@@ -72,19 +72,19 @@ class SignedSum(Sum):
 
 
 class Workload:
-    """See the module."""
+    """Defines two versions of a service, and the key, lock and job operations that its nodes and clients run."""
 
     def __init__(self, judge: Judge, deadlines: Deadlines, random: Random, options: Options) -> None:
         self.is_calm = False
-        """The faults are over: nothing is written any more, and no lock is held for long."""
+        """True once the faults are over. Writes then stop, and locks are held only briefly."""
         self.runs_old_version: Callable[[Node], bool] = lambda _: True
-        """Returns True if one of the members that a node knows has version 1."""
+        """Returns True if any member known to the given node runs application version 1."""
         self.staying: set[int] = set()
-        """The machines whose holders do not leave their blocks by themselves."""
+        """The machines whose lock holders keep their locks until they are interrupted."""
         self.leaving: set[int] = set()
-        """The nodes whose removal was asked for."""
+        """The IDs of the nodes whose removal was requested."""
         self.others: list[Callable[[AsyncParts], Awaitable[None]]] = []
-        """Further work, which each node and each client begins when it starts."""
+        """Additional coroutine functions that each node and client runs when it starts."""
         self._judge = judge
         self._random = random
         self._deadlines = deadlines
@@ -120,7 +120,7 @@ class Workload:
         return service
 
     async def use(self, client: AsyncParts) -> None:
-        """Do what a client does, without end."""
+        """Run a client's workload forever."""
         await self._repeat(client, self._lock, self._write, self._watch, self._take_turn)
 
     async def _repeat(self, caller: AsyncParts, *actions: Callable[[AsyncParts], Awaitable[None]]) -> None:
@@ -155,7 +155,7 @@ class Workload:
             await self._stay(turn.lock)
 
     async def _stay(self, held: Held, may_run: Callable[[], bool] = lambda: True) -> None:
-        """Stay in a block for a while, as code does that relies on being interrupted."""
+        """Hold a lock for a while, like code that relies on being interrupted if the lock is lost."""
         late, looks = 0, self._random.choice((0, 1, 5, round(self._random.uniform(1, 3) * self._ttl / self._look)))
         while (looks > 0 and not self.is_calm) or running_process().machine in self.staying:
             looks -= 1
@@ -214,7 +214,7 @@ class Workload:
         while True:
             try:
                 self._judge.see(watched, await anext(watch))
-            except NotServedError:  # the same watch goes on
+            except NotServedError:  # retry with the same watch
                 await asyncio.sleep(self._look)
 
     async def _count(self, state: type[Sum], node: AsyncParts) -> None:

@@ -1,6 +1,7 @@
-"""Rivals: a cluster without faults, in which a rival writes at the moments that a random workload seldom hits.
+"""Simulates a fault-free cluster in which a competing writer (the rival) hits moments that random workloads miss.
 
-It writes between two reads of a transaction, during a write by an older program, and while a watch is not read.
+The rival writes between two reads of a transaction, during a write by an older program, and while a watch is not being
+read.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _ROUNDS: Final = 8
 _MANY: Final = 20
 _KEYS: Final = "abcd"
 _WRITE_SECONDS: Final = 0.008
-"""About the time that a transaction takes."""
+"""The approximate duration of a transaction."""
 _PATIENCE_SECONDS: Final = 1.0
 
 
@@ -44,17 +45,19 @@ _NUMBERS: Final = Table("numbers/", int)
 _OTHERS: Final = Table("others/", int)
 
 _Write = tuple[str, int | None]
-"""A key and its value; None: it is deleted."""
+"""A key and its new value; None means deleted."""
 
 
 async def play_rivals(judge: Judge, random: Random) -> None:
-    """Run the cluster to its end."""
+    """Run the simulated cluster with write races to completion."""
     cluster = await start_cluster(Service(), random.choice((1, 3)), replay=False)
     await _RivalRun(judge, random, cluster).play()
 
 
 class _RivalRun:
-    """One caller and its rival. Only the rival writes the table of numbers, so its contents are always known."""
+    """Runs a caller against a competing writer, the rival. Only the rival writes `_NUMBERS`, so its contents are
+    known.
+    """
 
     def __init__(self, judge: Judge, random: Random, cluster: Cluster) -> None:
         self._judge = judge
@@ -74,7 +77,7 @@ class _RivalRun:
         await self._watch_with_pauses()
 
     async def _change(self, keys: list[str], deleted_share: float) -> list[_Write]:
-        """Let the rival write or delete these numbers in one transaction."""
+        """Write or delete `keys` in `_NUMBERS` in one transaction of the competing writer, and return the writes."""
         writes: list[_Write] = []
         for key in keys:
             if key in self._stored and self._random.random() < deleted_share:
@@ -103,7 +106,7 @@ class _RivalRun:
             self._judge.report("P35", f"pages of {limit} keys give {listed}; the table has {self._stored}")
 
     async def _read_around_a_change(self) -> None:
-        """A page must agree with the single keys that the transaction reads after the rival's change."""
+        """Check that a page agrees with the keys that the same transaction reads after a competing write."""
         random, runs = self._random, count()
         others, limit = random.choice((0, _MANY, _MANY)), random.randint(1, len(_KEYS))
         after = random.choice((None, None, *_KEYS[:2]))
@@ -127,7 +130,7 @@ class _RivalRun:
     # -- models
 
     async def _write_beside_a_newer_model(self) -> None:
-        """In whichever order the two commit, the record has the rival's stamp afterwards."""
+        """Race writes with an old and a new record class. The new field `stamp` must survive in either commit order."""
         key, stamp = self._random.choice(_KEYS), next(self._numbers)
         way = self._random.choice(("table", "transaction", "transaction", "transaction that reads"))
 
@@ -156,7 +159,7 @@ class _RivalRun:
     # -- watches
 
     async def _watch_with_pauses(self) -> None:
-        """After each pause, the batches of a watch must be the rival's transactions."""
+        """Check that a watch that is read only after bursts of writes delivers whole transactions in its batches."""
         table, judge = self._caller.table(_NUMBERS), self._judge
         reached = (await table.items()).revision
         batches = table.watch(after=reached).batches()
@@ -180,7 +183,7 @@ class _RivalRun:
                 batches = table.watch(after=reached).batches()
 
     async def _write_a_burst(self) -> list[list[_Write]]:
-        """Return the commits to the table of numbers. Writes to another table may come first."""
+        """Commit a few transactions to `_NUMBERS` and return their writes. Sometimes write to another table first."""
         random = self._random
         if random.random() < 0.5:
             await self._rival.transact(_write, _OTHERS, [(str(number), 0) for number in range(_MANY)])
@@ -191,7 +194,7 @@ class _RivalRun:
         return commits
 
     def _take_commits(self, commits: list[list[_Write]], batch: list[_Write]) -> None:
-        """Remove the first commits, of which the batch must consist."""
+        """Remove from `commits` the leading commits that `batch` covers, and check that it equals their writes."""
         due = commits.pop(0)
         while commits and len(due) < len(batch):
             due += commits.pop(0)
