@@ -1,10 +1,10 @@
-"""Client frames: what clients and a node say to each other, as bytes. docs/contributing/wire.md describes them.
+"""Encoding of the frames between clients and a node. docs/contributing/wire.md describes the protocol.
 
     requests   session u64 | low u64 | (number u64 | kind u8 | length u32 | data)*
     answers    (number u64 | code u8 | length u32 | data)*
 
-They are frames as `pyraft.host.net.frames` has them, with kinds of their own: a client that connects to the port for
-nodes, or a node to that for clients, is refused by name.
+The framing is that of `pyraft.host.net.frames`, but the frame kinds differ. A client or node that connects to the wrong
+port can therefore be told so.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from pyraft.host.net.frames import BATCH_BYTES, MAGIC, FrameError, encode_frame
 PROTOCOL: Final = 1
 
 FRAME_REQUESTS: Final = 1024
-"""The most requests, or answers, in a frame."""
+"""Maximum number of requests or answers in a frame."""
 APPLIED_BUT: Final = b"it was applied, but "
-"""The beginning of the text of APPLIED, which releases up to 0.3 send as REFUSED."""
+"""Prefix of the text of an APPLIED answer. Releases up to 0.3 send that text with the code REFUSED."""
 MAX_ANSWER_BYTES: Final = 16 * 2**20
-"""The longest answer to one request."""
+"""Maximum size of the answer to one request."""
 MAX_WAITS: Final = 32_768
-"""The most WAITs that a node holds for one client."""
+"""Maximum number of pending WAIT requests that a node holds for one client."""
 MAX_GROUP_BYTES: Final = 1000
-"""The longest name of a group in a hello."""
+"""Maximum length of the group name in a HELLO frame."""
 
 _HELLO: Final = Struct("!8sH")
 _WELCOME: Final = Struct("!8sHQIII")
@@ -37,13 +37,13 @@ _ITEM: Final = Struct("!QBI")
 _LEADER: Final = Struct("!Q")
 
 REQUEST_OVERHEAD: Final = 1 + _REQUESTS.size + _ITEM.size
-"""A frame with one request is so much longer than its data, as `length` counts."""
+"""Bytes that a frame with one request adds to the request's data, as counted by the `length` field."""
 LONGEST_ANSWERS: Final = 1 + _ITEM.size + MAX_ANSWER_BYTES + BATCH_BYTES
-"""The longest frame that a node sends to a client, as `length` counts."""
+"""Maximum `length` field of a frame that a node sends to a client."""
 
 
 class ClientKind(IntEnum):
-    """Kinds of frames. REFUSED, PING and PONG are those between nodes."""
+    """Frame kinds of the client protocol. It also uses REFUSED, PING and PONG of the node protocol."""
 
     HELLO = 32
     WELCOME = 33
@@ -55,31 +55,34 @@ class Ask(IntEnum):
     """Kinds of requests."""
 
     REGISTER = 1
-    """The client wants a session. No data."""
+    """Open a session. The request has no data."""
     PROPOSE = 2
-    """The state machines are to apply the data; in a session, if the frame names one, it counts once."""
+    """Apply the data to the state machines. If the frame names a session, retries are applied only once."""
     READ = 3
-    """The application is to answer the data, and to show everything that was acknowledged before."""
+    """Run the data as a query. The answer reflects every write that was acknowledged before the request."""
     WAIT = 4
-    """As READ, but the application may hold it until it has news. It is outside the window. A node that does not know
-    it, or holds no reads, answers REFUSED."""
+    """A long-polling READ: the application may delay the answer until something changes. It does not count towards the
+    client's request window. A node that does not support WAIT or long polling answers REFUSED.
+    """
 
 
 class Code(IntEnum):
     """Kinds of answers."""
 
     DONE = 0
-    """The data is the reply; that to REGISTER is the session, in 8 bytes."""
+    """Success. The data is the reply; for REGISTER, it is the session id in 8 bytes."""
     NOT_SERVED = 1
-    """It has no effect, and never will; the data says why."""
+    """The request has no effect and never will. The data gives the reason."""
     UNKNOWN = 2
-    """It may have taken effect, or may yet; the data says why nobody knows."""
+    """The request may have taken effect, or may do so later. The data says why the outcome is unknown."""
     NOT_LEADER = 3
-    """Another node serves it: its id in 8 bytes, 0 if unknown, and its address for clients, if it has said one."""
+    """Ask the leader instead. The data is its id in 8 bytes (0 if unknown), then its client address, if it has one."""
     SESSION_EXPIRED = 4
     """The group does not know the session, or has forgotten the reply."""
     REFUSED = 5
-    """Asking again does not help; the data says why. So it is with all higher codes: see `pyraft.host.net.refusals`."""
+    """A retry will not help. The data gives the reason. The same holds for all higher codes: see
+    `pyraft.host.net.refusals`.
+    """
     APPLIED = 6
     """The proposal was applied, but its reply is too long to be sent."""
     TOO_LONG = 7
@@ -89,7 +92,7 @@ class Code(IntEnum):
 
 
 class Numbered(NamedTuple):
-    """A request or an answer: its number, its Ask or Code, its data."""
+    """A request or an answer: its request number, its kind (an Ask or a Code) and its data."""
 
     number: int
     kind: int
@@ -98,7 +101,7 @@ class Numbered(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """Says which node answers, and what a client may have under way there: requests, their bytes, and the longest."""
+    """A node's answer to HELLO: its id, its limits on requests and bytes in flight, and its maximum request size."""
 
     node: int
     requests: int
@@ -107,7 +110,7 @@ class Welcome:
 
 
 def encode_client_hello(group: str) -> bytes:
-    """Return the first frame of a client that looks for `group`; an empty name is that of whatever is served."""
+    """Return the first frame of a client of `group`. An empty name selects the group that the node serves."""
     return encode_frame(ClientKind.HELLO, _HELLO.pack(MAGIC, PROTOCOL) + group.encode())
 
 
@@ -151,7 +154,7 @@ def _check_protocol(body: bytes) -> None:
 
 
 def encode_requests(session: int, low: int, requests: Sequence[Numbered]) -> bytes:
-    """Return a REQUESTS. `low`: the least number that the client still waits for."""
+    """Return a REQUESTS frame. `low` is the lowest request number that the client still waits for."""
     return encode_frame(ClientKind.REQUESTS, _REQUESTS.pack(session, low) + _join(requests))
 
 
@@ -164,22 +167,22 @@ def decode_requests(body: bytes) -> tuple[int, int, list[Numbered]]:
 
 
 def encode_answers(answers: Sequence[Numbered]) -> bytes:
-    """Return an ANSWERS."""
+    """Return an ANSWERS frame."""
     return encode_frame(ClientKind.ANSWERS, _join(answers))
 
 
 def decode_answers(body: bytes) -> list[Numbered]:
-    """Read the body of an ANSWERS."""
+    """Decode the body of an ANSWERS frame."""
     return _split(body, 0)
 
 
 def encode_leader(leader: int, address: str) -> bytes:
-    """Return the data of a NOT_LEADER."""
+    """Return the data of a NOT_LEADER answer."""
     return _LEADER.pack(leader) + address.encode()
 
 
 def decode_leader(data: bytes) -> tuple[int, str]:
-    """Read the data of a NOT_LEADER."""
+    """Decode the data of a NOT_LEADER answer into the leader's id and client address."""
     if len(data) < _LEADER.size:
         raise FrameError(f"expected the id of a leader, got {len(data)} bytes")
     return _LEADER.unpack_from(data)[0], data[_LEADER.size :].decode(errors="replace")
@@ -194,11 +197,11 @@ def _join(items: Sequence[Numbered]) -> bytes:
 
 
 def _split(body: bytes, at: int) -> list[Numbered]:
-    """Return what is in `body` from `at` on: at least one, each whole."""
+    """Decode the items in `body` from offset `at`. Raises FrameError if there is none or one is incomplete."""
     found: list[Numbered] = []
     end = len(body)
     unpack, head = _ITEM.unpack_from, _ITEM.size
-    new = tuple.__new__  # a named tuple in a third of the time
+    new = tuple.__new__  # builds a named tuple in a third of the usual time
     while at + head <= end and len(found) < FRAME_REQUESTS:
         number, kind, length = unpack(body, at)
         at += head + length

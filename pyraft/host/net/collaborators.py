@@ -1,4 +1,4 @@
-"""Collaborators: what all links of a transport share."""
+"""The objects that all links of a transport share."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from pyraft.host.net.transfer import Transfers
 
 
 class Reporter(Protocol):
-    """Takes note of what became of messages; passes nothing on from within a call of the host's own."""
+    """Records the outcome of sent messages. It never calls back into the host from within a call that the host made."""
 
     def unreachable(self, group: int, peer: int) -> None:
-        """Take note that a message was lost."""
+        """Record that a message to `peer` was lost."""
         ...
 
     def snapshot_done(self, group: int, peer: int, ok: bool) -> None:
-        """Take note that a snapshot arrived, or did not."""
+        """Record whether a snapshot reached `peer`."""
         ...
 
     def snapshot_damaged(self, group: int) -> None:
-        """Take note that the last snapshot of a group cannot be read here."""
+        """Record that this node cannot read its latest snapshot of `group`."""
         ...
 
     def group_refused(self, peer: int, group: int, founding: int, text: str) -> None:
-        """Take note that `peer` does not serve a group."""
+        """Record that `peer` does not serve `group`."""
         ...
 
     def refused(self, code: Refusal) -> None:
-        """Take note that a peer refused this node, or this node the peer."""
+        """Record that a peer refused this node, or that this node refused a peer."""
         ...
 
 

@@ -1,7 +1,7 @@
-"""Connection: frames over one connection, in both directions.
+"""Sends and receives frames over one connection.
 
-Before `deliver` frames are read one by one, as in a handshake; afterwards they are given to a function as they come.
-Never more is kept in memory than one frame and what one read of the system brings.
+During the handshake, frames are read one by one with `read`. After `deliver` is called, each frame is passed to a
+callback as it arrives. At most one frame plus one socket read is buffered.
 """
 
 from __future__ import annotations
@@ -20,35 +20,36 @@ from pyraft.host.net.streams import as_os_error, peer_names
 from pyraft.host.net.tcp import abort, cancel_later, unsent_below_tls
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
-"""With more than this unsent, writing pauses."""
+"""Writing pauses while more than this many bytes are unsent."""
 
 _UNSENT_OPTION: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
-"""Keeps the system from taking megabytes more, which nothing could overtake any more."""
+"""Socket option that keeps the kernel from buffering megabytes of unsent data, which no later frame could overtake."""
 
 _BACKLOG_BYTES: Final = 4096
-"""Less unsent data is no backlog: a ping that leaves must not count as its own answer."""
+"""Fewer unsent bytes than this are not a backlog. Otherwise sending a ping would itself count as a sign of life."""
 
 _GOODBYE_SECONDS: float = 1.0  # not Final, so that a test can change it in the compiled build too
 
 _WORK_A_TURN: int = 1024
-"""After so many messages of one peer the loop's other work comes first."""
+"""Number of messages from one peer after which the connection yields to the event loop."""
 
 
 class Connection(asyncio.Protocol):
-    """One end. It ends itself when frames make no sense, when the peer reads nothing, and when it falls silent."""
+    """One end of a connection. It closes itself on an invalid frame, or if the peer stops reading or falls silent."""
 
     def __init__(self, limits: Limits, longest: int, open_ones: dict[Connection, None]) -> None:
         self.longest = longest
-        """The longest frame that is taken, as its `length` counts."""
+        """Maximum `length` field of an accepted frame."""
         self.is_writable = False
         self._on_writable: Callable[[], None] = _nothing
         self._on_made: Callable[[Connection, str], None] | None = None
         self.certificate_names: list[str] = []
-        """The names that the peer has proved; none without TLS. They stay when it has hung up: what it said before is
-        still read."""
+        """The names in the peer's verified certificate; empty without TLS. They are kept after the peer disconnects,
+        because its buffered frames are still read.
+        """
         self.is_authenticated = False
         self._limits = limits
-        self._open_ones = open_ones  # in their order; this one is among them from its beginning to its end
+        self._open_ones = open_ones  # ordered set of open connections; contains this one while it is open
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._handle = forks.Handle()
@@ -62,43 +63,47 @@ class Connection(asyncio.Protocol):
         self._reason: Exception | None = None
         self._ended: asyncio.Future[Exception] = self._loop.create_future()
         self.heard = self._loop.time()
-        """The time when something came last."""
+        """Loop time at which data was last received."""
         self.receiving_since = self.heard
-        """The time since which `is_receiving` has held, if it does."""
+        """Loop time at which `is_receiving` became true. Meaningful only while it is true."""
         self._progressed = 0.0
-        """The time when the peer was last seen to take data that had to wait for it."""
+        """Loop time at which the peer was last seen to read from a backlog of unsent data."""
         self._all_written = 0
         self._had_backlog = False
         self._sent_before = 0
-        """Whether data waited when `keep_alive` looked last, and how much had left by then."""
+        """As of the last `keep_alive` check: whether there was a backlog, and the total bytes sent."""
         self._is_tls = False
         self._written = self._written_before = 0
-        """Bytes since writing was resumed, and those between that and the time before."""
+        """Bytes written since writing last resumed, and bytes written between the last two resumptions."""
         self._longest_write = 0
         self._stall: asyncio.TimerHandle | None = None
         self._watch: asyncio.TimerHandle | None = None
         self._goodbye: asyncio.TimerHandle | None = None
 
     def allow(self, longest: int) -> None:
-        """Take frames of up to this length from now on."""
+        """Accept frames of up to `longest` bytes from now on."""
         self.longest = longest
 
     def when_writable(self, call: Callable[[], None]) -> None:
-        """Call `call`, and no earlier one, whenever writing is resumed."""
+        """Call `call` whenever writing resumes. It replaces any earlier callback."""
         if not self._ended.done():
             self._on_writable = call
 
     def when_made(self, call: Callable[[Connection, str], None]) -> None:
-        """Call `call` with this connection and the place of the other side once it is open. A `call` that referred to
-        the connection itself would leave a cycle after each failed TLS handshake.
+        """Call `call(connection, peer_host)` once the connection is open.
+
+        The connection is passed as an argument because a callback that held a reference to it would leave a reference
+        cycle after each failed TLS handshake.
         """
         self._on_made = call
 
-    # -- its beginning
+    # -- opening
 
     async def open(self, opening: Awaitable[object]) -> None:
-        """Wait for `opening`, which connects this protocol. If that fails, or the caller is cancelled, the connection
-        ends, and `wait_ended` returns. Neither loop calls `connection_lost` for every opening that fails.
+        """Wait for `opening`, which connects this protocol.
+
+        If `opening` fails or the caller is cancelled, the connection ends and `wait_ended` returns. This is handled
+        here because the event loops do not call `connection_lost` for every failed opening.
         """
         self._open_ones[self] = None
         tasks = [asyncio.ensure_future(opening)]
@@ -110,7 +115,8 @@ class Connection(asyncio.Protocol):
             cancel_later(tasks[0])
             raise
         finally:
-            tasks.clear()  # Its error refers to this frame, which would make a cycle. mypyc has no `del` here.
+            # Avoids a reference cycle: the task's error refers to this stack frame. mypyc has no `del` here.
+            tasks.clear()
 
     def _note_opened(self, task: asyncio.Future[object]) -> None:
         if task.cancelled() or task.exception() is not None:
@@ -120,8 +126,10 @@ class Connection(asyncio.Protocol):
     # -- reading
 
     async def read(self) -> tuple[int, bytes]:
-        """Return the next frame: its kind and body. Raises FrameError or OSError once there can be none any more; after
-        a FrameError the connection can only be finished.
+        """Return the kind and body of the next frame.
+
+        Raises FrameError or OSError once no further frame can be read. After a FrameError, the connection can only be
+        closed with `finish`.
         """
         while True:
             frame = self._split()
@@ -137,11 +145,11 @@ class Connection(asyncio.Protocol):
                 self._waiter = None
 
     def peek(self) -> bytes:
-        """Return the beginning of what has not been read."""
+        """Return the first 20 unread bytes without consuming them."""
         return bytes(self._buffer[:20])
 
     def deliver(self, take: Callable[[int, bytes], int]) -> None:
-        """Give each frame to `take(kind, body)` from now on, which returns how many messages it held."""
+        """Pass each frame to `take(kind, body)` from now on. `take` returns the number of messages in the frame."""
         self._take = take
         self._continue()
 
@@ -151,7 +159,7 @@ class Connection(asyncio.Protocol):
         self._pause_reading()
 
     def release(self) -> None:
-        """Deliver frames again, soon."""
+        """Undo `hold`: resume delivering frames in the next loop iteration."""
         if self._is_held:
             self._is_held = False
             if not self._is_continuing:
@@ -168,7 +176,7 @@ class Connection(asyncio.Protocol):
         return kind, body
 
     def _continue(self) -> None:
-        """Deliver what has come, in portions that leave the loop to others in between."""
+        """Deliver the buffered frames in batches, and yield to the event loop between batches."""
         self._is_continuing = False
         work = 0
         while self._buffer and self._take is not None and self._reason is None and not self._is_finished:
@@ -193,7 +201,7 @@ class Connection(asyncio.Protocol):
             self._forget_receiver()
 
     def _forget_receiver(self) -> None:
-        """Drop the receiver once no frame can follow. It refers to this connection, so the two would be a cycle."""
+        """Drop the `deliver` callback once no frame can follow, to break its reference cycle with this connection."""
         if self._ended.done() and not self._is_continuing:
             self._take = None
 
@@ -209,13 +217,15 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_receiving(self) -> bool:
-        """True if a part of a frame has come, and not all of it."""
+        """True while a frame has arrived only in part."""
         return bool(self._buffer) and not self._is_held
 
     # -- writing
 
     def write(self, data: bytes) -> None:
-        """Send `data`, whole frames. Lost if the connection has ended, or `finish` was called."""
+        """Send `data`, which holds complete frames. It is dropped if the connection has ended or `finish` was
+        called.
+        """
         if self._transport is not None and not self._is_finished and not self._transport.is_closing():
             self._written += len(data)
             self._all_written += len(data)
@@ -223,7 +233,9 @@ class Connection(asyncio.Protocol):
             self._transport.write(data)
 
     def limit_unsent(self, size: int) -> None:
-        """Pause writing with more than `size` bytes unsent, here and again in the system: nothing overtakes those."""
+        """Limit unsent data to `size` bytes each in the write buffer and the kernel, as later frames queue behind
+        it.
+        """
         if self._transport is None or self._transport.is_closing():
             return
         self._transport.set_write_buffer_limits(high=size)
@@ -232,7 +244,7 @@ class Connection(asyncio.Protocol):
                 end.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, size)
 
     async def drain(self) -> None:
-        """Wait until there is space for more. Raises OSError or FrameError if the connection has ended."""
+        """Wait until the connection is writable. Raises OSError or FrameError if it has ended."""
         while not self.is_writable:
             if self._ended.done():
                 raise self._ended.result()
@@ -244,31 +256,34 @@ class Connection(asyncio.Protocol):
             finally:
                 waiting.cancel()
 
-    # -- its end
+    # -- keepalive and closing
 
     def keep_alive(self, asks: bool) -> None:
-        """End the connection when the peer has fallen silent; the side that `asks` sends pings, the other waits."""
+        """End the connection when the peer falls silent. With `asks`, this side sends pings; otherwise it only
+        waits.
+        """
         if self._ended.done():
             return
         period = self._limits.ping_seconds
-        if self._is_held:  # its pings are not read, and it waits for an answer to them
+        if self._is_held:  # the peer's pings are not being read, but it waits for a pong
             self.heard = self._loop.time()
             self.write(encode_frame(Kind.PONG))
         elif self.is_receiving and self._loop.time() - self.heard < period / 2:
-            # The peer's pings and answers wait behind its data, so it needs a sign of life that it has not asked for.
+            # The peer's pings and pongs are queued behind its data, so send it an unsolicited keepalive.
             self.write(encode_frame(Kind.PING if asks else Kind.PONG))
         self._note_progress()
         silent = self._loop.time() - max(self.heard, self._progressed)
         if silent > (1.5 if asks else 3.0) * period:
             self.end(TimeoutError(f"no sign of life for {silent:.1f} s"))
             return
-        if asks and silent >= period / 2:  # so the answer has a whole period
+        if asks and silent >= period / 2:  # leaves the peer a full period to answer
             self.write(encode_frame(Kind.PING))
         self._watch = self._loop.call_later(period / 2, self.keep_alive, asks)
 
     def _note_progress(self) -> None:
-        """Count it as a sign of life if waiting data has left. Nodes of release 0.2, and clients up to 0.4, give no
-        other while a long frame reaches them over a slow link.
+        """Treat progress on the send backlog as a sign that the peer is alive.
+
+        Nodes of release 0.2 and clients up to 0.4 send no keepalive while they receive a long frame over a slow link.
         """
         backlog = self._unsent()
         if self._is_tls and self._transport is not None:
@@ -281,14 +296,14 @@ class Connection(asyncio.Protocol):
 
     @property
     def has_ended(self) -> bool:
-        """Tell whether nothing can be sent any more."""
+        """True once the connection has ended, so that nothing more can be sent."""
         return self._reason is not None or self._ended.done()
 
     def end(self, reason: Exception) -> None:
-        """Hang up at once, without waiting for what is unsent."""
+        """Abort the connection at once, discarding unsent data."""
         if self._reason is None:
             self._reason = reason
-        # A reason that was raised, as by `read`, has frames that refer to this connection: that would be a cycle.
+        # If `read` raised the reason, its traceback refers to this connection. Clear it to avoid a reference cycle.
         self._reason.with_traceback(None)
         if self._ended.done():
             self._ended.result().with_traceback(None)
@@ -296,7 +311,7 @@ class Connection(asyncio.Protocol):
             abort(self._transport)
 
     def when_ended(self, call: Callable[[Exception], None]) -> None:
-        """Call `call` with the reason once it has ended."""
+        """Call `call` with the reason once the connection has ended."""
         self._ended.add_done_callback(lambda ended: call(ended.result()))
 
     async def wait_ended(self) -> Exception:
@@ -304,13 +319,13 @@ class Connection(asyncio.Protocol):
         return await outlive(self._ended)
 
     def close(self) -> None:
-        """Hang up once everything is sent."""
+        """Close the connection once all buffered data is sent."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
     def finish(self, last: bytes = b"") -> None:
-        """Send `last` and hang up, but give the peer a second to read it and do so first: a reset could overtake it."""
-        if self._transport is None:  # it is not there yet
+        """Send `last`, then give the peer a second to read it and disconnect, since a TCP reset could overtake it."""
+        if self._transport is None:  # not connected yet
             self.end(ConnectionResetError("hung up"))
         if self.has_ended or self._transport is None:
             return
@@ -325,10 +340,10 @@ class Connection(asyncio.Protocol):
             _GOODBYE_SECONDS, self.end, ConnectionResetError("hung up")
         )
 
-    # -- what the loop calls
+    # -- asyncio.Protocol callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
+        """Configure the socket, record the peer's certificate names, and call the `when_made` callback."""
         if self._ended.done():
             cast(asyncio.Transport, transport).abort()
             return
@@ -345,7 +360,7 @@ class Connection(asyncio.Protocol):
         self.is_authenticated, self.certificate_names = names is not None, names or []
         self._is_tls = transport.get_extra_info("sslcontext") is not None
         self._open_ones[self] = None
-        if self._reason is not None:  # it was given up before it was there
+        if self._reason is not None:  # `end` was called before the connection was established
             self._transport.abort()
         elif self._on_made is not None:
             call, self._on_made = self._on_made, None
@@ -353,7 +368,7 @@ class Connection(asyncio.Protocol):
             call(self, str(place[0] if isinstance(place, tuple) else place or "somewhere"))
 
     def data_received(self, data: bytes | bytearray | memoryview) -> None:
-        """See asyncio.Protocol."""
+        """Buffer `data` and deliver the frames, or wake `read`. Pause reading if there is no consumer."""
         self.heard = self._loop.time()
         if self._is_finished:
             return
@@ -370,12 +385,12 @@ class Connection(asyncio.Protocol):
             self._pause_reading()
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Mark the connection as not writable, and start the write timeout."""
         self.is_writable = False
         self._expect_progress(self._unsent())
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Mark the connection as writable, cancel the write timeout, and call the `when_writable` callback."""
         self.is_writable = True
         self._written, self._written_before = 0, self._written
         if self._stall is not None:
@@ -383,7 +398,7 @@ class Connection(asyncio.Protocol):
         self._on_writable()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Cancel the timers, record why the connection ended, and wake the waiters."""
         if self._ended.done():
             return
         forks.release(self._handle)
@@ -393,7 +408,7 @@ class Connection(asyncio.Protocol):
                 timer.cancel()
         self._transport = None
         self._open_ones.pop(self, None)
-        exc = None if exc is None else as_os_error(exc).with_traceback(None)  # As in `end`.
+        exc = None if exc is None else as_os_error(exc).with_traceback(None)  # avoids a reference cycle
         self._ended.set_result(self._reason or exc or ConnectionResetError("the peer has closed the connection"))
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
@@ -404,12 +419,14 @@ class Connection(asyncio.Protocol):
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
 
     def _expect_progress(self, unsent: int) -> None:
-        """End the connection unless less than `unsent` bytes wait after a while. With TLS, what was written before may
-        still be under way below, where nobody can count it: it has time to leave, too.
+        """Start a timer that ends the connection unless the backlog has dropped below `unsent` bytes by then.
+
+        With TLS, earlier writes may still be buffered below the TLS layer, where they cannot be counted. The timeout is
+        extended by the time needed to send them.
         """
         seconds = self._limits.write_seconds
         if self._is_tls:
-            most = 2 * WRITE_BUFFER_BYTES + self._longest_write  # no more can be under way below
+            most = 2 * WRITE_BUFFER_BYTES + self._longest_write  # upper bound on the data buffered below TLS
             seconds += min(self._written + self._written_before, most) / self._limits.least_snapshot_bytes_per_second
         self._stall = self._loop.call_later(seconds, self._check_progress, unsent)
 
@@ -422,4 +439,4 @@ class Connection(asyncio.Protocol):
 
 
 def _nothing() -> None:
-    """Do nothing: nobody waits to write."""
+    """Do nothing. This is the default `when_writable` callback."""

@@ -1,7 +1,7 @@
-"""Whether entries fit into a message. An entry that does not would stay in the leader's log, and all that follows it.
+"""Ensures that entries fit into a message. An oversized entry could never be replicated, nor could any later entry.
 
-The host and `pyraft.io.Transport` both keep this rule: a single entry is limited when it is proposed, and an append of
-several is split when it is sent.
+The host and `pyraft.io.Transport` follow the same rule: the size of a single entry is limited when it is proposed, and
+an oversized append of several entries is split when it is sent.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from raftpb import Message, MessageType
 
 
 def misfit(name: str, size: int, most: int, remedy: str) -> str | None:
-    """Say what is wrong if the setting `name` allows entries of `size` bytes, and a message can carry only `most`."""
+    """Return an error text if the setting `name` allows entries of `size` bytes but a message holds only `most`."""
     if size <= most:
         return None
     return f"{name} is {size}; expected at most {most}, or larger {remedy}"
 
 
 def split_append(m: Message) -> list[Message]:
-    """Return two appends that do the work of `m` together; none if `m` is no append of several entries."""
+    """Split the MsgApp `m` into two halves. Return an empty list if `m` is not a MsgApp with several entries."""
     if m.type is not MessageType.MsgApp or len(m.entries) < 2:
         return []
     middle = len(m.entries) // 2

@@ -1,11 +1,11 @@
-"""Frames: what hosts say to each other, as bytes.
+"""Encoding of the frames that hosts exchange.
 
 docs/contributing/wire.md describes them for other implementations.
 
     length u32 | crc32 u32 | kind u8 | body
 
-`length` counts kind and body, and so does the checksum. Numbers are big-endian. Whatever comes in is judged by its
-length before anything is kept of it, and decodes or raises FrameError.
+`length` and the checksum both cover kind and body. Numbers are big-endian. The length of incoming data is checked
+before the data is stored. Invalid input raises FrameError.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ PROTOCOL: Final = 1
 MAGIC: Final = b"pyraft\r\n"
 
 HELLO_BYTES: Final = 4096
-"""The longest first frame: a stranger can make nobody keep more."""
+"""Maximum size of the first frame. It bounds the memory that an unidentified peer can use."""
 CONTROL_BYTES: Final = 2**20
-"""The longest frame that is no MESSAGES."""
+"""Maximum size of any frame other than MESSAGES."""
 BATCH_BYTES: Final = 256 * 1024
-"""Messages go into one frame up to so many bytes; a longer one has a frame of its own."""
+"""Messages are batched into one frame up to this size. A larger message gets a frame of its own."""
 BATCH_MESSAGES: int = 1024
-"""The most messages in a frame."""
+"""Maximum number of messages in a frame."""
 NOTE_BYTES: Final = 64 * 1024
-"""The longest note."""
+"""Maximum data size of a note, which is a host-to-host message outside Raft."""
 TEXT_BYTES: Final = 1000
-"""The longest text of a refusal; what exceeds it is cut off."""
+"""Maximum size of a refusal's text. Longer texts are truncated."""
 
 _ID_TEXT_BYTES: Final = 64
 _NODES_A_FRAME: Final = 1000
@@ -49,20 +49,22 @@ _GROUP: Final = Struct("!QI")
 _SHORT: Final = Struct("!H")
 
 MESSAGE_OVERHEAD: Final = 1 + _MESSAGE.size
-"""A frame with one message is so much longer than the message, as `length` counts."""
+"""Bytes that a frame with one message adds to the message, as counted by the `length` field."""
 
 
 class FrameError(Exception):
-    """The bytes are no frame, or none that was expected."""
+    """The received bytes are not a valid frame, or not the expected frame."""
 
 
 class ProtocolMismatchError(FrameError):
-    """A hello of another version of the protocol."""
+    """The peer's hello has a different wire protocol version."""
 
 
 class Kind(IntEnum):
-    """Kinds of frames. Those that a receiver does not know are counted and skipped. Those from 12 to 18 are about
-    snapshots (`pyraft.host.net.snapshot_frames`), those from 32 on are clients' (`pyraft.host.net.client_frames`).
+    """Frame kinds. A receiver counts and skips unknown kinds.
+
+    Kinds 12 to 18 are for snapshots (`pyraft.host.net.snapshot_frames`), and kinds from 32 on are for clients
+    (`pyraft.host.net.client_frames`).
     """
 
     HELLO = 1
@@ -89,22 +91,22 @@ class Lane(IntEnum):
     MESSAGES = 1
     SNAPSHOT = 2
     INTRODUCTION = 3
-    """To be let into the cluster by a member of which only the address is known."""
+    """A request for admission to the cluster, sent to a member of which only the address is known."""
 
 
 _SEEDS: Final = tuple(crc32(bytes((kind,))) for kind in range(256))
 
 
 def encode_frame(kind: int, body: bytes = b"") -> bytes:
-    """Return a whole frame of a Kind, or of a ClientKind."""
+    """Return a complete frame. `kind` is a Kind or a ClientKind."""
     return _HEADER.pack(1 + len(body), crc32(body, _SEEDS[kind]), kind) + body
 
 
 def split_frame(buffer: bytearray, longest: int) -> tuple[int, bytes, int] | None:
-    """Return the first frame of `buffer` as kind, body and where it ends; None if more bytes are needed.
+    """Return the kind, body and end offset of the first frame in `buffer`, or None if the frame is incomplete.
 
-    Raises FrameError if it is longer than `longest`, as `length` counts, or damaged: then nothing that follows can be
-    trusted.
+    Raises FrameError if its `length` field exceeds `longest` or the frame is corrupt. The rest of the stream cannot be
+    trusted after that.
     """
     if len(buffer) < _HEADER.size:
         return None
@@ -125,13 +127,13 @@ def split_frame(buffer: bytearray, longest: int) -> tuple[int, bytes, int] | Non
 
 
 def encode_hello(kind: Kind, lane: Lane, hello: Hello) -> bytes:
-    """Return a HELLO or a WELCOME, which says the same of the other side."""
+    """Return a HELLO or WELCOME frame. Both have the same layout and describe their sender."""
     head = _PROTOCOL.pack(MAGIC, PROTOCOL) + _HELLO.pack(lane, hello.to)
     return encode_frame(kind, head + _text(hello.cluster) + _text(hello.cluster_id) + _encode_node(hello.node))
 
 
 def decode_hello(body: bytes) -> tuple[Lane, Hello]:
-    """Read the body of a HELLO or WELCOME. Raises ProtocolMismatchError if the rest of it may mean something else."""
+    """Decode the body of a HELLO or WELCOME frame. Raises ProtocolMismatchError for another protocol version."""
     if body[: len(MAGIC)] != MAGIC:
         raise FrameError(f"expected the hello of a node, got {body[:20]!a}")
     reader = _Reader(body)
@@ -155,12 +157,12 @@ def decode_hello(body: bytes) -> tuple[Lane, Hello]:
 
 
 def encode_refusal(code: Refusal, text: str) -> bytes:
-    """Return a REFUSED."""
+    """Return a REFUSED frame."""
     return encode_frame(Kind.REFUSED, _SHORT.pack(code) + cut_text(text))
 
 
 def decode_refusal(body: bytes) -> tuple[Refusal, str]:
-    """Read the body of a REFUSED: its code, UNKNOWN if it is a later one, and its text, fit for a log."""
+    """Decode a REFUSED body into its code (UNKNOWN if from a newer release) and its text, escaped for logging."""
     if len(body) < _SHORT.size:
         raise FrameError(f"expected a code and a text, got {len(body)} bytes")
     (number,) = _SHORT.unpack_from(body)
@@ -172,7 +174,7 @@ def decode_refusal(body: bytes) -> tuple[Refusal, str]:
 
 
 def encode_nodes(nodes: Iterable[Node]) -> Iterator[bytes]:
-    """Yield as many NODES as it takes, at least one."""
+    """Yield the NODES frames that list `nodes`. There is always at least one frame."""
     encoded = [_encode_node(node) for node in nodes]
     for start in range(0, max(1, len(encoded)), _NODES_A_FRAME):
         yield encode_frame(Kind.NODES, b"".join(encoded[start : start + _NODES_A_FRAME]))
@@ -193,14 +195,14 @@ def decode_nodes(body: bytes) -> list[Node]:
 
 
 def pack_message(group: int, founding: int, message: bytes) -> bytes:
-    """Return one message as it stands in a MESSAGES. Raises ValueError for numbers out of range."""
+    """Encode one message as an item of a MESSAGES frame. Raises ValueError for numbers out of range."""
     if not 0 <= group <= MAX_ID or not 0 <= founding < 2**32:
         raise ValueError(f"expected a group in [0, 2^63) and a founding in [0, 2^32), got {group} and {founding}")
     return _MESSAGE.pack(group, founding, len(message)) + message
 
 
 def encode_messages(packed: list[bytes]) -> list[bytes]:
-    """Return a MESSAGES in pieces, uncopied, of what `pack_message` returned."""
+    """Return a MESSAGES frame as a list of buffers: the header, then the `pack_message` results, uncopied."""
     length = 1
     checksum = _SEEDS[Kind.MESSAGES]
     for piece in packed:
@@ -210,7 +212,7 @@ def encode_messages(packed: list[bytes]) -> list[bytes]:
 
 
 def decode_messages(body: bytes) -> list[tuple[int, int, bytes]]:
-    """Read the body of a MESSAGES: group, founding and raftpb bytes of each."""
+    """Decode the body of a MESSAGES frame into (group, founding id, raftpb bytes) tuples."""
     found: list[tuple[int, int, bytes]] = []
     at, end = 0, len(body)
     while at < end:
@@ -231,12 +233,12 @@ def decode_messages(body: bytes) -> list[tuple[int, int, bytes]]:
 
 
 def encode_group_refusal(group: int, founding: int, text: str) -> bytes:
-    """Return a GROUP_REFUSED."""
+    """Return a GROUP_REFUSED frame."""
     return encode_frame(Kind.GROUP_REFUSED, _GROUP.pack(group, founding) + cut_text(text))
 
 
 def decode_group_refusal(body: bytes) -> tuple[int, int, str]:
-    """Read the body of a GROUP_REFUSED: group, founding, and the text, fit for a log."""
+    """Decode the body of a GROUP_REFUSED frame into the group, the founding id and the text, escaped for logging."""
     if len(body) < _GROUP.size:
         raise FrameError(f"expected a group, its founding and a text, got {len(body)} bytes")
     group, founding = _GROUP.unpack_from(body)
@@ -246,7 +248,7 @@ def decode_group_refusal(body: bytes) -> tuple[int, int, str]:
 
 
 def encode_note(kind: int, data: bytes) -> bytes:
-    """Return a NOTE. Raises ValueError if it is too long, or `kind` is no byte."""
+    """Return a NOTE frame. Raises ValueError if `data` is too long or `kind` does not fit in a byte."""
     if not 0 <= kind <= 255 or len(data) > NOTE_BYTES:
         raise ValueError(f"expected a kind in [0, 255] and at most {NOTE_BYTES} bytes, got {kind} and {len(data)}")
     return encode_frame(Kind.NOTE, bytes((kind,)) + data)
@@ -259,11 +261,11 @@ def decode_note(body: bytes) -> tuple[int, bytes]:
     return body[0], body[1:]
 
 
-# -- pieces
+# -- field encoding
 
 
 class _Reader:
-    """Reads a body from its beginning."""
+    """Reads the fields of a frame body in order."""
 
     def __init__(self, body: bytes) -> None:
         self._body = body
@@ -316,11 +318,11 @@ def _text(text: str) -> bytes:
 
 
 def cut_text(text: str) -> bytes:
-    """Return a text as it is sent, cut to TEXT_BYTES."""
+    """Encode `text` for sending, truncated to TEXT_BYTES."""
     return text.encode(errors="replace")[:TEXT_BYTES]
 
 
 def readable_text(data: bytes) -> str:
-    """Return what a peer said as one line, cut, with everything escaped that could mislead a reader of a log."""
+    """Decode a peer's text for logging: truncate it and escape unprintable characters, including line breaks."""
     text = data[:TEXT_BYTES].decode(errors="replace")
     return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)

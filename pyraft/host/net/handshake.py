@@ -1,7 +1,7 @@
-"""Handshake: two nodes tell each other who they are, and each decides whether to speak to the other.
+"""The handshake, in which two nodes identify themselves and each decides whether to accept the other.
 
-The one that connects says HELLO and is answered by WELCOME or REFUSED. It judges the WELCOME in its turn, and answers
-by NODES, or by REFUSED if the two must not speak: so both know why, and neither learns from a node that refuses it.
+The connecting node sends HELLO and receives WELCOME or REFUSED. It checks the WELCOME and replies with NODES, or with
+REFUSED if it rejects the peer. Both sides thus know the reason, and neither keeps information from a refused handshake.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from pyraft.host.net.streams import Streams, as_os_error
 from pyraft.host.net.tls import TlsFiles, explain
 
 FAILURES: Final = (OSError, FrameError, PeerRefusedError)
-"""Raised for a peer that is dead, elsewhere, confused or unwilling. TimeoutError is an OSError."""
+"""The errors raised if a peer is down, has moved, sends invalid data or refuses. TimeoutError is an OSError."""
 
 _USUAL_NAMES: Final = TlsFiles(".", ".", ".")
 
@@ -65,7 +65,7 @@ class Dialer:
         self._streams = streams
 
     async def dial(self, address: str, to: int, lane: Lane) -> tuple[Connection, Hello]:
-        """Connect to node `to` (0: whoever it is) at `address` and shake hands. Raises one of FAILURES."""
+        """Connect to node `to` (0: any node) at `address` and run the handshake. Raises one of FAILURES."""
         seconds = self._limits.handshake_seconds  # for each round trip: TCP, TLS, the greeting
         try:
             async with asyncio.timeout(seconds if self._tls is None else 2 * seconds):
@@ -88,7 +88,7 @@ class Dialer:
             if kind == Kind.REFUSED:
                 code, text = decode_refusal(body)
                 if to and code in (Refusal.OTHER_DIRECTORY, Refusal.STALE):
-                    check_name(connection, to, self._tls)  # these stop this node: who says so?
+                    check_name(connection, to, self._tls)  # these codes stop this node, so verify the sender
                 raise RefusedByPeerError(code, text)
         except BaseException:
             connection.end(ConnectionResetError("no handshake"))
@@ -114,7 +114,7 @@ class Dialer:
 
 
 def check_name(connection: Connection, id: int, tls: TlsFiles | None) -> None:
-    """Raise PeerRefusedError if the other side has proved to be another node than `id`, or, with `tls`, nothing."""
+    """Raise PeerRefusedError if the peer's certificate is not for node `id`, or if `tls` is set and it has none."""
     if connection.is_authenticated:
         (tls or _USUAL_NAMES).check_names(connection.certificate_names, id)
     elif tls is not None:
@@ -123,7 +123,7 @@ def check_name(connection: Connection, id: int, tls: TlsFiles | None) -> None:
 
 
 def read_hello(expected: Kind, kind: int, body: bytes) -> tuple[Lane, Hello]:
-    """Read the first frame of the other side. Raises PeerRefusedError unless it is as expected, and of this version."""
+    """Decode the peer's first frame. Raises PeerRefusedError unless it has the `expected` kind and our version."""
     if kind == ClientKind.HELLO:
         raise PeerRefusedError(Refusal.MALFORMED, "this port is for nodes; give a client the port for clients")
     if kind != expected:
@@ -144,7 +144,7 @@ async def _read_first(connection: Connection) -> tuple[int, bytes]:
 
 
 def why_no_node(first: bytes, error: FrameError) -> str:
-    """Return why the other side, which began with `first`, is not taken for a node."""
+    """Explain why a peer whose stream began with the bytes `first` is not a node."""
     stranger = name_stranger(first)
     if stranger == "HTTP/2":
         return "expected a node, got HTTP/2: if that is a node with gRPC, give all nodes the same kind of streams"
@@ -152,9 +152,9 @@ def why_no_node(first: bytes, error: FrameError) -> str:
 
 
 def name_stranger(first: bytes) -> str | None:
-    """Return what speaks to this port, if it begins with `first` and is known; None if not."""
+    """Return the name of the foreign protocol whose stream begins with `first`, or None if it is not recognized."""
     if first[:2] == b"\x16\x03":
         return "TLS, which this node does not use"
-    if first[:2] + first[3:9] == b"\0\0\x04\0\0\0\0\0":  # a server begins with its SETTINGS
+    if first[:2] + first[3:9] == b"\0\0\x04\0\0\0\0\0":  # an HTTP/2 server starts with a SETTINGS frame
         return "HTTP/2"
     return _STRANGERS.get(first[:4])

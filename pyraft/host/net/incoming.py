@@ -1,4 +1,4 @@
-"""Incoming: what other nodes say over the connections that they have opened."""
+"""Handles the messages, notes and snapshots that arrive on connections opened by other nodes."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ from raftpb import DecodeError, Message, StepError, decode_message, encode_messa
 from raftpb.enums import MSG_PROP, MSG_READ_INDEX, MSG_SNAP, MSG_TRANSFER_LEADER
 
 _KEEP_THEIR_SENDER: Final = (MSG_PROP, MSG_READ_INDEX, MSG_TRANSFER_LEADER)
-"""Types that are passed on: their `from_` is not the node that sends them."""
+"""Message types that can be forwarded, so their `from_` may differ from the sending node."""
 
 _MOST_GROUP_REFUSALS: Final = 4096
-"""So many are remembered for a connection; then they are forgotten, and may be said once more."""
+"""Maximum number of group refusals remembered per connection. At the limit all are forgotten, and may be sent again."""
 
 
 Offered = tuple[Message, SnapshotReader]
@@ -44,7 +44,7 @@ Offered = tuple[Message, SnapshotReader]
 
 @dataclass(frozen=True, slots=True)
 class Receiver:
-    """The host's functions for what comes in, as `Transport` describes them."""
+    """The host's callbacks for incoming data. `Transport` documents each of them."""
 
     receive: Callable[[int, int, int, Message], None]
     note: Callable[[int, int, bytes], None]
@@ -54,39 +54,39 @@ class Receiver:
 
 @dataclass(frozen=True, slots=True)
 class _Arrival:
-    """A snapshot that comes over a connection. `ended`: nobody writes its files any more."""
+    """An incoming snapshot transfer. `ended` is set once the transfer no longer writes to its files."""
 
     connection: Connection
     ended: asyncio.Event
 
 
 class Incoming:
-    """Takes frames, and gives the host what makes sense."""
+    """Decodes incoming frames and passes their valid contents to the host."""
 
     def __init__(
         self, nodes: NodeTable, receiver: Receiver, limits: Limits, log: QuietLog, transfers: Transfers
     ) -> None:
         self.refused: Counter[int] = Counter()
-        """By node: what it sent that made no sense, or that the host did not take."""
+        """Number of frames and messages that were invalid or that the host rejected, by sending node."""
         self.longest = max(CONTROL_BYTES, limits.message_bytes + MESSAGE_OVERHEAD)
-        """The longest frame that is taken, as its `length` counts."""
+        """Maximum `length` field of an accepted frame."""
         self._nodes = nodes
         self._receiver = receiver
         self._limits = limits
         self._log = log
         self._transfers = transfers
         self._arriving: dict[int, _Arrival] = {}
-        """The last snapshot that was offered and wanted, by group."""
+        """The latest accepted snapshot transfer that is still running, by group."""
 
     def refuse(self, sender: int, reason: str) -> None:
-        """Count and log what `sender` sent in vain."""
+        """Count and log a rejected frame or message from `sender`."""
         self.refused[sender] += 1
         self._log.warn(sender, f"refused what node {sender} sent: {reason}")
 
     # -- messages
 
     async def take_messages(self, connection: Connection, sender: int) -> None:
-        """Take what comes until the connection has ended."""
+        """Process the frames of a message connection until it ends."""
         lane = _MessageLane(connection, sender, self._nodes, self)
         connection.deliver(lane.take)
         connection.keep_alive(asks=False)
@@ -95,14 +95,14 @@ class Incoming:
             self.refuse(sender, str(reason))
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
-        """Give the host a note."""
+        """Pass a note (a host-to-host message outside Raft) to the host."""
         try:
             self._receiver.note(sender, kind, data)
         except Exception as error:
             _report_bug(error)
 
     def hand_in(self, sender: int, group: int, founding: int, message: Message) -> bool:
-        """Give the host a message; False if it was not taken. Raises GroupNotHereError."""
+        """Pass a message to the host, and return whether the host accepted it. Raises GroupNotHereError."""
         try:
             self._receiver.receive(sender, group, founding, message)
         except GroupNotHereError:
@@ -116,7 +116,7 @@ class Incoming:
         return True
 
     def read_message(self, sender: int, data: bytes) -> Message:
-        """Decode a message and check its addresses. Raises DecodeError, FrameError."""
+        """Decode a message and check its `to` and `from_` fields. Raises DecodeError or FrameError."""
         message = decode_message(data)
         me = self._nodes.me.id
         if message.to != me:
@@ -128,10 +128,10 @@ class Incoming:
     # -- snapshots
 
     async def take_snapshot(self, connection: Connection, sender: int) -> None:
-        """Serve a connection for one snapshot: it is offered to this node, or asked of it. Raises OSError."""
+        """Serve a snapshot connection, on which the peer either offers or requests one snapshot. Raises OSError."""
         group = founding = 0
         try:
-            async with asyncio.timeout(self._limits.block_seconds(CONTROL_BYTES)):  # a manifest may be as long
+            async with asyncio.timeout(self._limits.block_seconds(CONTROL_BYTES)):  # a manifest may be this large
                 kind, body = await connection.read()
             if kind == Kind.ASK:
                 ask = decode_ask(body)
@@ -159,8 +159,9 @@ class Incoming:
         connection.finish(answer)
 
     async def _receive(self, connection: Connection, sender: int, offer: Offer) -> bool:
-        """Receive the files of a snapshot and give its message to the host; False if that did not take it. Raises
-        FrameError, DecodeError, OSError, and what the host does.
+        """Receive the files of a snapshot, pass its MsgSnap to the host, and return whether the host accepted it.
+
+        Raises FrameError, DecodeError, OSError, and whatever the host's callbacks raise.
         """
         message = self.read_message(sender, offer.message)
         manifest = read_offer(offer, message, self._limits)
@@ -174,7 +175,7 @@ class Incoming:
         try:
             if older is not None:
                 older.connection.end(ConnectionResetError("a newer snapshot of the group has taken its place"))
-                await older.ended.wait()  # it may be the same one, with the same files
+                await older.ended.wait()  # the older transfer may be writing the same files
                 judge()
             await self._transfers.receive(connection, sender, offer.group, manifest, judge)
             self._transfers.store.forget_not_taken(offer.group)
@@ -190,7 +191,7 @@ class Incoming:
 
     async def _send(self, connection: Connection, sender: int, ask: Ask) -> None:
         """Send a node the snapshot that it has asked for. Raises FrameError, OSError, SnapshotDamagedError,
-        and what the host does.
+        and whatever the host's callback raises.
         """
         if self._receiver.asked is None:
             raise StepError("nobody makes snapshots here")
@@ -202,7 +203,7 @@ class Incoming:
 
 
 def read_offer(offer: Offer, message: Message, limits: Limits) -> Manifest:
-    """Return the manifest of a snapshot that is offered, if `message` belongs to it. Raises FrameError."""
+    """Return the manifest of an offered snapshot. Raises FrameError if it is invalid, too large or not `message`'s."""
     try:
         manifest = Manifest.decode(offer.manifest)
     except ValueError as error:
@@ -228,7 +229,7 @@ class _MessageLane:
         self._refused_groups: set[tuple[int, int, str]] = set()
 
     def take(self, kind: int, body: bytes) -> int:
-        """Take a frame; return how much work it was, in messages."""
+        """Process a frame, and return the number of messages in it (1 for other frames) as a measure of work."""
         try:
             if kind == Kind.MESSAGES:
                 return self._take_messages(body)
@@ -259,7 +260,7 @@ class _MessageLane:
         return len(messages)
 
     def _refuse_group(self, group: int, founding: int, text: str) -> None:
-        """Tell the sender that the group is not here, once."""
+        """Tell the sender that this node does not serve the group, unless it was already told."""
         refusal = (group, founding, text)
         if refusal in self._refused_groups:
             return

@@ -1,6 +1,6 @@
-"""Introduction: how a node finds its cluster if it knows nothing but where some members are.
+"""How a node finds its cluster when it knows only the addresses of some members.
 
-A joiner does that, and a node that was away while all others moved.
+A joining node needs this, and so does a node that was down while all the others changed their addresses.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ _FOR_GOOD: Final = (
     Refusal.OTHER_NAME,
     Refusal.OTHER_CLUSTER,
     Refusal.OTHER_DIRECTORY,
-    Refusal.SAME_ID,  # clusters that were founded with the same settings have the same id
+    Refusal.SAME_ID,  # clusters bootstrapped with the same settings have the same id
     Refusal.STALE,
     Refusal.REMOVED,
 )
 
 
 async def introduce(addresses: list[str], shared: Collaborators, is_done: Callable[[], bool]) -> None:
-    """Ask the members at `addresses` in turn, each until it has answered, and all of them until `is_done()`.
+    """Contact the members at `addresses` in turn, until each has admitted this node or `is_done()` is true.
 
-    A joiner begins at once; a node of a known cluster first gives the addresses that it knows a chance. Each is logged
-    when its answer is another than the last time. A joiner that was let in goes on asking until a group has added it:
-    the change that was to add it may be given up.
+    A joining node starts at once. A node that already has a cluster first waits, so that its known addresses are tried.
+    A failure is logged only if it differs from the last one at that address. An admitted joining node keeps asking
+    until a group has added it, because the membership change may be abandoned.
     """
     answers: dict[str, str] = {}
     silent = list(addresses)
@@ -58,10 +58,11 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
 
 
 async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]:
-    """Ask the nodes at `addresses` to let this one in, all at once. Return the answers of those that do not say that
-    they wait too, under the address that they were asked at. If all do, this node's own address must lead to
-    itself: otherwise two that advertise the same one could each take itself for the founder. A node with data that
-    has called this one is in the result too, though it was not asked.
+    """Ask all nodes at `addresses` in parallel to admit this node. Return the obstacles to a bootstrap, by address.
+
+    The result has an item for each node that does not answer that it is also waiting for a cluster. If all are waiting,
+    this node's own address must lead to itself. Otherwise two nodes that advertise the same address could both
+    bootstrap. The result also lists nodes outside `addresses` that have data and recently connected to this node.
     """
     answers = {}
     failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
@@ -76,7 +77,7 @@ async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]
         if not isinstance(failure, PeerRefusedError):
             reason = "a member answers" if failure is None else describe(failure)
             answers[own] = f"this node advertises that address, and does not reach itself there ({reason})"
-        elif failure.code is not Refusal.WRONG_NODE:  # to a question for any member, only this node itself says so
+        elif failure.code is not Refusal.WRONG_NODE:  # only this node answers a HELLO to id 0 with that code
             answers[own] = "this node advertises that address, and another one answers there: give each its own"
     for address, id in shared.nodes.callers.recent().items():
         if address not in addresses:
@@ -91,7 +92,7 @@ async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]
 async def find_refusals(addresses: list[str], shared: Collaborators) -> dict[str, str]:
     """Return the answers of the nodes at `addresses` that refuse this node's directory, by address.
 
-    A node that this one refuses is left out: it is a removed node or an old copy, and no second cluster.
+    Nodes that this node refuses are left out: they are removed nodes or old copies, not a second cluster.
     """
     failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
     return {
@@ -106,7 +107,7 @@ async def _pause(shared: Collaborators) -> None:
 
 
 async def _ask(address: str, shared: Collaborators) -> Exception | None:
-    """Return the reason why the member at `address` does not let this node in; None if it does."""
+    """Ask the member at `address` to admit this node. Return the error, or None if this node was admitted."""
     try:
         connection, _ = await shared.dialer.dial(address, 0, Lane.INTRODUCTION)
     except FAILURES as error:
@@ -121,9 +122,9 @@ async def _ask(address: str, shared: Collaborators) -> Exception | None:
 
 
 async def _learn(connection: Connection, shared: Collaborators) -> None:
-    """Read where the other members are, until the one that answers hangs up.
+    """Read the other members' addresses until the peer closes the connection.
 
-    It is let in by now: what is not heard here, others will tell.
+    Errors are ignored: this node is already admitted, and other members will send any addresses that it misses.
     """
     connection.allow(CONTROL_BYTES)
     with suppress(*FAILURES):

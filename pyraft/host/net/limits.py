@@ -1,4 +1,4 @@
-"""Limits: what the transport may use."""
+"""The transport's size limits, rate limits and timeouts."""
 
 from __future__ import annotations
 
@@ -15,52 +15,52 @@ _MAY_BE_ZERO: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Bytes and counts, for each peer unless said otherwise; seconds. Raises ValueError for one that cannot work."""
+    """Transport limits and timeouts, per peer unless stated otherwise. Raises ValueError for an unusable value."""
 
     message_bytes: int = 8 * 2**20 + 2**16
-    """The longest message: the core's largest entry, and what surrounds it. Both sides had better agree."""
+    """Maximum message size: the core's largest entry plus overhead. All nodes should use the same value."""
     snapshot_bytes: int = 100 * 2**30
-    """The largest snapshot that is taken from another node. The disk must have space for it besides."""
+    """Maximum size of a snapshot accepted from another node. The disk must also have space for it."""
     queued_messages: int = 4096
-    """Messages that may wait while the peer reads slowly; more are dropped and reported."""
+    """Maximum number of messages queued for a slow peer. Further messages are dropped and reported."""
     queued_bytes: int = 64 * 2**20
-    """Their bytes; a single message may be larger."""
+    """Maximum total size of the messages queued for a peer. A single message may be larger."""
     queued_snapshots: int = 16
-    """Snapshots that may wait, besides the one on its way."""
+    """Maximum number of snapshots queued for a peer, besides the one being sent."""
     connections: int = 256
-    """Incoming connections, of all peers together."""
+    """Maximum number of incoming connections, over all peers."""
     handshakes: int = 64
-    """Incoming connections that have not said yet who they are; the oldest makes way for a new one."""
+    """Maximum number of incoming connections still in the handshake. At the limit, the oldest is closed."""
     outgoing_snapshots: int = 2
-    """Snapshots that may be sent at a time, to all peers together; others wait."""
+    """Maximum number of snapshots sent concurrently, over all peers. Further snapshots wait."""
     snapshot_bytes_per_second_out: int = 0
-    """Bytes of snapshots that are sent in a second, all together; 0: no limit."""
+    """Rate limit for sending snapshots, over all peers; 0 means no limit."""
     snapshot_bytes_per_second_in: int = 0
-    """Bytes of snapshots that are taken in a second, all together; 0: no limit."""
+    """Rate limit for receiving snapshots, over all peers; 0 means no limit."""
     snapshot_bytes_per_second_made: int = 0
-    """Bytes of snapshots that this node writes in a second when it makes them; 0: no limit. They share the disk with
-    the log."""
+    """Rate limit for writing this node's own snapshots, which share the disk with the log; 0 means no limit."""
     incoming_snapshots: int = 4
-    """Snapshots that may arrive at a time, from all peers together."""
+    """Maximum number of snapshots received concurrently, over all peers."""
     lookups: int = 32
-    """Names that may be looked up at a time: each takes a thread for as long as the system needs."""
+    """Maximum number of concurrent DNS lookups. Each occupies a thread until the system resolver returns."""
     handshake_seconds: float = 5.0
-    """The time to connect, with TLS twice as long; and the time to say who one is. No round trip may take longer."""
+    """Timeout for connecting (doubled with TLS), and again for the handshake. No round trip may take longer."""
     write_seconds: float = 10.0
-    """A peer that reads nothing for so long, though there is something to read, is given up."""
+    """The connection is closed if the peer reads none of its pending data for this long."""
     ping_seconds: float = 8.0
-    """A peer is asked for a sign of life so often, and given up when half as long again has brought none."""
+    """Ping interval. The connection is closed if the peer stays silent for 1.5 times this long."""
     snapshot_grace_seconds: float = 10.0
-    """The time for a block of a snapshot, 1 MiB, besides that which `least_snapshot_bytes_per_second` gives it."""
+    """Extra time allowed for each 1 MiB snapshot block, on top of its time at `least_snapshot_bytes_per_second`."""
     least_snapshot_bytes_per_second: int = 64 * 2**10
-    """A snapshot that arrives more slowly is given up, and goes on later. Blocks count, and not signs of life.
-    Lower this if links are so slow, or if many snapshots share `snapshot_bytes_per_second_out`."""
+    """Minimum snapshot transfer rate. A slower transfer is aborted and resumed later; pings do not count as progress.
+    Lower this for slower links, or if many snapshots share `snapshot_bytes_per_second_out`.
+    """
     first_retry_seconds: float = 0.1
-    """The time between a failure and the next attempt; twice as long after each further one."""
+    """Delay before the first reconnection attempt. It doubles after each further failure."""
     last_retry_seconds: float = 2.0
-    """The longest time between two attempts."""
+    """Maximum delay between two connection attempts."""
     refused_retry_seconds: float = 5.0
-    """The time between two attempts if the peer has refused this node."""
+    """Delay between two connection attempts if the peer has refused this node."""
 
     def __post_init__(self) -> None:
         for name in (field.name for field in fields(Limits)):
@@ -80,7 +80,7 @@ class Limits:
 
     @property
     def request_bytes(self) -> int:
-        """The size of the longest request that fits into a message, with all that surrounds an entry."""
+        """Size in bytes of the largest request that fits into a message, allowing for the entry's overhead."""
         return int(min(self.message_bytes, 2**62)) - 2**16
 
     def block_seconds(self, size: int) -> float:
