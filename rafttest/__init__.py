@@ -1,4 +1,4 @@
-"""The test kit, for users. This module tests Raft clusters with scripted scenarios.
+"""The public test kit. This module tests Raft clusters with scripted scenarios.
 
 A script controls a whole cluster one command at a time, without a real clock, network or disk, and shows everything
 that the nodes do. `InteractionEnv` runs such commands from Python. A trace is a file of commands with their expected

@@ -17,7 +17,9 @@ _COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "sim-loop", "lease-s
 
 
 def _parser(first: str) -> argparse.ArgumentParser:
-    """Return a parser for the command `first`, so that it loads nothing that only others need; or one for all."""
+    """Build the parser for the command `first` only, to avoid needless imports. If `first` is unknown, add all
+    commands.
+    """
     parser = argparse.ArgumentParser(
         prog="rafttest", description="Test Raft clusters with traces, recordings and simulators."
     )
@@ -38,11 +40,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser(arguments[0] if arguments else "").parse_args(arguments)
     run: Callable[[argparse.Namespace], int] = options.run
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # a path or a trace may hold what the terminal cannot show
+        # Paths and traces may contain characters that the terminal cannot encode.
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         code = run(options)
         sys.stdout.flush()
-    except BrokenPipeError:  # whoever read our output has seen enough
+    except BrokenPipeError:  # The reader of stdout, such as `head`, closed the pipe.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     except InputError as error:
@@ -54,8 +57,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def cli() -> int:
-    """Be the installed command."""
-    # For arguments such as `--machine bank:Bank`. Last, so that no file there takes the place of a library.
+    """Run the `rafttest` console script, and return its exit code."""
+    # Make the current directory importable, for arguments such as `--machine bank:Bank`. It goes last so that its files
+    # cannot shadow a library.
     sys.path.append("")
     return run_command("rafttest", main)
 

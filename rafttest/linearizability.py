@@ -33,16 +33,16 @@ from enum import Enum
 from typing import Final, Generic, Protocol, TypeVar
 
 C = TypeVar("C")
-"""What is asked."""
+"""The type of a client's request."""
 R = TypeVar("R")
-"""What is answered."""
+"""The type of a request's result."""
 S = TypeVar("S", bound=Hashable)
-"""A state of the model."""
+"""The type of the model's state."""
 C_contra = TypeVar("C_contra", contravariant=True)
 R_contra = TypeVar("R_contra", contravariant=True)
 
 BUDGET: Final = 1_000_000
-"""Operations that the search may try for one key, by default."""
+"""Default limit on the number of operations that the search tries for one key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,18 +100,20 @@ class Model(Protocol[C_contra, R_contra, S]):
 
 
 class Verdict(Enum):
-    """What a check has found."""
+    """The outcome of a linearizability check."""
 
     LEGAL = "legal"
     ILLEGAL = "illegal"
     UNDECIDED = "undecided"
-    """The budget was spent."""
+    """The search used up its `budget` before reaching a result."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding(Generic[C, R]):
-    """The verdict about a history. If it is not legal: the key, the longest order of operations that was found to be
-    possible (`done`), and the operations of which one had to come next (`stuck`).
+    """The result of `check`.
+
+    Unless the verdict is LEGAL, `key` is the affected key, `done` is the longest valid order of operations found, and
+    `stuck` holds the candidates for the next operation.
     """
 
     verdict: Verdict
@@ -160,14 +162,17 @@ def check(model: Model[C, R, S], history: Iterable[Operation[C, R]], budget: int
 
 
 class _Search(Generic[C, R, S]):
-    """The search over the orders of one key's operations. A set of them is a bit mask, in the order of beginnings."""
+    """Depth-first search for a valid order of one key's operations.
+
+    A set of operations is a bit mask, with the bits ordered by start time.
+    """
 
     def __init__(self, model: Model[C, R, S], operations: Sequence[Operation[C, R]], budget: int) -> None:
         self.model = model
         self.operations = sorted(operations, key=lambda one: (one.begin, one.end))
         self.budget = budget
         self.owed = sum(1 << at for at, one in enumerate(self.operations) if not one.is_open())
-        """Those that must have happened."""
+        """Bit mask of the operations that received an answer, all of which a valid order must include."""
 
     def run(self, key: Hashable) -> Finding[C, R]:
         seen: set[tuple[int, S]] = set()
@@ -202,9 +207,10 @@ class _Search(Generic[C, R, S]):
         return self._fail(Verdict.ILLEGAL, key, longest)
 
     def _hides(self, one: Operation[C, R], after: S, last: Operation[C, R], before_last: S) -> bool:
-        """Return True if `last` is open, and `one` leads to the same state without it.
+        """Return True if `last` was never answered and `one` reaches the same state without it.
 
-        The search also tries `one` in the place of `last`, and from there it can do all that it could do from here.
+        Such a branch can be pruned: the search also tries `one` in place of `last`, which allows the same
+        continuations.
         """
         if not last.is_open():
             return False
@@ -212,8 +218,11 @@ class _Search(Generic[C, R, S]):
         return is_legal and state == after
 
     def _next(self, mask: int) -> list[int]:
-        """What may happen next: whatever began before the first end among those that have not happened. Those with an
-        answer come first, the soonest end first: it is usually right, and the open ones are never owed.
+        """Return the indexes of the operations that may come next: those that began by the earliest end among the
+        remaining operations.
+
+        They are sorted by end time. The earliest end is usually the right choice, and unanswered operations are
+        optional, so they come last.
         """
         found: list[int] = []
         bound = math.inf

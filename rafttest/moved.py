@@ -1,4 +1,4 @@
-"""Modules of the test kit that a release had at another import path. Each old path is a second name of the module."""
+"""Keeps the import paths of earlier releases working, as aliases of the test kit's moved modules."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 from pyraft.moved import OldPathImporter
 
 _MOVES: Final = {
-    # (from, to): the modules and packages that kept their names, with all paths below `rafttest`.
+    # (old parent, new parent): the modules that moved without being renamed. Paths are relative to `rafttest`.
     ("", "service."): "fixture_loop",
     ("", "trace."): "arithmetic interaction replay",
     ("cli.", ""): "progress_bar",
@@ -19,7 +19,7 @@ _MOVES: Final = {
     ("sim.", "seeds."): "pulse reduce seed",
     ("sim.", "sim.core."): """
         cluster context corpus draw lease_options load node_view observer options run schedule shrink simulation""",
-    # `sim.checker` and its module `violation` are public, so they are still files, which type checkers can read.
+    # `sim.checker` and its module `violation` are public, so they remain real files that type checkers can read.
     ("sim.checker.", "sim.core.checker."): """
         clients coverage coverage_points determinism history laws liveness messages oracle safety""",
 }
@@ -39,8 +39,8 @@ _RENAMES: Final = {
     "service.replicas": "sim.deployment.cluster",
     "view.from_host_seed": "host_sim.timeline",
     "view.from_seed": "sim.core.timeline",
-    # A renamed module of a moved package is listed under the package's new path, and so is found in two steps.
-    # `from rafttest.mixed import laws` looks for it there too.
+    # A module that was renamed inside a moved package is listed under the package's new path, and resolves in two
+    # steps. `from rafttest.mixed import laws` also looks it up under that path.
     "etcd.interop.laws": "etcd.interop.invariants",
     "sim.core.checker.laws": "sim.core.checker.invariants",
     "sim.deployment.copies": "sim.deployment.stale_volumes",
@@ -70,7 +70,7 @@ _NEW_PATHS: Final = {
 
 
 def _new_path(path: str) -> str | None:
-    """Return where a module has moved, alone or with its package. Return None if `path` is not an old path."""
+    """Return the new path of a module that moved, alone or with its package, or None if `path` is not an old path."""
     for old in _NEW_PATHS if path.startswith("rafttest.") else ():
         if path == old or path.startswith(f"{old}."):
             new = _NEW_PATHS[old] + path.removeprefix(old)
@@ -82,11 +82,11 @@ _IMPORTER: Final = OldPathImporter(_new_path)
 
 
 def keep_old_paths(package: str) -> None:
-    """Make the old paths importable. Call it at the end of each public package that has lost modules."""
+    """Make the old paths importable. Call this at the end of each public package from which modules have moved."""
     if _IMPORTER not in sys.meta_path:
-        # First, or Python would find the files of a moved package itself, and load them a second time.
+        # The importer must come first, or Python would find a moved package's files itself and load them twice.
         sys.meta_path.insert(0, _IMPORTER)
     for old, new in _NEW_PATHS.items():
         if old.rpartition(".")[0] == package and new in sys.modules:
             import_module(old)  # Programs use a loaded module as an attribute of its package, without importing it.
-    import_module("rafttest.sim.checker.violation")  # They use this public path in the same way.
+    import_module("rafttest.sim.checker.violation")  # Programs also reach this public module by attribute access.

@@ -1,4 +1,4 @@
-"""A progress bar for a terminal. Elsewhere, for instance in a file, there is a line a minute instead."""
+"""A terminal progress bar. If the output is not a terminal, it prints one line per minute instead."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _LINE_SECONDS: Final = 60.0
 
 
 class ProgressBar:
-    """`[##########....................] 33/99 what is being worked on`, drawn over itself on `stream`."""
+    """A progress bar that redraws in place on `stream`: `[##########....................] 33/99 current item`."""
 
     def __init__(self, total: int, stream: TextIO) -> None:
         self.total = total
@@ -24,7 +24,7 @@ class ProgressBar:
         self._next_line_seconds = time.monotonic() + _LINE_SECONDS
 
     def show(self, text: str) -> None:
-        """Draw, unless that was done a moment ago."""
+        """Redraw the bar with `text` as its label. Calls in quick succession are skipped."""
         now = time.monotonic()
         if self.shown and now >= self._next_seconds:
             self._next_seconds = now + _INTERVAL_SECONDS
@@ -38,11 +38,11 @@ class ProgressBar:
             self.stream.flush()
 
     def advance(self) -> None:
-        """One more is done."""
+        """Count one more item as done."""
         self.done += 1
 
     def clear(self) -> None:
-        """Make room for other text; the next `show` draws at once."""
+        """Erase the bar so that other text can be printed. The next `show` redraws it at once."""
         if self.shown and self._next_seconds:
             self._next_seconds = 0.0
             self.stream.write("\r\x1b[K")

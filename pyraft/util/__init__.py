@@ -1,1 +1,1 @@
-"""Helpers that the layers above the core share. None of them is public."""
+"""Internal helpers shared by the layers above the Raft core."""

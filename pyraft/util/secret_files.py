@@ -1,11 +1,11 @@
-"""Files with secrets: tokens and keys. Servers and commands apply one rule to all of them.
+"""Reads and writes secret files (tokens and keys), with the same permission check in servers and commands.
 
-| The file is | |
+| File | Result |
 | --- | --- |
-| on a read-only mount, as the secrets of Kubernetes, Compose and systemd are | used; `chmod` cannot be asked for |
-| open to its owner alone, or root's and readable by a group | used |
-| writable by every user | refused: anybody could put a secret of their own there |
-| open to others in another way | used, with one warning |
+| on a read-only mount, like Kubernetes, Compose and systemd secrets | accepted, since `chmod` is impossible |
+| accessible only to its owner, or owned by root and group-readable | accepted |
+| world-writable | refused: any user could substitute their own secret |
+| accessible to other users in any other way | accepted, with one warning |
 
 Symbolic links are followed.
 """
@@ -29,18 +29,18 @@ logger = logging.getLogger("pyraft.secret_files")
 _MAX_BYTES: Final = 16 << 20
 
 _warned: Final[set[tuple[str, int]]] = set()
-"""Paths and their modes. Some files are read again and again."""
+"""The (path, mode) pairs already warned about, so that a file that is read repeatedly causes only one warning."""
 
 
 def read_secret(path: StrPath) -> str:
-    """Return the text of a file with secrets. Raises OSError; ValueError if anybody may change it, or it is no text."""
+    """Return the text of a secret file. Raises OSError, or ValueError if the file is world-writable or is not text."""
     with Path(path).open("rb") as file:
         _check(os.fspath(path), os.fstat(file.fileno()))
         return decode_text(read_limited(file), os.fspath(path))
 
 
 def read_limited(file: BinaryIO) -> bytes:
-    """Return all of an open file with secrets or certificates. Raises OSError; InputError if it is too large."""
+    """Read an open secret or certificate file to its end. Raises OSError, or InputError if the file is too large."""
     data = bytearray()
     while piece := file.read(io.DEFAULT_BUFFER_SIZE):
         data += piece
@@ -50,12 +50,12 @@ def read_limited(file: BinaryIO) -> bytes:
 
 
 def check_secret(path: StrPath) -> None:
-    """Apply the rule to a file that other code reads. Raises ValueError if anybody may change it; OSError."""
+    """Check the permissions of a secret file without reading it. Raises ValueError if world-writable, or OSError."""
     _check(os.fspath(path), Path(path).stat())
 
 
 def _check(path: str, found: os.stat_result) -> None:
-    if sys.platform == "win32":  # its modes do not say who may read
+    if sys.platform == "win32":  # File modes on Windows do not reflect who may read a file.
         return
     mode = stat.S_IMODE(found.st_mode)
     of_others = stat.S_IRWXO | (stat.S_IWGRP if found.st_uid == 0 else stat.S_IRWXG)
@@ -70,6 +70,6 @@ def _check(path: str, found: os.stat_result) -> None:
 
 
 def write_secret(path: StrPath, data: bytes) -> None:
-    """Make a new file that its owner alone may read. Raises FileExistsError, OSError."""
+    """Create a new file with mode 0600 and write `data` to it. Raises FileExistsError or another OSError."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(data)

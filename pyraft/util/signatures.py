@@ -1,4 +1,4 @@
-"""The parameters of a user's function, on every supported Python."""
+"""Inspects the signature of a user's function in the same way on every supported Python version."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ __all__ = ["signature_of"]
 
 
 def signature_of(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """As `inspect.signature`, which from Python 3.14 on raises NameError for an annotation that is not defined, such as
-    a name that is imported for type checkers only.
+    """Return `inspect.signature(function)`, tolerating undefined names in annotations.
+
+    From Python 3.14 on, `inspect.signature` raises NameError for them, for example for a name that is imported only for
+    type checkers.
     """
     if sys.version_info >= (3, 14):
         from annotationlib import Format

@@ -22,24 +22,27 @@ _SECOND: Final = 1_000_000
 _LATEST_CLOCK: Final = 8 * 10**15
 """The year 2223. Tokens do not follow a later clock, so that they fit the 53 bits that JSON holds exactly."""
 _SLOWER: Final = 10
-"""Tokens that are ahead of the clock rise so many times slower than the clock, which therefore catches up."""
+"""When tokens are ahead of the clock, they rise this many times slower than it, so that the clock catches up."""
 _LONGEST_SKIP: Final = 10**12
-"""Leaders whose clocks are decades apart would otherwise use up the tokens by taking turns."""
+"""Maximum token increase for elapsed time. Without it, alternating leaders whose clocks are decades apart would exhaust
+the tokens.
+"""
 
 
 class Floor(msgspec.Struct, frozen=True, array_like=True):
-    """The last clock that was logged, its term, and the token that the count went on from."""
+    """The last logged clock reading, the term that logged it, and the token from which counting continued."""
 
     term: int = 0
     clock: int = 0
     token: int = 0
 
     def after(self, term: int, clock: int, last_token: int) -> Floor:
-        """Return the floor of a new term. With right clocks its token is `clock`."""
+        """Return the floor for a new term. If the clocks are correct, the floor's token equals `clock`."""
         if clock > self.clock:
-            # A wrong clock, or PYRAFT_EPOCH, may have put the tokens ahead. They must rise with the time even then.
+            # A wrong clock or PYRAFT_EPOCH may have put the tokens ahead of the clock. They must still rise over time.
             skipped_to = self.token + min((clock - self.clock) // _SLOWER, _LONGEST_SKIP)
         else:
-            # Nothing tells how much time has passed. The fraction makes two starts from one copy differ.
+            # The elapsed time is unknown. Adding the clock's microseconds gives different tokens to two starts from the
+            # same backup.
             skipped_to = last_token + _SECOND + clock % _SECOND
         return Floor(term, clock, max(last_token, skipped_to, clock if clock <= _LATEST_CLOCK else 0))

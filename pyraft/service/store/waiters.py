@@ -1,4 +1,6 @@
-"""The calls that wait on this node for a change, a lock or a job. A command wakes only those that it affects."""
+"""Tracks the calls that wait on this node for a key change, a lock or a job. A command wakes only the calls that it
+affects.
+"""
 
 from __future__ import annotations
 
@@ -14,24 +16,26 @@ from pyraft.service.store.watch_feeds import Feeds
 Wake = Callable[[], object]
 
 _UNUSED_SECONDS: Final = 30.0
-"""A feed is dropped when nobody has asked for it for once or twice this time. Waiters ask more often."""
+"""Interval for dropping unused watch feeds. A feed goes after one to two idle intervals; waiters query more often."""
 
 _HAS_ANSWER: Final[dict[str, Callable[..., bool]]] = {
     "changes": lambda state, prefix, after: bool(state.changes(prefix, after)[1]),
     "place": lambda state, name, token: state.place(name, token) is not Place.WAITING,
     "is_due": lambda state, name, every: state.is_due(name, every),
 }
-"""The queries that can be waited for."""
+"""For each query that supports waiting: a predicate that is true when the wait is over."""
 
 
 class Waiters:
-    """`state` returns the node's state as it is."""
+    """The calls that wait on this node. The `state` argument is a function that returns the node's current state."""
 
     def __init__(self, state: Callable[[], PartsState]) -> None:
         self._state = state
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[bytes | str, dict[Wake, Callable[[], bool]]] = {}
-        """By a prefix of keys, as bytes, or the name of a lock or job: whom to wake, and whether there is an answer."""
+        """For each topic (a key prefix as bytes, or a lock or job name): the wake callbacks, each with its readiness
+        check.
+        """
         self._touched: dict[bytes | str, None] = {}
         self._feeds = Feeds(state().keys, self._touch)
         self._attach()
@@ -41,21 +45,22 @@ class Waiters:
         state.on_change, state.feeds = self._on_change, self._feeds
 
     def follow_snapshot(self) -> None:
-        """Go on with the state that has replaced the old one."""
+        """Switch to the state restored from a snapshot, and recheck all waiters."""
         self._feeds.move_to(self._state().keys)
         self._attach()
         for topic in self._waiting:
             self._touch(topic)
 
     async def drop_unused_feeds(self) -> None:
-        """Run until it is cancelled."""
+        """Periodically drop the watch feeds that are no longer used, until cancelled."""
         while True:
             await asyncio.sleep(_UNUSED_SECONDS)
             self._feeds.drop_unused()
 
     def add(self, query: str, arguments: tuple[Any, ...], wake: Wake) -> Callable[[], None] | None:
-        """Call `wake` once, when a query of `PartsState` has the answer that one waits for. Return the function that
-        ends the waiting; None if there is nothing to wait for.
+        """Register `wake` to be called once, when the `PartsState` query returns the awaited answer.
+
+        Return a function that cancels the wait, or None if there is nothing to wait for.
         """
         has_answer = partial(self._has_answer, query, arguments)
         if query not in _HAS_ANSWER or has_answer():
@@ -65,7 +70,7 @@ class Waiters:
         return partial(self._remove, topic, wake)
 
     def wake_all(self) -> None:
-        """Wake everybody: the node has stopped."""
+        """Wake all waiters. Called when the node has stopped."""
         waiting, self._waiting = self._waiting, {}
         for waiters in waiting.values():
             for wake in waiters:
@@ -90,7 +95,7 @@ class Waiters:
             self._feeds.add(change)
 
     def _touch(self, topic: bytes | str) -> None:
-        """Look at the waiters of `topic` when the command has ended."""
+        """Schedule a check of the waiters on `topic` for after the current command."""
         if topic in self._waiting:
             if not self._touched:
                 self._loop.call_soon(self._wake_touched)

@@ -1,8 +1,8 @@
 """Buffers recent changes for each prefix that is watched on this node. Nothing here is replicated.
 
-The history is shared by all keys, so writes of other keys push out what a watch needs. A prefix that is watched at this
-node therefore has a feed with its own changes. For a watch that comes from another node, the node remembers which keys
-the history has forgotten lately: if none is below the prefix, the watch has missed nothing.
+All keys share one history, so writes to other keys can evict the events that a watch needs. Each watched prefix
+therefore gets its own buffer, called a feed. For a watch that moves here from another node, the node remembers which
+keys were recently evicted from the history: if none has the prefix, the watch has missed nothing.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from typing import Final, NamedTuple
 from pyraft.blocks import Event, History, HistoryLostError, Keyspace
 
 MAX_FEED_BYTES: Final = 32 << 20
-"""The most that the changes in all feeds take; and the most that the feeds themselves take."""
+"""Memory limit for the events in all feeds. The same limit applies separately to the feed objects."""
 MAX_FORGOTTEN_BYTES: Final = 8 << 20
 _OBJECT_BYTES: Final = 150
-"""Counted for each event or key, besides its bytes."""
+"""Estimated overhead of each event or key object, in addition to its payload."""
 _FEED_BYTES: Final = 500
 _SPAN_BYTES: Final = 32 << 10
 
 
 class _Feed(History):
-    """The changes below one prefix. `Feeds` bounds it."""
+    """The buffered changes under one prefix. `Feeds` limits the buffer's size."""
 
     def __init__(self, oldest: int) -> None:
         super().__init__(oldest)
@@ -32,7 +32,7 @@ class _Feed(History):
         self.is_used = True
 
     def halve(self) -> int:
-        """Forget the older half; return the bytes that are freed."""
+        """Drop the older half of the events, and return the number of bytes freed."""
         count = (len(self.events) + 1) // 2
         freed = sum(map(_weight, self.events[:count]))
         self.oldest = self.events[count - 1][0] + 1
@@ -42,7 +42,7 @@ class _Feed(History):
 
 
 class _Span(NamedTuple):
-    """The keys of events that the history has forgotten at once, sorted, and the last revision of each."""
+    """One batch of events evicted from the history: their sorted keys, and the last revision of each key."""
 
     last: int
     keys: list[bytes]
@@ -51,7 +51,9 @@ class _Span(NamedTuple):
 
 
 class Feeds:
-    """The feeds of a node. `on_change` gets the prefix of each feed that has a new change."""
+    """The per-prefix change buffers (feeds) of a node. `on_change` is called with a feed's prefix on each new
+    change.
+    """
 
     def __init__(self, keys: Keyspace, on_change: Callable[[bytes], None]) -> None:
         self._on_change = on_change
@@ -62,15 +64,17 @@ class Feeds:
         keys.on_forget = self._note_forgotten
         self._feeds: dict[bytes, _Feed] = {}
         self._lengths: list[int] = []
-        """Those of the prefixes, ascending."""
+        """The distinct lengths of the watched prefixes, in ascending order."""
         self._bytes = self._own_bytes = 0
         self._spans: deque[_Span] = deque()
         self._span_bytes = 0
         self._known_from = keys.history.oldest
-        """The spans and the history together are complete from this revision."""
+        """First revision from which every change is recorded, either in `_spans` or in the history."""
 
     def move_to(self, keys: Keyspace) -> None:
-        """Go on with the keys of a snapshot. If its history does not reach back to the old keys, begin anew."""
+        """Switch to the keyspace restored from a snapshot. Reset the feeds if its history does not reach back to the
+        old keyspace's revision.
+        """
         old, history = self._keys, keys.history
         if old.history is not self._history or not history.oldest <= old.revision + 1 <= keys.revision + 1:
             self._begin(keys)
@@ -83,7 +87,7 @@ class Feeds:
             self.add(event)
 
     def add(self, event: Event) -> None:
-        """Give a change to the feeds that it is below."""
+        """Append a change to every feed whose prefix matches its key."""
         key = event[1]
         for length in self._lengths:
             if length > len(key):
@@ -97,7 +101,7 @@ class Feeds:
             self._shrink()
 
     def _shrink(self) -> None:
-        """Take from the largest feeds, so that a busy prefix does not push out the changes of a quiet one."""
+        """Evict events from the largest feeds, so that a busy prefix does not displace the changes of a quiet one."""
         while self._bytes > MAX_FEED_BYTES * 3 // 4:
             largest = max(feed.bytes for feed in self._feeds.values())
             for feed in self._feeds.values():
@@ -105,10 +109,12 @@ class Feeds:
                     self._bytes -= feed.halve()
 
     def history_for(self, prefix: bytes, after: int) -> tuple[History, int]:
-        """Return a history that has all changes below `prefix` after revision `after`, and the revision from which to
-        read it. From now on the prefix has a feed. Raises HistoryLostError.
+        """Return a history with all changes under `prefix` after revision `after`, and the revision to start reading
+        at.
+
+        Also opens a feed for the prefix. Raises HistoryLostError.
         """
-        if self._keys.history is not self._history:  # a new epoch
+        if self._keys.history is not self._history:  # A new epoch has replaced the history.
             self._begin(self._keys)
         feed, history = self._feeds.get(prefix) or self._open(prefix), self._history
         feed.is_used = True
@@ -128,7 +134,7 @@ class Feeds:
         return feed
 
     def drop_unused(self) -> None:
-        """Drop the feeds that nobody has asked for since the last call."""
+        """Drop the feeds that were not queried since the previous call."""
         self._feeds = {prefix: feed for prefix, feed in self._feeds.items() if feed.is_used}
         self._lengths = sorted(set(map(len, self._feeds)))
         self._own_bytes = sum(_FEED_BYTES + len(prefix) for prefix in self._feeds)
@@ -137,7 +143,7 @@ class Feeds:
             feed.is_used = False
 
     def _note_forgotten(self, events: list[Event]) -> None:
-        if self._keys.history is not self._history:  # a new epoch
+        if self._keys.history is not self._history:  # A new epoch has replaced the history.
             self._begin(self._keys)
             return
         revisions = {key: revision for revision, key, _ in events}

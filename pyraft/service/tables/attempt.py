@@ -1,7 +1,7 @@
 """The read set and the buffered writes of one attempt at a transaction.
 
-Each read also finds out whether the earlier ones still hold, so the function sees the keys as of one revision. A few
-reads are sent along; with many, the node names the keys that have changed since the last one.
+Each read also validates the earlier reads, so the user's function sees all keys at one revision. A small read set is
+sent with the request. For a large one, the node instead lists the keys that changed since the previous read.
 """
 
 from __future__ import annotations
@@ -23,38 +23,41 @@ from pyraft.service.tables.read_ranges import ReadRanges, Span
 from pyraft.service.tables.table import Table, codec_of, whole_key
 
 _FEW: Final = 16
-"""So many keys are cheaper to send along than to ask for the changes."""
+"""Up to this size, sending the read set for validation is cheaper than requesting the changed keys."""
 _SURELY_SMALL: Final = commits.MAX_COMMIT_BYTES // 8
-"""So many characters and bytes are within the limit, whatever UTF-8 and MessagePack add."""
+"""A commit of up to this many characters and bytes fits the size limit, even with UTF-8 and MessagePack overhead."""
 _MOST_INNER_NAMES: Final = 8
 _NO_RANGES: Final = ReadRanges()
-"""Stays empty."""
+"""Shared empty placeholder, which is never modified."""
 
 Listing = tuple[list[tuple[str, bytes]], str | None, bool]
-"""Whole keys with values, the last key that was looked at, and whether more follow."""
+"""A listing's (full key, value) pairs, the last key scanned, and whether more keys follow."""
 
 
 class Rerun(BaseException):
-    """What a transaction has read has changed, so its function runs again. Let this pass."""
+    """Data that the transaction read has changed, so its function will be retried. Do not catch this exception."""
 
 
 class HotName(NamedTuple):
-    """A key or a prefix at which transactions can queue. Prefixes sort before keys."""
+    """A contended key or prefix on which transactions can queue. Prefixes sort before keys."""
 
     is_key: bool
     text: str
     table: str
-    """The prefix of its table."""
+    """The prefix of the table that contains the key or prefix."""
 
     def whole_table(self) -> HotName:
-        """Return the name of its table."""
+        """Return the `HotName` that covers the entire table."""
         return HotName(False, self.table, self.table)
 
 
 class Attempt:
-    """Its coroutines run on the caller's loop; the rest may run in the thread of a blocking caller."""
+    """One run of a transaction's function: its reads, buffered writes and commit.
 
-    # Most transactions have none of these, and each container costs them a percent.
+    The coroutines run on the `Caller`'s event loop. The other methods may run in a blocking client's thread.
+    """
+
+    # Class-level defaults: most transactions never use these, and creating each container would slow them by 1%.
     _hot: frozenset[str] = frozenset()
     _fences: tuple[tuple[str, int], ...] = ()
     _ranges = _NO_RANGES
@@ -63,29 +66,31 @@ class Attempt:
     def __init__(self) -> None:
         self.is_open = True
         self.conflict: HotName | None = None
-        """Once the run is lost: the key or prefix to queue at."""
+        """The key or prefix on which this attempt conflicted, and on which the retry queues. None without a
+        conflict.
+        """
         self.is_hot = False
-        """True if the conflict is that another has the lock of that name."""
+        """True if the conflict arose because another transaction holds the lock on the `conflict` name."""
         self.failure: HostError | None = None
-        """Why a read has failed. It counts also if the function catches it."""
+        """The error of a failed read, or None. It fails the transaction even if the user's function catches it."""
         self.revision = 0
-        """That at which all reads hold; after the commit, that of the last write."""
+        """The revision at which all reads are valid. After the commit, the revision of the last write."""
         self._process = os.getpid()
         self._epoch = 0
         self._keys: dict[str, int] = {}
         self._values: dict[str, bytes | None] = {}
         self._tables: dict[str, int] = {}
-        """For each key and prefix that was asked for: the length of its table's prefix."""
+        """For each requested key or prefix: the length of its table's prefix."""
         self._wanted: dict[str, int] = {}
         self._reading = asyncio.Lock()
         self._writes: dict[str, Write] = {}
         self._written_bytes = 0
         self._size = 0
-        """The characters of the keys that were read, and the bytes that unknown fields have added."""
+        """Contribution to the commit's size: the characters of the keys read, plus bytes added by unknown fields."""
         self.records = Records()
 
     def check_open(self) -> None:
-        """Raise RuntimeError after the end; Rerun after a conflict."""
+        """Raise RuntimeError if the attempt has ended, or Rerun if it has a conflict."""
         if not self.is_open:
             raise RuntimeError("this transaction has ended; use `tx` only until its function returns")
         if self.conflict is not None:
@@ -99,7 +104,7 @@ class Attempt:
     # -- writes
 
     def set(self, table: Table[Any], key: str, value: object, ttl: float | None) -> None:
-        """See `Transaction.set`."""
+        """Buffer a write until the commit. Implements `Transaction.set`."""
         self.check_open()
         key, codec = whole_key(table, key), codec_of(table)
         length = 0 if ttl is None else milliseconds("ttl", ttl)
@@ -108,7 +113,7 @@ class Attempt:
         self.records.note_set(codec, key, value, data)
 
     def delete(self, table: Table[Any], key: str) -> None:
-        """See `Transaction.delete`."""
+        """Buffer a deletion until the commit. Implements `Transaction.delete`."""
         self.check_open()
         self._write(key := whole_key(table, key), (None, 0, len(table.prefix)))
         self.records.note_delete(codec_of(table), key)
@@ -121,7 +126,7 @@ class Attempt:
         self._writes[key], self._written_bytes = write, size
 
     def fence(self, lock: Held) -> None:
-        """See `Transaction.fence`."""
+        """Make the commit conditional on `lock` still being held. Implements `Transaction.fence`."""
         self.check_open()
         if not isinstance(lock, Held):
             raise TypeError(f"expected the value of `with lock(...)`, or `turn.lock`; got {type(lock).__name__}")
@@ -132,13 +137,13 @@ class Attempt:
     # -- reads
 
     async def get(self, caller: Caller, key: str, table: int) -> bytes | None:
-        """Return the value of a whole key."""
+        """Return the value of `key`, which includes the table's prefix, or None if the key does not exist."""
         self.check_open()
         if key not in self._writes and key not in self._values:
             if key not in self._wanted:
                 self._check_reads()
                 self._wanted[key] = table
-            async with self._reading:  # those who wait here are served by one query
+            async with self._reading:  # One query serves all reads that wait for this lock.
                 while key not in self._values:
                     self.check_open()
                     await self._fetch(caller)
@@ -150,7 +155,7 @@ class Attempt:
         return self._keys[key]
 
     async def items(self, caller: Caller, prefix: str, table: int, after: str | None, limit: int | None) -> Listing:
-        """Return the keys below a whole prefix, or a page of them."""
+        """Return the keys and values under `prefix` (which includes the table's prefix), or one page of them."""
         self.check_open()
         self._tables[prefix] = table
         if self._ranges is _NO_RANGES:
@@ -171,7 +176,7 @@ class Attempt:
         return sorted((key, value) for key, value in found.items() if value is not None)
 
     async def _fetch_pages(self, caller: Caller, prefix: str, after: str | None, limit: int | None) -> Listing:
-        """Read stored keys until they make a page, and a key follows that the transaction has not deleted."""
+        """Fetch stored keys until a page is filled and the next key is not one that this transaction has deleted."""
         stored: list[tuple[str, bytes]] = []
         last, kept = after, 0
         while True:
@@ -216,7 +221,10 @@ class Attempt:
     async def _fetch_last_page(
         self, caller: Caller, span: Span, keys: list[str]
     ) -> tuple[list[tuple[str, bytes]], str | None]:
-        """Read a page that fills the limit of ranges. The key that follows has no room there, and is read by itself."""
+        """Fetch a page that exactly reaches the limit on keys in ranges.
+
+        The key after the page would exceed that limit, so it is read as a single key.
+        """
         *_, last, following = keys
         table = self._tables[span.prefix]
         self._check_reads()
@@ -236,7 +244,7 @@ class Attempt:
         return pairs, following
 
     async def _fetch(self, caller: Caller, page: tuple[str, str | None, int] | None = None) -> Page | None:
-        """Read the first of the wanted keys, and a page. Raises Rerun."""
+        """Fetch as many keys of `_wanted` as fit in one response, and `page` if given. Raises Rerun."""
         wanted, changed = self._wanted.copy(), None
         if len(self._keys) + len(self._ranges.spans) + self._ranges.key_count > _FEW:
             answer = await self._ask(caller, (self._epoch, {}, []), [], self.revision, wanted, page)
@@ -285,7 +293,7 @@ class Attempt:
         return commits.DONE
 
     def _take(self, verdict: Verdict) -> None:
-        """Raise Rerun or LockLostError unless all is well."""
+        """Raise Rerun if `verdict` reports a conflict, or LockLostError if it reports a lost fence."""
         outcome, name = verdict
         if not outcome:
             return
@@ -300,26 +308,27 @@ class Attempt:
             self.conflict = HotName(True, name, name[: self._tables.get(name, 0)])
         raise Rerun
 
-    # -- names to queue at
+    # -- keys and prefixes to queue on after a conflict
 
     def _range_name(self, prefix: str) -> HotName:
         table = self._tables.get(prefix, 0)
         return HotName(False, commits.scopes(prefix, table)[-1], prefix[:table])
 
     def _written_name(self, text: str) -> HotName:
-        """Return the name of a written key, or of one of its scopes."""
+        """Return the `HotName` for `text`, which is a written key or a prefix of one."""
         for key, (_, _, table) in self._writes.items():
             if text in commits.scopes(key, table):
                 return HotName(False, text, key[:table])
         return HotName(True, text, text[: self._writes[text][2]])
 
     def range_names(self) -> list[HotName]:
-        """Return the names whose locks keep writers from the ranges that were read."""
+        """Return the prefixes to lock in order to keep writers out of the ranges that were read."""
         return [self._range_name(span.prefix) for span in self._ranges.spans]
 
     def inner_names(self, name: HotName) -> list[HotName]:
-        """Return the widest prefixes below `name` of the keys that were read. Such a prefix may be another table's,
-        whose writers look for no lock above their table.
+        """Return the widest prefixes under `name` that contain keys that were read.
+
+        Such a prefix may belong to another table, whose writers do not check for locks above their own table's prefix.
         """
         keys = [key for key in self._values if key.startswith(name.text)]
         inner = {scope for key in keys for scope in commits.scopes(key, len(name.text))[1:]}
@@ -327,36 +336,40 @@ class Attempt:
         return [HotName(False, scope, name.table) for scope in widest]
 
     def has_read(self, key: str) -> bool:
-        """Return True if the stored value of a whole key was read."""
+        """Return True if this attempt has read the stored value of `key`, which includes the table's prefix."""
         return key in self._values
 
     def writes_below(self, prefix: str) -> bool:
-        """Return True if a key with this prefix is written."""
+        """Return True if this attempt writes a key that starts with `prefix`."""
         return any(key.startswith(prefix) for key in self._writes)
 
     def rewrites(self, name: str) -> bool:
-        """Return True if it writes what it has read of that key, or from the beginning of that prefix. Any two such
-        transactions conflict, so a queue of them makes nobody wait who could have run beside the others.
+        """Return True if this attempt reads and writes the key `name`, or writes in a range read from the start of the
+        prefix `name`.
+
+        Any two such transactions conflict, so queueing them loses no concurrency.
         """
         if self.has_read(name) and name in self._writes:
             return True
         spans = [span for span in self._ranges.spans if span.prefix == name and span.after is None]
         return any(span.covers(key) for span in spans for key in self._writes)
 
-    # -- the end
+    # -- commit
 
     @property
     def has_commit(self) -> bool:
-        """False if `commit` has nothing to do."""
+        """True if there are writes or fences, so `commit` must be called."""
         return bool(self._writes or self._fences)
 
     async def commit(self, caller: Caller, held: list[str], must_queue: Callable[[str], bool] | None) -> HotName | None:
-        """Apply the writes; or return the name whose lock holds them up, and then it may be called again.
+        """Commit the writes and return None, or return the name whose lock blocks them. A blocked commit may be
+        retried.
 
-        `held`: the names whose locks it has. `must_queue`: whether others of this process are ahead at a name.
-        Raises Rerun, LockLostError, and as `call`.
+        `held` lists the names that this transaction has locked. `must_queue(name)` tells whether another transaction of
+        this process is queued on `name`. Raises Rerun, LockLostError and the errors of `Caller.call`.
         """
-        if self._reading.locked():  # a read that the function has left behind must not report a conflict afterwards
+        # Wait for any read that the function left running, so that it cannot report a conflict after the commit.
+        if self._reading.locked():
             async with self._reading:
                 pass
         if self.conflict is not None:
@@ -385,8 +398,12 @@ class Attempt:
         return None
 
     def _look_for_queues(self, held: list[str], must_queue: Callable[[str], bool] | None) -> HotName | None:
-        """Spare the log a commit that would be refused, or would jump a queue of this process. Raises Rerun."""
-        hot, self._hot = self._hot, frozenset()  # After a wait, what the reads have said of locks is out of date.
+        """Avoid logging a commit that would be refused or would jump a queue in this process.
+
+        Return the locked name that blocks the commit, if any. Raises Rerun if the transaction must queue.
+        """
+        # Use the lock status from the reads only once: it is stale after a wait.
+        hot, self._hot = self._hot, frozenset()
         for key, (_, _, table) in self._writes.items():
             if (name := commits.hot_name(key, table, held, hot.__contains__)) is not None:
                 return self._written_name(name)
@@ -404,7 +421,10 @@ class Attempt:
 
 
 async def find(caller: Caller, *keys: str) -> list[tuple[bytes, int] | None]:
-    """Return the values and revisions of the first whole keys, outside a transaction. Raises as `call`."""
+    """Read full keys outside a transaction, and return (value, revision) or None for as many as fit in a response.
+
+    Raises the errors of `Caller.call`.
+    """
     try:
         return (await caller.look(PartsState.read, (0, {}, []), [], 0, dict.fromkeys(keys, 0), None))[3]
     except HostError as error:
@@ -412,7 +432,7 @@ async def find(caller: Caller, *keys: str) -> list[tuple[bytes, int] | None]:
 
 
 def _without_effect(error: HostError) -> HostError:
-    """Nothing comes of a read later, whatever has become of the call."""
+    """Return `error` with `may_still_happen` cleared, because a failed read can have no later effect."""
     if isinstance(error, NotServedError) and error.may_still_happen:
         return NotServedError(error.reason, may_still_happen=False)
     return error

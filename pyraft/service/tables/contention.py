@@ -1,11 +1,11 @@
 """Makes transactions that keep conflicting take turns. Correctness does not depend on this module.
 
-A transaction locks only what it has read. After a conflict it queues within its process; after several, or after
-a slow run, it also takes locks, for one run. A writer that a lock holds up waits for its end, and sends the same commit
-again (`hot_locks`).
+A transaction locks only what it has read. After one conflict, it queues within its process. After several conflicts, or
+a slow attempt, it also takes locks for one attempt. A writer blocked by a lock waits for its release and then resends
+the same commit (see `hot_locks`).
 
-There is no deadlock: a transaction takes its places in the process before any lock, and waits only for names that sort
-before all of its locks.
+Deadlock is impossible: a transaction joins the in-process queues before it takes any lock, and waits only for names
+that sort before all the locks it holds.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ T = TypeVar("T")
 
 CONFLICTS_BEFORE_LOCK: Final = 3
 SLOW_RUN_SECONDS: Final = 0.1
-"""A transaction that has lost so long a run takes its locks at once."""
+"""If an attempt ran at least this long and then conflicted, the transaction takes locks at once."""
 _MOST_WAITS: Final = 3
-"""A commit that locks hold up more often has met them in turns, and takes them itself."""
+"""How often a commit waits for other transactions' locks. If still blocked, the transaction takes the locks itself."""
 _MOST_KEYS: Final = 4
-"""With more hot keys, a transaction queues at their tables."""
+"""A transaction that conflicts on more keys than this queues on their tables instead."""
 _MOST_NAMES: Final = 32
 
 
 class Queues:
-    """What the transactions of one node or client share."""
+    """The in-process queues and the hot-key locks that all transactions of one node or client share."""
 
     def __init__(self, locks: Locks) -> None:
         self.caller = locks.caller
@@ -55,29 +55,29 @@ class Queues:
 
 
 class HotKeyWait:
-    """How one transaction waits for others, over all its runs."""
+    """The queueing and locking state of one transaction, kept across all its attempts."""
 
-    # Most transactions never change these.
+    # Class-level defaults, because most transactions never change these.
     _deadline = 0.0
     _conflicts = 0
     _failed_locks = 0
-    """The runs that were lost although their conflict was locked."""
+    """Number of attempts that conflicted although they had locked the contended names."""
     _runs_without_locks = 0
-    """How many more runs go without locks, because these have not helped."""
+    """Number of upcoming attempts that skip locking, because locks have not helped."""
     _has_read = False
-    """True once it has had a conflict at something that it has read."""
+    """True once the transaction has conflicted on a key or range that it read."""
     _queued: LockHolder | None = None
     _locked: LockHolder | None = None
 
     def __init__(self, queues: Queues, began: float) -> None:
-        """`began`: the time now, by the clock of the loop."""
+        """Start tracking a transaction. `began` is the current time on the event loop's clock."""
         self._queues = queues
         self._names: dict[HotName, bool] = {}
-        """Where it has had conflicts; True if it needs the name for itself alone."""
+        """The keys and prefixes that have caused conflicts, each mapped to whether it needs exclusive access."""
         self._run_began = began
 
     async def commit(self, attempt: Attempt) -> None:
-        """Commit, or leave the conflict in `attempt`. Raises ContentionError, and as `Attempt.commit`."""
+        """Commit, or record the conflict in `attempt`. Raises ContentionError and the errors of `Attempt.commit`."""
         queues = self._queues
         held: list[str] = []
         must_queue = None
@@ -110,26 +110,32 @@ class HotKeyWait:
         return [name.text for name in self._names if self._names[name]]
 
     def _must_queue(self, name: str) -> bool:
-        """Return True if another transaction of this loop has its place at `name`. Those that only write there do
-        not count, or they would keep the queue alive for each other.
+        """Return True if another transaction on this event loop is queued on `name`.
+
+        Write-only transactions do not count, or they would keep each other queueing forever.
         """
         users = self._queues.in_process.users(name)
         return self not in users and any(isinstance(user, HotKeyWait) and user._has_read for user in users)
 
     def _must_lock(self, attempt: Attempt, name: HotName) -> bool:
-        """Return True if the transaction needs the lock that holds up its commit, and cannot just wait for its end."""
+        """Return True if the transaction must take the lock that blocks its commit, rather than wait for its
+        release.
+        """
         if self._locked and name >= min(self._names):
             return True  # The holder may be waiting for one of this transaction's locks.
         return attempt.rewrites(name.text) and self._failed_locks < 2
 
     async def wait(self, attempt: Attempt) -> None:
-        """After a conflict: return when it is time for the next run. Raises ContentionError, and as `call`."""
+        """After a conflict, wait until the next attempt may start. Raises ContentionError and `Caller.call`'s
+        errors.
+        """
         conflict = attempt.conflict
         assert conflict is not None
         self._has_read |= not conflict.is_key or attempt.has_read(conflict.text)
         has_new_names = self._add_names(attempt, conflict)
         if has_new_names:
-            # A long function meets its conflicts one run after the other, and needs time for a run with all locks.
+            # Restart the deadline: a slow function may discover one new conflict per attempt, and still needs time for
+            # an attempt with all its locks.
             self._deadline = 0.0
         elif self._locked:
             self._note_failed_lock(attempt, conflict)
@@ -150,7 +156,9 @@ class HotKeyWait:
         return self._conflicts >= CONFLICTS_BEFORE_LOCK
 
     def _add_names(self, attempt: Attempt, conflict: HotName) -> bool:
-        """Note where the next run needs a place; return True if the last one had less."""
+        """Record the keys and prefixes on which the next attempt must queue. Return True if any were added or
+        widened.
+        """
         names = self._names.copy()
         for name in (conflict, *(() if conflict.is_key else attempt.range_names())):
             needs_it_alone = attempt.writes_below(name.text) or (attempt.is_hot and name == conflict)
@@ -167,7 +175,11 @@ class HotKeyWait:
         return has_changed
 
     def _note_failed_lock(self, attempt: Attempt, conflict: HotName) -> None:
-        """Lock all that may help once more. After that lock ever more rarely: expiry and `kv.set` ignore locks."""
+        """Handle a conflict that occurred despite locks.
+
+        The first time, lock everything that might help. After that, back off exponentially from locking, because key
+        expiry and `kv.set` ignore locks.
+        """
         self._runs_without_locks = 3**self._failed_locks - 1
         self._failed_locks += 1
         if self._failed_locks == 1:
@@ -178,7 +190,7 @@ class HotKeyWait:
         queues = self._queues
         seconds = queues.caller.call_seconds
         if self._queued is None:
-            # A key may be spelled like a prefix, and is one queue with it. The locks' order makes the waits shortest.
+            # A key and a prefix with the same text share one queue. Queueing in lock order minimizes the waits.
             texts = sorted(set(self._exclusive_names()), reverse=True)
             self._queued = LockHolder((queues.in_process.hold(text, self) for text in texts), seconds)
             await self._queued.enter()
@@ -191,7 +203,7 @@ class HotKeyWait:
                 await self._locked.enter()
 
     async def _in_time(self, name: HotName, waiting: Awaitable[T]) -> T:
-        """Wait for others until the deadline. Raises ContentionError, and as `call`."""
+        """Await `waiting` until the deadline. Raises ContentionError and the errors of `Caller.call`."""
         seconds = self._queues.caller.call_seconds
         self._deadline = self._deadline or asyncio.get_running_loop().time() + seconds
         try:
@@ -204,11 +216,11 @@ class HotKeyWait:
 
     @property
     def has_places(self) -> bool:
-        """False if `leave` has nothing to do."""
+        """True if the transaction is in the in-process queues, so `leave` must be called."""
         return self._queued is not None
 
     async def leave(self) -> None:
-        """Give up the places; the locks first, or the next in this process would find them taken."""
+        """Release the locks, then leave the in-process queues. Otherwise the next in line would find the locks held."""
         queued, self._queued = self._queued, None
         locked, self._locked = self._locked, None
         if queued is None:
@@ -222,7 +234,7 @@ class HotKeyWait:
 
 
 def _with_tables(names: dict[HotName, bool], replaced: list[HotName]) -> dict[HotName, bool]:
-    """Return `names` with their tables in place of some."""
+    """Return a copy of `names` in which each name in `replaced` is widened to its table."""
     wider: dict[HotName, bool] = {}
     for name, is_exclusive in names.items():
         kept = name.whole_table() if name in replaced else name

@@ -12,7 +12,7 @@ from pyraft.service.store.errors import LocksFullError
 
 
 class LockHolder:
-    """Enters blocks one after the other, and stays in them until it is cancelled, or for `seconds`."""
+    """A task that enters async context managers in order, and holds them until cancelled or for at most `seconds`."""
 
     def __init__(self, blocks: Iterable[AbstractAsyncContextManager[object]], seconds: float) -> None:
         self._entered = asyncio.Event()
@@ -22,22 +22,22 @@ class LockHolder:
 
     @property
     def has_entered(self) -> bool:
-        """True if `enter` would not wait."""
+        """True once the task has entered all context managers or has ended, so `enter` would not wait."""
         return self._entered.is_set()
 
     async def enter(self) -> None:
-        """Return when the task is in all blocks. Raises LocksFullError, and as `call`."""
+        """Wait until all context managers are entered. Raises LocksFullError and the errors of `Caller.call`."""
         await self._entered.wait()
         if self._error is not None:
             raise self._error
 
     def cancel(self) -> None:
-        """Have the task leave its blocks."""
+        """Cancel the task so that it exits its context managers, without waiting for it."""
         if not self._task.get_loop().is_closed():
             self._task.cancel()
 
     async def leave(self) -> None:
-        """Return when the task has left its blocks."""
+        """Cancel the task, and wait until it has exited its context managers."""
         self.cancel()
         await asyncio.wait([self._task])
 

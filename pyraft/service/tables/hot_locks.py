@@ -1,11 +1,12 @@
 """Acquires or waits for the lock that a transaction takes on a contended (hot) key or prefix.
 
-While the lock `tx:NAME` has any token, replicas refuse the commits of others that write there. If each such writer
-queued for the lock, it would keep the lock in existence for the next writer, for ever. So waiting writers announce
-themselves with a token in a second lock, which refuses no commit:
+While the queue of the lock `tx:NAME` contains any token, replicas refuse other transactions' commits that write to
+NAME. If every blocked writer joined that queue, it would block the next writer in turn, and the lock would never go
+away. So waiting writers announce themselves with a token in a second lock, which blocks no commit:
 
-- At a key they queue, unless other writers are announced. Writers thus never follow each other without a gap.
-- At a prefix they wait outside the queue, so that reports can share the lock. No report begins while they wait.
+- For a key, writers join the lock's queue only while no other writer is announced. This leaves a gap between writers.
+- For a prefix, writers wait outside the queue, so that range readers can share the lock. No new range reader starts
+  while writers wait.
 """
 
 from __future__ import annotations
@@ -25,16 +26,16 @@ from pyraft.service.tables.attempt import HotName
 from pyraft.service.tables.hot_lock_task import LockHolder
 
 LOCK_TTL: Final = 2.0
-"""For so long a dead process keeps others from a hot key."""
+"""TTL of hot-key locks in seconds, and thus how long a dead process can block a hot key."""
 _WAITING: Final = "(waiting)"
-"""Put before a name, it makes the name of the second lock."""
+"""Name prefix of the second lock, in which waiting writers announce themselves."""
 _FIRST_POLL_SECONDS: Final = 0.001
 _LAST_POLL_SECONDS: Final = 0.02
 _MOST_POLLS: Final = 50
 
 
 class _Batch:
-    """The writers of one loop that wait at a name. They cost one token, and go on together."""
+    """The writers on one event loop that wait for the same key or prefix. They share a token and resume together."""
 
     def __init__(self, wait: Callable[[_Batch], AbstractAsyncContextManager[None]], seconds: float) -> None:
         self.writers = 0
@@ -43,7 +44,7 @@ class _Batch:
 
 
 class HotLocks:
-    """Those of one node or client. Each call raises as `Caller.call`."""
+    """The hot-key locks of one node or client. Every method can raise the errors of `Caller.call`."""
 
     def __init__(self, locks: Locks) -> None:
         self._locks = locks
@@ -51,8 +52,9 @@ class HotLocks:
 
     @asynccontextmanager
     async def hold(self, name: HotName, is_exclusive: bool) -> AsyncIterator[None]:
-        """Keep writers from `name` for a block. Readers of a range do not disturb each other, so they need not be
-        exclusive. Raises LocksFullError.
+        """Block other writers of `name` for the duration of the context. Raises LocksFullError.
+
+        Readers of a range do not conflict with each other, so they need not set `is_exclusive`.
         """
         if not name.is_key:
             await self._let_writers_pass(name.text)
@@ -61,14 +63,16 @@ class HotLocks:
             yield
 
     async def _let_writers_pass(self, prefix: str) -> None:
-        """Wait before requesting the lock, because even a token that is given back at once refuses commits."""
+        """Let waiting writers commit before requesting the lock, because even a briefly held token blocks commits."""
         if await self._poll_until_free(_WAITING + prefix):
             async with self._lock(_WAITING + prefix):
                 pass  # The writers that were ahead have committed.
 
     @asynccontextmanager
     async def pass_as_writer(self, name: HotName) -> AsyncIterator[bool]:
-        """Wait for those who have the lock now. Commit within the block; its value is True if that has the lock."""
+        """Wait for the current holders of the lock on `name`. Commit inside the context, whose value is True if it
+        holds the lock.
+        """
         key = loop_key(name.text)
         batch = self._batches.get(key)
         if batch is None or batch.holder.has_entered:
@@ -96,7 +100,7 @@ class HotLocks:
                     await stack.enter_async_context(self._token(_WAITING + text))
             else:
                 await stack.enter_async_context(self._token(_WAITING + text))
-                # Workers of 0.4 do not let waiting writers go first, so the lock may never be free.
+                # Workers of release 0.4 do not yield to waiting writers, so the lock may never become free.
                 must_queue = text in await self._poll_until_free(text)
             if must_queue:
                 await stack.enter_async_context(self._lock(text))
@@ -110,7 +114,7 @@ class HotLocks:
         return self._locks.join(HOT + name, LOCK_TTL)
 
     async def _poll_until_free(self, *names: str) -> list[str]:
-        """Wait until one of the locks has no token, for about a second at most; return those that still have one."""
+        """Poll for up to about a second, until at least one of the locks is free. Return the names still locked."""
         pause = _FIRST_POLL_SECONDS
         for _ in range(_MOST_POLLS):
             locked = await self._find_locked(*names)
@@ -121,7 +125,7 @@ class HotLocks:
         return locked
 
     async def _find_locked(self, *names: str) -> list[str]:
-        # As if each name were a table, so that the answer has no wider ones.
+        # Treat each name as a table prefix, so that the response reports no locks on shorter prefixes.
         wanted = {name: len(name) for name in names}
         *_, locked = await self._locks.caller.look(PartsState.read, (0, {}, []), [], 0, wanted, None)
         return locked

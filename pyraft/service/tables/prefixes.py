@@ -1,6 +1,6 @@
 """Warns if the key prefixes of two tables in this process overlap.
 
-They are not refused: their keys are stored already, and one table may be meant as a view of others.
+Overlap is not an error: the keys may already be stored, and one table may be meant as a view of others.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from typing import Final
 logger = logging.getLogger("pyraft.service.parts.prefixes")
 
 _MOST_KEPT: Final = 10_000
-"""A program may make a table for each of its users. Later prefixes are only compared with the first ones."""
+"""Limit on remembered prefixes, since a program may create a table per user. Later prefixes are checked, but not
+kept.
+"""
 _OVERLAP: Final = (
     "the table %r also has all rows of the table %r: its `items` and `watch` return them, and a program that deletes "
     "what it lists deletes them too. No prefix should begin another, as with 'orders/' and 'orders_archive/'. If rows "
@@ -21,14 +23,16 @@ _OVERLAP: Final = (
 
 
 class Prefixes:
-    """A prefix outlives its `Table`, as its rows do."""
+    """The table prefixes declared in this process. A prefix is kept after its `Table` is gone, because the rows
+    remain.
+    """
 
     def __init__(self) -> None:
         self._known: set[str] = set()
         self._sorted: list[str] = []
 
     def add(self, prefix: str) -> None:
-        """Log a warning if a new prefix begins another one, or begins with one."""
+        """Record a prefix, and log a warning if it overlaps a known one, that is, if either starts with the other."""
         if prefix in self._known:
             return
         for end in range(len(prefix)):

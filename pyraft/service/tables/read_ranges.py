@@ -1,7 +1,7 @@
 """The key ranges that one attempt at a transaction has read.
 
-All of them hold at one revision, so those that overlap are merged. A key then counts once against the limit, however
-often it is listed.
+All ranges are valid at the same revision, so overlapping ranges are merged. A key then counts once against the limit,
+however often it is listed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pyraft.service.store.commits import Range, check_count
 
 
 class Span(NamedTuple):
-    """The keys with a prefix that follow `after`, up to and with `last`. None leaves an end open."""
+    """The keys with `prefix` from `after` (exclusive) to `last` (inclusive). None means unbounded on that side."""
 
     prefix: str
     after: str | None
@@ -26,21 +26,21 @@ class Span(NamedTuple):
         return key.startswith(prefix) and (after is None or key > after) and (last is None or key <= last)
 
     def touches(self, other: Span) -> bool:
-        """Return True if the two spans have one prefix, and no gap between them."""
+        """Return True if the two spans have the same prefix, and overlap or are adjacent."""
         return self.prefix == other.prefix and not self._ends_before(other) and not other._ends_before(self)
 
     def _ends_before(self, other: Span) -> bool:
         return self.last is not None and other.after is not None and self.last < other.after
 
     def joined(self, other: Span) -> Span:
-        """Return the span that two touching spans make."""
+        """Return the union of this span and `other`, which must touch it."""
         after = None if self.after is None or other.after is None else min(self.after, other.after)
         last = None if self.last is None or other.last is None else max(self.last, other.last)
         return Span(self.prefix, after, last)
 
 
 class ReadRanges:
-    """See the module."""
+    """The key ranges that one attempt has read, with overlapping ranges merged."""
 
     def __init__(self) -> None:
         self.spans: dict[Span, tuple[set[str], int]] = {}
@@ -56,7 +56,7 @@ class ReadRanges:
         return [one for one in self.spans if one.touches(span)]
 
     def add(self, span: Span, keys: Iterable[str], newest: int) -> None:
-        """Note that `span` has these keys. Raises TransactionTooLargeError."""
+        """Record that `span` was read and contains `keys`. Raises TransactionTooLargeError."""
         merged = set(keys)
         count = self.count_with(span, merged)
         check_count(count, commits.MAX_RANGE_KEYS, "keys in the ranges that it reads")
@@ -69,5 +69,5 @@ class ReadRanges:
         self.key_count = count
 
     def as_sent(self) -> list[Range]:
-        """Return the ranges as a replica judges them."""
+        """Return the ranges in the form that is sent to replicas for validation."""
         return [(*span, len(keys), newest) for span, (keys, newest) in self.spans.items()]

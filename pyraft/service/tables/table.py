@@ -1,4 +1,4 @@
-"""Table: a prefix of keys, and the type of their values."""
+"""Defines `Table`, which pairs a key prefix with the type of the values stored under it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ V_co = TypeVar("V_co", covariant=True)
 
 
 class Readable(Generic[V_co]):
-    """A table that is only read. With an invariant one, mypy refuses `get` in a list or in `gather`."""
+    """Covariant base of `Table`, for reads. With an invariant type, mypy rejects `get` calls in a list or `gather`."""
 
     prefix: str
 
@@ -34,7 +34,7 @@ class Table(Readable[V]):
             supports, such as `set[str]`.
         removed: The stored names of fields that no program uses any more. A name applies to every record in a value
             whose class lacks it, at any depth. These fields are dropped at the next write, and cause no refusal.
-        strict: Never give a record the unknown fields of another one because it resembles that one. Raise
+        strict: Never copy unknown fields to a record from another record merely because the two look alike. Raise
             `UnknownFieldsError` instead.
 
     Raises:
@@ -87,7 +87,7 @@ def codec_of(table: Table[Any]) -> Codec:
 
 
 def whole_key(table: Table[Any], key: str) -> str:
-    """Return a key with the prefix of its table. Raises TypeError, ValueError."""
+    """Return the full key: the table's prefix followed by `key`. Raises TypeError or ValueError."""
     if type(table) is Table and type(key) is str and key.isascii():
         return table.prefix + key
     codec_of(table)

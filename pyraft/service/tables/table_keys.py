@@ -1,4 +1,4 @@
-"""Single reads, writes and watches of a table, for asyncio and for threads."""
+"""Reads, writes and watches of one table outside an explicit transaction, in async and blocking variants."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class TableKeys(Generic[V]):
     """
 
     def __init__(self, caller: Caller, queues: Callable[[], Queues], table: Table[V]) -> None:
-        """Use `table` of a service or a client."""
+        """Do not call this directly: use the `table` method of a service or a client."""
         self._caller = caller
         self._queues = queues
         self._table = table
@@ -193,7 +193,9 @@ class TableKeys(Generic[V]):
         return (await until_committed(self._queues(), delete))[0]
 
     async def _read(self, attempt: Attempt, key: str, expected: int | None) -> bool:
-        """Return True if the key is there. Raises ConflictError."""
+        """Read `key` in `attempt` and return whether it exists. Raises ConflictError if its revision is not
+        `expected`.
+        """
         if expected is not None and type(expected) is not int:
             raise TypeError(f"expected if_revision as int, got {type(expected).__name__}")
         await attempt.get(self._caller, key := whole_key(self._table, key), len(self._table.prefix))
@@ -240,7 +242,7 @@ class BlockingTableKeys(Generic[V]):
     """
 
     def __init__(self, client: BlockingCaller, queues: Queues, table: Table[V]) -> None:
-        """Use `table` of a blocking client."""
+        """Do not call this directly: use the `table` method of a blocking client."""
         self._run = client.run
         self._read: Callable[..., Any] = partial(run_without_effect, client)
         self._queues = queues

@@ -29,7 +29,7 @@ _NOT_AWAITED: Final = "a read of the transaction was never awaited; write `await
 
 
 class _Writes:
-    """What needs no answer, and so is the same for asyncio and for threads."""
+    """The transaction methods that only buffer changes and do no I/O, shared by the async and blocking variants."""
 
     _attempt: Attempt
 
@@ -184,7 +184,7 @@ class Transaction(_Writes):
         return _as_items(table, await self._attempt.items(self._caller, *span), self._attempt)
 
     def _close_forgotten(self) -> bool:
-        """Return True if a read was never begun."""
+        """Close the read coroutines that were never awaited, and return True if there were any."""
         is_forgotten = False
         for read in self._reads:
             if inspect.getcoroutinestate(read) == inspect.CORO_CREATED:
@@ -307,7 +307,10 @@ def _as_items(table: Table[V], listing: Listing, attempt: Attempt) -> Items[V]:
 
 
 def run_without_effect(client: BlockingCaller, work: Callable[[Any], Coroutine[Any, Any, R]]) -> R:
-    """Run something that commits nothing in a blocking client, which would not know that when it is closed."""
+    """Run `work`, which commits nothing, on a blocking client, and clear `may_still_happen` if it fails.
+
+    A client that is being closed cannot know by itself that the interrupted work has no effect.
+    """
     try:
         return client.run(work)
     except NotServedError as error:
@@ -318,7 +321,7 @@ def run_without_effect(client: BlockingCaller, work: Callable[[Any], Coroutine[A
 async def run_function(
     caller: Caller, function: Callable[..., Awaitable[R]], args: Any, kwargs: Any, attempt: Attempt
 ) -> R:
-    """Run the function of `AsyncParts.transact` once."""
+    """Run the user's function once, on behalf of `AsyncParts.transact`."""
     _check_not_nested()
     tx, token = Transaction(caller, attempt), _RUNNING.set(attempt)
     try:
@@ -330,7 +333,7 @@ async def run_function(
             error.add_note(_NOT_AWAITED)
         raise
     finally:
-        if _RUNNING.get() is attempt:  # unless the coroutine is being destroyed, in another context
+        if _RUNNING.get() is attempt:  # False if the coroutine is being destroyed in another context.
             _RUNNING.reset(token)
     if attempt.conflict is None and tx._close_forgotten():
         raise RuntimeError(_NOT_AWAITED)
@@ -338,7 +341,7 @@ async def run_function(
 
 
 async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]) -> tuple[R, Attempt]:
-    """Run attempts until one is committed; return it, and its result."""
+    """Retry `run` until an attempt commits. Return the result of `run` and the committed attempt."""
     loop = asyncio.get_running_loop()
     waiting, task = HotKeyWait(queues, loop.time()), asyncio.current_task(loop)
     try:
@@ -351,7 +354,7 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
                     raise
                 if sys.version_info < (3, 13) and isinstance(error, BaseExceptionGroup):
                     if task and task.cancelling() > cancelling:
-                        task.uncancel()  # a TaskGroup leaves its own request behind
+                        task.uncancel()  # Before Python 3.13, a TaskGroup leaves its own cancel request pending.
             finally:
                 attempt.is_open = False
             if _is_ready(attempt):
@@ -360,20 +363,21 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
                 if not attempt.revision:
                     await queues.check_level()
                 return result, attempt
-            if task and task.cancelling() > cancelling:  # the function has swallowed it, perhaps with the conflict
+            # The function swallowed a cancellation, perhaps along with the conflict.
+            if task and task.cancelling() > cancelling:
                 raise asyncio.CancelledError
             await waiting.wait(attempt)
-    except GeneratorExit:  # its loop is gone
+    except GeneratorExit:  # The event loop is gone, so the cleanup below must not await.
         waiting = HotKeyWait(queues, 0.0)
         raise
     finally:
-        attempt.failure = None  # Its traceback refers to the attempt, which would be a cycle.
+        attempt.failure = None  # Break a reference cycle: the error's traceback refers to the attempt.
         if waiting.has_places:
             await waiting.leave()
 
 
 def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable[..., R], args: Any, kwargs: Any) -> R:
-    """See `BlockingParts.transact`."""
+    """Retry `function` in the calling thread until it commits. Implements `BlockingParts.transact`."""
     _check_not_nested()
     waiting, process, has_waited = HotKeyWait(queues, time.monotonic()), os.getpid(), False
     try:
@@ -399,9 +403,9 @@ def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable
             has_waited = True
             run_without_effect(client, lambda _: waiting.wait(attempt))
     finally:
-        attempt.failure = None  # As in `until_committed`.
+        attempt.failure = None  # Break a reference cycle through the error's traceback.
         if has_waited and os.getpid() == process:
-            with suppress(HostError):  # the client is closed
+            with suppress(HostError):  # Raised if the client is already closed.
                 client.run(lambda _: waiting.leave())
 
 
@@ -411,7 +415,7 @@ def _check_not_nested() -> None:
 
 
 def _should_retry(attempt: Attempt, error: BaseException) -> bool:
-    """Return True if the function runs again although it has raised: after a conflict, unless it was interrupted."""
+    """Return True if the function should be retried despite `error`: it had a conflict and was not interrupted."""
     if isinstance(error, BaseExceptionGroup):
         return all(_should_retry(attempt, inner) for inner in error.exceptions)
     is_interrupted = isinstance(error, LockLostError) or not isinstance(error, Exception | Rerun)
@@ -419,7 +423,7 @@ def _should_retry(attempt: Attempt, error: BaseException) -> bool:
 
 
 def _is_ready(attempt: Attempt) -> bool:
-    """Return True if there is something to commit. Raises the error of a read that the function has caught."""
+    """Return True if there is something to commit. Re-raise any read error that the user's function caught."""
     attempt.check_process()
     if attempt.conflict is None and attempt.failure is not None:
         raise attempt.failure
