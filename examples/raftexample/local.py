@@ -1,7 +1,7 @@
-"""`raftexample local`: a cluster on this machine, for a first try.
+"""`raftexample local`: run a trial cluster on this machine.
 
-Each node is a process with a directory of its own; `--secure` gives each a certificate, too. Their logs come out
-together, with the node's id before each line. Ctrl-C stops them all; the next start goes on from the directories.
+Each node is a process with its own directory; `--secure` also gives each a certificate. Their logs are merged, each
+line prefixed with the node's id. Ctrl-C stops all nodes; the next start resumes from the directories.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SOURCE: Final = import_root(__package__)
 
 
 def main(arguments: list[str]) -> int:
-    """Run a cluster until a signal comes, or all of its nodes have ended; return the status to exit with."""
+    """Run a cluster until a signal arrives or all nodes have exited; return the exit status."""
     parser = argparse.ArgumentParser(
         prog="raftexample local",
         description="Run a cluster on this machine. Other options, such as --snapshot-count, are passed to each node.",
@@ -75,14 +75,14 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
         own += _credentials(certs, id) if certs is not None else []
         nodes[id] = Child([sys.executable, "-m", __package__, "serve", *own, "--cluster", peers, *rest], cwd=SOURCE)
     cluster = Supervisor(nodes)
-    # A node whose port is taken says so and ends. Until then, whoever has the port would answer in its place.
+    # Skip nodes whose port is taken: they exit with an error, and the port's owner would answer instead.
     asked = [id for id in ids if is_port_free(options.port + id - 1)]
     return await cluster.run(lambda: _greet(urls, {id: cluster.process(id) for id in asked}, certs))
 
 
 def _make_certificates(directory: Path) -> Path:
-    """Return the directory with certificates and tokens, which are created for a new cluster."""
-    from .security.authority import make  # its library takes a while to load
+    """Return the directory of certificates and tokens, creating it if it is missing."""
+    from .security.authority import make  # imported late: its library is slow to load
 
     certs = directory / "certs"
     if not certs.exists():
@@ -91,7 +91,7 @@ def _make_certificates(directory: Path) -> Path:
 
 
 def _credentials(certs: Path, id: int) -> list[str]:
-    """Return the options by which node `id` uses its certificate, and asks clients for tokens."""
+    """Return the options that make node `id` use its certificate and require client tokens."""
     own = [
         f"--{use}{option}={certs}/{file}"
         for use in ("", "peer-")
@@ -105,7 +105,7 @@ def _credentials(certs: Path, id: int) -> list[str]:
 
 
 async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Path | None) -> None:
-    """Say how to use the cluster, once each of its nodes serves or has ended."""
+    """Print usage hints once every node is serving or has exited."""
     serving: list[int] = []
     leader = 0
     authority = certs / "ca.pem" if certs is not None else None
@@ -134,13 +134,13 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
 
 
 async def _wait_until_it_serves(client: Client, id: int, process: Process) -> int:
-    """Return the leader that node `id` follows; 0 if the node has ended."""
+    """Wait until node `id` serves and return its leader's id, or 0 if the node has exited."""
     while process.poll() is None:
         try:
             await client.get(id, "nothing")
             if leader := (await client.status(id)).leader:
                 return leader
-        except (RefusedError, UnknownOutcomeError, ProtocolError):  # the last of whoever else has the port of this node
+        except (RefusedError, UnknownOutcomeError, ProtocolError):  # ProtocolError: another program owns the port
             pass
         await asyncio.sleep(0.1)
     return 0

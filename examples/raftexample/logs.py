@@ -16,14 +16,14 @@ _TEXT: Final = "%(asctime)s %(levelname)s %(message)s"
 
 
 class JsonLines(logging.Formatter):
-    """An object a line: time, level, logger, message, and the traceback if there is one."""
+    """Formats each record as one line of JSON: time, level, node, logger, message and any traceback."""
 
     def __init__(self, node: int) -> None:
         super().__init__()
         self._node = node
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line."""
+        """Return the record as a JSON line."""
         said = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
@@ -37,7 +37,7 @@ class JsonLines(logging.Formatter):
 
 
 def begin(level: str, format: str, node: int) -> None:
-    """Have all of the process log to stderr. At `info`, the core keeps its own steps to itself."""
+    """Send all logging to stderr. Below WARNING, the Raft core logs only if `level` is `debug`."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JsonLines(node) if format == "json" else logging.Formatter(_TEXT))
     if format != "json":

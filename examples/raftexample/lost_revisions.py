@@ -1,6 +1,6 @@
-"""Lost revisions: a node that was recovered skips those that the lost writes may have had, before it serves clients.
+"""After a recovery, skip the revisions that lost writes may have used, before serving clients.
 
-A recovery gives the group another founding number. The node notices that by a file in which it has noted the last one.
+A recovery changes the group's founding number. The node detects this by keeping the last number in a file.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _FILE: Final = "store-origin"
 
 
 def was_recovered(directory: Path, host: Host, name: str) -> bool:
-    """Return True if the group `name` had another origin when this node last ran. Raises OSError."""
+    """Return True if group `name` has a new origin since this node last ran. Raises OSError."""
     try:
         noted = (directory / _FILE).read_bytes()
     except FileNotFoundError:
@@ -31,11 +31,12 @@ def was_recovered(directory: Path, host: Host, name: str) -> bool:
 
 
 async def skip_lost_revisions(group: Group, store: Store) -> None:
-    """Advance the store, as soon as the recovered node leads. Raises RemovedError, GroupError."""
+    """Advance the store's revision once the recovered node leads. Raises RemovedError, GroupError."""
     while True:
         try:
             await group.read()
-            if store.format < formats.ADVANCES_REVISIONS:  # Only the operator may raise it: no node can go back then.
+            # Only the operator may raise the format, since that rules out a downgrade.
+            if store.format < formats.ADVANCES_REVISIONS:
                 logger.warning("this store was recovered, and reuses revisions until `ctl advance-revision` is run")
             else:
                 await group.propose(advance_revision(revision_beyond(store.revision)))
@@ -48,7 +49,7 @@ async def skip_lost_revisions(group: Group, store: Store) -> None:
 
 
 async def note_origin(directory: Path, host: Host, name: str) -> None:
-    """Note the origin of the group `name` for the next start, as soon as this node knows it."""
+    """Save the origin of group `name` for the next start, once this node knows it."""
     while not host.founding_of(name):
         await asyncio.sleep(host.options.tick_seconds)
     try:
@@ -66,6 +67,6 @@ def _write(path: Path, data: bytes) -> None:
         return
     part = path.with_suffix(".part")
     part.write_bytes(data)
-    sync_directory(part)  # It does the same for a file.
+    sync_directory(part)  # also fsyncs a regular file
     part.replace(path)
     sync_directory(path.parent)

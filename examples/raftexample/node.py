@@ -1,4 +1,4 @@
-"""Node: all that runs in one process of the store, from its command line to its exit code."""
+"""One process of the store, from its command line to its exit code."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ if TYPE_CHECKING:
 GROUP = "store"
 
 MAX_SESSIONS = 1024
-"""Clients that have registered. Each may have 64 replies kept, which snapshots have to carry."""
+"""Maximum number of client sessions. Each keeps up to 64 replies, which enlarge snapshots."""
 
 MAX_WATCHES = 256
 
 IDLE_SECONDS = 30.0
-"""A client has so long to send the next request, up to the end of its headers."""
+"""Time allowed for a client to send the headers of its next request."""
 
 EXIT_REFUSED = 1
 EXIT_BUG = 70
@@ -74,7 +74,7 @@ _ADDRESS_ERRORS = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 _REFUSALS = (DataDirectoryError, NewerVersionError)
 
 _MAX_HEADERS = 64
-"""Each may have 8 KiB, and a stranger may send all of them."""
+"""Maximum headers per request. Each may take 8 KiB, even from an unauthenticated client."""
 _DRAIN_SECONDS = 1.0
 _TRANSFER_TICKS = 10
 
@@ -82,10 +82,10 @@ logger = logging.getLogger("raftexample")
 
 
 class Node:
-    """All that runs in one process: the host, the store in a group of it, and the API for clients."""
+    """One store process: the host, the Raft group that replicates the store, and the client API."""
 
     def __init__(self, options: Settings) -> None:
-        """Use `start`."""
+        """Create a node that does nothing until `start` is called."""
         self.options = options
         self.store = Store()
         self.recording: RecordingNode | None = None
@@ -94,9 +94,9 @@ class Node:
         self.api: HttpApi
         self.client_port = 0
         self._is_founder = False
-        """The store was new when this process began."""
+        """True if the store was new when this process started, and the node is not joining."""
         self._was_empty = False
-        """The data directory had nothing of the store when this process began."""
+        """True if the data directory held nothing of the store when this process started."""
         self._founding: asyncio.Task[None] | None = None
         self._noting: asyncio.Task[None] | None = None
         self._log = QuietLog(logger, time.monotonic)
@@ -106,7 +106,7 @@ class Node:
         self._runner: web.AppRunner
 
     async def start(self) -> None:
-        """Open the data directory, listen for the other nodes, then for clients; all of it, or nothing.
+        """Open the data directory, then listen for peers and clients. On failure, close the host again.
 
         Raises DataDirectoryError, ValueError; OSError if a port is taken.
         """
@@ -129,7 +129,8 @@ class Node:
         try:
             await self._serve(credentials)
         except BaseException:
-            with contextlib.suppress(LogError, TimeoutError):  # the first error says why it did not start
+            # keep the original error, which explains the failed start
+            with contextlib.suppress(LogError, TimeoutError):
                 await self.host.close()
             raise
 
@@ -160,7 +161,7 @@ class Node:
             self.group,
             self.store,
             go_compat=options.go_compat,
-            max_watches=max(1, min(MAX_WATCHES, options.max_clients // 2)),  # others need connections, too
+            max_watches=max(1, min(MAX_WATCHES, options.max_clients // 2)),  # leave connections for other requests
             access=Access(credentials.tokens, options.client_url, is_public=not is_loopback(options.bind)),
             more=self.operation.handlers,
         )
@@ -193,7 +194,7 @@ class Node:
             self._clients,
             traffic,
             access_log=None,
-            auto_decompress=False,  # a few bytes would become gigabytes, also of a body that is refused
+            auto_decompress=False,  # a few bytes could expand to gigabytes, even in a refused request
             max_line_size=MAX_LINE_BYTES,
             max_headers=_MAX_HEADERS,
         )
@@ -209,7 +210,7 @@ class Node:
         )
 
     def _begin_store(self) -> None:
-        """Have a new store get the format of new ones, as its first leader."""
+        """As the first leader of a new store, raise it to the format that new stores use."""
         if self._is_founder and self.store.format < formats.FOUNDING:
             self.group.submit(raise_format(formats.FOUNDING))
             if self._was_empty and is_first_leader(self.group):
@@ -217,7 +218,7 @@ class Node:
                 self._founding.add_done_callback(report_crash)
 
     def _make_node(self, config: Config) -> RawNode | NodeProxy:
-        """Return the core, recorded if that was asked for."""
+        """Create the Raft core, with recording if `options.record` is set."""
         if self.options.record is None:
             return RawNode(config)
         from rafttest.record import RecordingNode
@@ -226,7 +227,7 @@ class Node:
         return self.recording
 
     def _end_on_error(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """End the process after an exception that nobody expected, but not after one that the network caused."""
+        """Fail the host on an unexpected exception; only log errors that the network or a client caused."""
         error = context.get("exception")
         if error is None or isinstance(error, OSError) or is_of_client(context):
             self._log.warn(0, context["message"] + (f": {error!r}" if error is not None else ""))
@@ -234,9 +235,9 @@ class Node:
             self.host.fail(error)
 
     async def stop(self) -> None:
-        """Let another node lead, finish what is under way, and close. Raises LogError.
+        """Transfer leadership, drain requests and close. Raises LogError.
 
-        Every request gets an answer: what is not done after a second is answered when its group closes.
+        Every request gets an answer: those still pending after a second are answered when the group closes.
         """
         self.operation.health.leave()
         for task in (self._founding, self._noting):
@@ -261,7 +262,7 @@ class Node:
             self.recording.close()
 
     def die(self, error: BaseException) -> int:
-        """Report what went wrong inside; return the status to exit with, at once."""
+        """Report a fatal error and return the status with which to exit immediately."""
         if self.recording is not None:
             self.recording.note(f"died of {type(error).__name__}: {error}")
             self.recording.close()
@@ -272,20 +273,20 @@ class Node:
 
 
 def complain(text: str) -> None:
-    """Print one line for whoever started this."""
-    with contextlib.suppress(OSError):  # stderr may be a file on the very disk that has failed
+    """Print one error line to stderr."""
+    with contextlib.suppress(OSError):  # stderr may be a file on the disk that failed
         print(f"raftexample: {text}", file=sys.stderr, flush=True)
 
 
 async def run(options: Settings) -> int:
-    """Be a node until a signal or an error comes; return the status to exit with."""
+    """Run a node until a signal or a fatal error; return the exit status."""
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     node = Node(options)
     starting = asyncio.create_task(node.start())
 
     def end() -> None:
-        starting.cancel()  # it may wait for other nodes
+        starting.cancel()  # startup may be waiting for other nodes
         stop.set()
 
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -314,14 +315,14 @@ async def run(options: Settings) -> int:
         except Exception as error:
             node.host.fail(error)
     if node.host.failure.done():
-        os._exit(node.die(node.host.failure.result()))  # at once: no goodbye to clients or peers
+        os._exit(node.die(node.host.failure.result()))  # exit immediately, without notifying clients or peers
     return 0
 
 
 def report(error: BaseException, *, is_starting: bool = False) -> int:
-    """Print why the node ends, and return the status for that cause. Only a bug gets a traceback."""
+    """Print why the node is exiting and return the exit status. Only a bug gets a traceback."""
     cause = error
-    if isinstance(error, GroupError) and error.__cause__ is not None:  # the group has failed while it was opened
+    if isinstance(error, GroupError) and error.__cause__ is not None:  # the group failed while opening
         cause, is_starting = error.__cause__, False
     if isinstance(cause, NodeFailedError):
         cause = cause.cause
@@ -342,19 +343,19 @@ def report(error: BaseException, *, is_starting: bool = False) -> int:
 
 
 def _is_of_disk(error: BaseException) -> bool:
-    """Tell whether the disk is full, fails or hangs: another start may succeed."""
+    """Return whether `error` means a full, failing or hung disk, so a restart may succeed."""
     if isinstance(error, DataDirectoryError):
         return error.is_disk_failure
     return isinstance(error, LogError) or (isinstance(error, OSError) and is_of_disk(error))
 
 
 def _is_of_address(error: BaseException) -> bool:
-    """Tell whether a port is taken, or an address or a name is not there: at boot that may pass."""
+    """Return whether a port is taken or an address or host name is unavailable, which may be temporary at boot."""
     return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno in _ADDRESS_ERRORS)
 
 
 def serve(arguments: list[str]) -> int:
-    """Run a node; return the status to exit with."""
+    """Run a node and return the exit status."""
     options = parse(arguments)
     logs.begin(options.log_level, options.log_format, options.id)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

@@ -1,4 +1,4 @@
-"""Removal: when a node that was removed may end. Until the other voters know of it, they may need its vote."""
+"""Decides when a removed node may exit. The other voters may need its vote until they know of the removal."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ANSWER_SECONDS: Final = 2.0
 
 
 async def wait_until_removed(host: Host, group: Group) -> None:
-    """Return once this node was removed, and most of the other voters know it."""
+    """Wait until this node has been removed and a majority of the other voters know it."""
     while True:
         await asyncio.sleep(_PAUSE_SECONDS)
         if group.is_removed:
@@ -28,8 +28,9 @@ async def wait_until_removed(host: Host, group: Group) -> None:
 
 
 async def _knows(host: Host, id: int) -> bool:
-    """Return whether node `id` has applied the removal. Its status says so at once, if it can be read without a token;
-    after half a minute it also refuses this node.
+    """Return whether node `id` has applied this node's removal.
+
+    Its status shows that at once, if readable without a token. After half a minute it also refuses this node.
     """
     peer = host.peers().get(id)
     if peer is not None and "has been removed" in (peer.problem or ""):

@@ -1,4 +1,4 @@
-"""Revisions: where a store goes on after a restore or a recovery."""
+"""Chooses the revision at which a store resumes after a restore or a recovery."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from typing import Final
 
 _EARLIEST_CLOCK: Final = 10**15
 _LATEST_CLOCK: Final = 8 * 10**15
-"""The years 2001 and 2223, in microseconds. JSON holds the numbers between them exactly."""
+"""Bounds of a plausible clock in microseconds: the years 2001 and 2223. JSON holds this range exactly."""
 _LEAST_SKIPPED: Final = 10**9
 _MOST_ADDED: Final = 10**12
 
 
 def revision_beyond(known: int) -> int:
-    """Return a revision beyond all of a history that is known up to `known`.
+    """Return a revision higher than any in a history that is known only up to revision `known`.
 
-    That history may have gone on for any time, also in another store that was restored from the same backup. None has a
-    million writes in a second, so none gets ahead of the microseconds since 1970.
+    The history may have continued for any length of time, even in another store restored from the same backup. No store
+    does a million writes per second, so revisions never overtake the microseconds since 1970.
     """
     clock = time_ns() // 1000
     if max(known, _EARLIEST_CLOCK) < clock <= _LATEST_CLOCK:
         return clock
-    # This clock is wrong, or an earlier one was. It still tells two restores of one file apart.
+    # The clock is wrong, or an earlier one was. It still gives two restores of one file different revisions.
     return known + _LEAST_SKIPPED + clock % _MOST_ADDED

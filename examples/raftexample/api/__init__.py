@@ -2,18 +2,18 @@
 
 Its modules:
 
-    http_api      HttpApi: which request is whose, and how errors are answered
-    keys          one key, pages of keys, sessions of clients
+    http_api      HttpApi: routes requests and turns errors into responses
+    keys          one key, pages of keys, client sessions
     conditions    If-Match and If-None-Match
-    transactions  several writes under conditions, in JSON
+    transactions  conditional multi-key writes, in JSON
     watches       streams of changes
     exports       streams of all keys as of one revision
     members       members, leadership
     go_routes     the paths of etcd's raftexample
     changes       membership changes in JSON
-    status        all that a node knows of itself
-    asked         what a request says: path, query, body
-    answers       JSON, errors
+    status        the node's status report
+    asked         request parsing: path, query, body
+    answers       JSON and error responses
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Answers: for one key, in JSON, and errors.
+"""HTTP responses: single-key answers, JSON and errors.
 
-Errors are `{"error": "for people", "code": "for programs"}`, some with more.
+An error is `{"error": "for people", "code": "for programs"}`, sometimes with extra fields.
 """
 
 from __future__ import annotations
@@ -28,8 +28,9 @@ _VALUE_LINES: Final = "".join(f"{name}: {value}\r\n" for name, value in _VALUE_H
 
 
 class KeyAnswer:
-    """The usual answers for one key: its value, or without one that it was written. A `web.Response` would take a fifth
-    of the time of a read.
+    """A lightweight response for one key: its value, or confirmation of a write if `body` is None.
+
+    Building a `web.Response` would cost a fifth of a read's time.
     """
 
     __slots__ = ("body", "revision", "status")
@@ -40,24 +41,24 @@ class KeyAnswer:
         self.status = 204 if body is None else 200
 
     def response(self) -> web.Response:
-        """Return it for aiohttp to send."""
+        """Convert this answer to an aiohttp response."""
         headers = {"ETag": f'"{self.revision}"', **({} if self.body is None else _VALUE_HEADERS)}
         return web.Response(status=self.status, body=self.body, headers=headers)
 
     def head(self) -> str:
-        """Return the status line and the headers of `response`, with the length of the body."""
+        """Return the status line and headers of `response` as text, including the body's length."""
         if self.body is None:
             return f'HTTP/1.1 204 No Content\r\nETag: "{self.revision}"\r\n'
         return f'HTTP/1.1 200 OK\r\nETag: "{self.revision}"\r\n{_VALUE_LINES}Content-Length: {len(self.body)}\r\n'
 
 
 def as_response(answer: KeyAnswer | web.Response) -> web.Response:
-    """Return an answer for aiohttp to send."""
+    """Return `answer` as an aiohttp response."""
     return answer.response() if isinstance(answer, KeyAnswer) else answer
 
 
 class ProblemError(Exception):
-    """A request that is answered with an error. `more` stands in the answer besides."""
+    """An error to send as an HTTP response. `more` adds fields to its JSON body."""
 
     def __init__(self, status: HTTPStatus, reason: str, code: str = "", **more: object) -> None:
         super().__init__(reason)
@@ -71,7 +72,7 @@ class ProblemError(Exception):
 
 
 def bad_request(reason: str) -> ProblemError:
-    """Return the error for a request that makes no sense."""
+    """Return a 400 error for a malformed request."""
     return ProblemError(HTTPStatus.BAD_REQUEST, reason)
 
 
@@ -89,7 +90,7 @@ def too_large() -> ProblemError:
 
 
 def problem_of(error: Exception) -> ProblemError:
-    """Return the answer that says `error`; raise what is no fault of the request or of the cluster."""
+    """Convert `error` to a ProblemError. Re-raise it if neither the request nor the cluster caused it."""
     match error:
         case ProblemError():
             return error

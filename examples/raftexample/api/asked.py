@@ -1,4 +1,4 @@
-"""Asked: what a request says, read with limits."""
+"""Parses a request's path, query and body, within size and time limits."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from .answers import ProblemError, bad_request, too_large
 MAX_VALUE_BYTES: Final = 1 << 20
 MAX_KEY_BYTES: Final = 4096
 MAX_LINE_BYTES: Final = 7 * MAX_KEY_BYTES
-"""The longest request line: a page has a prefix and a key to begin after, and every byte may be percent-encoded."""
+"""Maximum request line: fits a page request's `prefix` and `after` keys, both fully percent-encoded."""
 MAX_UPLOADS: Final = 64
-"""Bodies that may be arriving at a time; each may take as much memory as the largest value."""
+"""Maximum concurrent uploads. Each may use as much memory as the largest value."""
 
 _BODY_SECONDS: Final = 10.0
 
 
 class _Admitted(NamedTuple):
-    """A body that a connection gathers. `end`: when its time is over, by the event loop's clock."""
+    """A body that a connection is buffering. `end` is its deadline on the event loop's clock."""
 
     end: float
     timer: asyncio.Handle
@@ -34,12 +34,12 @@ class _Admitted(NamedTuple):
 
 
 class Uploads:
-    """Counts the bodies that are arriving: those that `read` waits for, and those that a connection gathers itself."""
+    """Counts uploads in progress: bodies that `read` awaits, and bodies that a connection buffers itself."""
 
     def __init__(self) -> None:
         self._arriving: dict[asyncio.Timeout, None] = {}
         self._admitted: dict[object, _Admitted] = {}
-        """By connection."""
+        """Bodies being buffered, keyed by connection."""
         self._is_closed = False
 
     @property
@@ -48,7 +48,7 @@ class Uploads:
         return len(self._arriving) + len(self._admitted)
 
     def close(self) -> None:
-        """Wait for no body any more: this node stops."""
+        """Stop waiting for bodies, because this node is shutting down."""
         self._is_closed = True
         for limit in [limit for limit in self._arriving if not limit.expired()]:
             limit.reschedule(asyncio.get_running_loop().time())
@@ -56,9 +56,9 @@ class Uploads:
             admitted.hand_over()
 
     def admit(self, connection: object, hand_over: Callable[[], None]) -> bool:
-        """Count a body that `connection` gathers, until `release` or `read`; return False if there are too many.
+        """Count a body that `connection` buffers, until `release` or `read`. Return False if there are too many.
 
-        `hand_over` is called when its time is over, or this node stops: the request is then to go to `read`.
+        `hand_over` is called at the deadline or at shutdown, and must pass the request on to `read`.
         """
         if self.count >= MAX_UPLOADS:
             return False
@@ -72,7 +72,7 @@ class Uploads:
         return connection in self._admitted
 
     def release(self, connection: object) -> float | None:
-        """Stop counting the body that `connection` has gathered, if any; return when its time would be over."""
+        """Stop counting the body buffered by `connection`; return its deadline, or None if it has none."""
         admitted = self._admitted.pop(connection, None)
         if admitted is None:
             return None
@@ -106,7 +106,7 @@ class Uploads:
 
 
 class Asked:
-    """A request: its method, its path, and what its query says. All of its methods raise ProblemError."""
+    """A parsed request: method, path and query parameters. Its methods raise ProblemError on bad input."""
 
     def __init__(self, request: web.Request, uploads: Uploads) -> None:
         self.request = request
@@ -115,33 +115,33 @@ class Asked:
         """Path and query as they were sent."""
         self.path, _, query = self.target.partition("?")
         self.caller = ""
-        """The name of the token by which the request was let in."""
+        """The name of the token that authorized the request."""
         self._uploads = uploads
         self._query = parse_qs(query, keep_blank_values=True, errors="surrogateescape") if query else {}
 
     def check_parameters(self, *names: str) -> None:
-        """Refuse a query with a parameter that is not one of `names`: a misspelt one must not go unnoticed."""
+        """Reject any query parameter not in `names`, so that a misspelling is noticed."""
         for name in self._query:
             if name not in names:
                 expected = f"expected {', '.join(names)}" if names else "this request has none"
                 raise bad_request(f"there is no parameter {name[:60]!a}: {expected}")
 
     def join_query_to_path(self) -> None:
-        """Take all of the target for the path, with no parameters."""
+        """Treat the query string as part of the path, leaving no parameters."""
         self.path, self._query = self.target, {}
 
     def text(self, name: str, default: str) -> str:
-        """Return a value of the query."""
+        """Return query parameter `name` as text."""
         values = self._query.get(name)
         return values[-1] if values is not None else default
 
     def raw(self, name: str) -> bytes | None:
-        """Return a value of the query as bytes; None if it is not there."""
+        """Return query parameter `name` as bytes, or None if it is absent."""
         values = self._query.get(name)
         return values[-1].encode(errors="surrogateescape") if values is not None else None
 
     def flag(self, name: str, default: bool) -> bool:
-        """Return a value that is true or false."""
+        """Return query parameter `name`, which must be `true` or `false`."""
         if name not in self._query:
             return default
         text = self.text(name, "")
@@ -150,12 +150,12 @@ class Asked:
         return text == "true"
 
     def number(self, name: str, default: int | None = None) -> int | None:
-        """Return a value that is a number from 0 on."""
+        """Return query parameter `name` as a non-negative integer."""
         return read_number(self.text(name, ""), name) if name in self._query else default
 
     @property
     def max_age(self) -> float:
-        """The seconds by which an answer may be out of date."""
+        """How stale the answer may be, in seconds."""
         if not self._query:
             return 0.0
         consistency = self.text("consistency", "linearizable")
@@ -176,14 +176,14 @@ class Asked:
 
 
 def read_number(text: str, name: str) -> int:
-    """Return a number from 0 to 2^63 - 1. Raises ProblemError."""
+    """Parse `text` as an integer from 0 to 2^63 - 1. Raises ProblemError."""
     if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) < 1 << 63):
         raise bad_request(f"expected {name} as a number, got {text[:60]!a}")
     return int(text)
 
 
 def _target(request: web.Request) -> str:
-    """Return path and query as they were sent, without the server's own URL, which proxies' clients put before them."""
+    """Return the raw path and query, without the `http://host` prefix that proxy clients add."""
     target = request.raw_path
     if target[:7].lower() == "http://":
         slash = target.find("/", 7)

@@ -12,12 +12,12 @@ CHANGE: Final = '{"add": {"4": "http://HOST:PORT"}, "learners": {}, "remove": [1
 
 
 class ChangeError(ValueError):
-    """A body that describes no membership change."""
+    """The request body is not a valid membership change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The nodes to add, by id with the URL of each, and those to remove: arguments of `pyraft.host.Group.change`."""
+    """Arguments for `pyraft.host.Group.change`: nodes to add (id to URL) and ids to remove."""
 
     add: Mapping[int, str] = field(default_factory=dict)
     learners: Mapping[int, str] = field(default_factory=dict)
@@ -32,7 +32,7 @@ class Change:
 
 
 def member_in(body: bytes) -> Change:
-    """Return the change by which one member joins; with `"learner": true` it stays a learner. Raises ChangeError."""
+    """Parse a request to add one member; with `"learner": true` it stays a learner. Raises ChangeError."""
     said = _object(body, MEMBER)
     id, url, is_learner = said.get("id"), said.get("url"), said.get("learner", False)
     if type(id) is not int or not isinstance(url, str) or not isinstance(is_learner, bool):
@@ -41,7 +41,7 @@ def member_in(body: bytes) -> Change:
 
 
 def change_in(body: bytes) -> Change:
-    """Return a change of several members at once. Raises ChangeError."""
+    """Parse a request to change several members at once. Raises ChangeError."""
     said = _object(body, CHANGE)
     remove, version = said.get("remove", []), said.get("version")
     if said.keys() - {"add", "learners", "remove", "version"} or not isinstance(remove, list):

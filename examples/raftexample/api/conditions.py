@@ -1,7 +1,7 @@
-"""Conditions: what `If-Match` and `If-None-Match` demand of a key (RFC 9110, section 13).
+"""The `If-Match` and `If-None-Match` conditions on a key (RFC 9110, section 13).
 
-The entity tag of a key is its revision in quotes. Beyond the RFC, the quotes may be missing, and `"0"` stands for a key
-that is absent.
+The entity tag of a key is its revision in quotes. As extensions to the RFC, the quotes are optional, and `"0"` stands
+for a key that is absent.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ _REVISION: Final = re.compile(r"[0-9]{1,19}")
 
 
 class Tags(NamedTuple):
-    """The value of a header: `*`, or the revisions among its tags, in their order."""
+    """A parsed condition header: `*`, or the revisions that its tags name, in order."""
 
     is_any: bool
     revisions: tuple[int, ...] = ()
 
     def match(self, revision: int) -> bool:
-        """Return whether a key with `revision`, 0 if it is absent, is one of them."""
+        """Return whether the tags match a key at `revision` (0 for an absent key)."""
         return revision > 0 if self.is_any else revision in self.revisions
 
 
@@ -38,12 +38,12 @@ class Conditions(NamedTuple):
     unwanted: Tags | None
 
     def hold(self, revision: int) -> bool:
-        """Return whether they hold for a key with `revision`, 0 if it is absent."""
+        """Return whether both conditions hold for a key at `revision` (0 for an absent key)."""
         is_wanted = self.wanted is None or self.wanted.match(revision)
         return is_wanted and not (self.unwanted is not None and self.unwanted.match(revision))
 
     def items(self, key: bytes) -> list[bytes] | None:
-        """Return them as conditions of a command; None if that takes knowing the present revision of `key`."""
+        """Encode the conditions for a store command. Return None if that needs the current revision of `key`."""
         items = []
         if self.wanted is not None:
             if self.wanted.is_any:
@@ -66,12 +66,12 @@ _NONE: Final = Conditions(None, None)
 
 
 def has_conditions(headers: Mapping[str, str]) -> bool:
-    """Return whether a request has any."""
+    """Return whether the request has an `If-Match` or `If-None-Match` header."""
     return "If-Match" in headers or "If-None-Match" in headers
 
 
 def conditions_in(headers: Mapping[str, str], *, is_write: bool) -> Conditions:
-    """Return the conditions of a request. Raises ProblemError if a write has one that cannot be read."""
+    """Parse a request's conditions. Raises ProblemError if a write has a malformed condition."""
     if not has_conditions(headers):
         return _NONE
     return Conditions(_tags(headers, "If-Match", is_write), _tags(headers, "If-None-Match", is_write))
@@ -83,12 +83,12 @@ def at_revision(key: bytes, revision: int) -> bytes:
 
 
 def never(key: bytes) -> bytes:
-    """Return a condition that does not hold: no key that exists has revision 0."""
+    """Return a condition that always fails: no existing key has revision 0."""
     return kv.if_revision(key, 0)
 
 
 def _tags(headers: Mapping[str, str], name: str, is_write: bool) -> Tags | None:
-    """Return the tags in all lines of a header. A weak one, as a proxy that compresses makes it, is no If-Match."""
+    """Parse all lines of header `name`. If-Match ignores weak tags, which compressing proxies produce."""
     if name not in headers:
         return None
     text = ",".join(value for one, value in headers.items() if one.lower() == name.lower())

@@ -27,15 +27,15 @@ from .answers import TEXT_HEADERS, ProblemError
 from .asked import Asked
 
 MAX_EXPORTS: Final = 4
-"""Each one keeps the values that are overwritten while it lasts."""
+"""Maximum concurrent exports. Each holds on to the values that are overwritten while it runs."""
 
 _PIECE_BYTES: Final = 64 << 10
 _WRITE_SECONDS: Final = 30.0
-"""The time for a client to take a piece."""
+"""Timeout for a client to accept one chunk."""
 
 
 class Exports:
-    """The exports of one node."""
+    """Serves this node's export requests."""
 
     def __init__(self, group: Group, store: Store) -> None:
         self._group = group

@@ -21,7 +21,7 @@ def member_in(asked: Asked) -> int | None:
 
 
 def refuse_join(asked: Asked) -> None:
-    """Refuse `POST /ID` on a node without `--go-compat`, and say how to add a member there."""
+    """Reject `POST /ID` on a node without `--go-compat`, with a hint on how to add a member."""
     if asked.method == "POST" and (id := member_in(asked)) is not None and 0 < id < 2**63:
         raise not_allowed(
             METHODS,
@@ -31,6 +31,6 @@ def refuse_join(asked: Asked) -> None:
 
 
 def take_query_into_key(asked: Asked) -> None:
-    """Let the query be a part of the key, unless it has a parameter of this store."""
+    """Treat the query as part of the key, unless it has a parameter that this store knows."""
     if not any(asked.raw(name) is not None for name in PARAMETERS):
         asked.join_query_to_path()

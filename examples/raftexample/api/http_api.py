@@ -1,7 +1,7 @@
-"""HttpApi: answers clients of the store. docs/raftexample.md has the requests.
+"""HttpApi: routes client requests. docs/raftexample.md describes them.
 
 /key            a key: the path, percent-decoded, without its first slash; `%2D/...` for keys that begin with `-/`
-/-/...          everything else, by the table below
+/-/...          everything else, as in the table below
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ _PARAMETERS: Final[Mapping[str, tuple[str, ...]]] = {
     "revision": ("to", "forward"),
     "status": (),
 }
-"""The parameters of each path below `/-/`. Paths that are not named here take any."""
+"""Allowed query parameters for each path under `/-/`. Unlisted paths accept any."""
 
 Handler = Callable[[Asked], Awaitable[web.StreamResponse]]
 
 
 class HttpApi:
-    """Answers clients, from one member of the group that keeps the store."""
+    """Serves client requests on one member of the store's Raft group."""
 
     def __init__(
         self,
@@ -60,11 +60,11 @@ class HttpApi:
         access: Access,
         more: Mapping[str, Mapping[str, Handler]],
     ) -> None:
-        """Serve below `/-/` also `more` handlers, until the very end."""
+        """Set up the routes. `more` adds handlers under `/-/` that keep serving during shutdown."""
         self.watches = Watches(group, store, max_watches)
         self.uploads = Uploads()
         self.note_caller: Callable[[object], None] = lambda _: None
-        """Is given the connection of a request in `handle` whose caller has shown who it is."""
+        """Called by `handle` with the connection of each authenticated request."""
         self._host = host
         self._group = group
         self._store = store
@@ -100,11 +100,11 @@ class HttpApi:
         self.watches.close()
 
     def give_up_uploads(self) -> None:
-        """Answer those whose body still arrives."""
+        """Fail the requests whose body is still arriving."""
         self.uploads.close()
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
-        """Answer a request, whatever happens."""
+        """Handle a request, turning expected errors into error responses."""
         target = ""
         try:
             asked = Asked(request, self.uploads)
@@ -122,30 +122,32 @@ class HttpApi:
             return _answer_error(error, target)
 
     def begin(self, method: str, path: str, headers: Mapping[str, str], body: bytes, answer: Answer) -> bool:
-        """Begin to answer a GET or a PUT of a single key, whose path has no query, without a task; `answer` is called
-        later. Return False if nothing was done here: `handle` then refuses the request, or forwards it.
+        """Start a single-key GET or PUT with no query, without creating a task; `answer` is called later.
+
+        Return False if nothing was started: `handle` must then reject or forward the request.
         """
         if self._is_closing:
             return False
         try:
             self._access.check(headers, needed_role(method, path, False))
             self._keys.begin(method, path, headers, body, answer)
-        except Exception:  # `handle` meets the same error, and answers or reports it
+        except Exception:  # `handle` will hit the same error and report it
             return False
         return True
 
     def admit(
         self, connection: object, path: str, headers: Mapping[str, str], length: int, hand_over: Callable[[], None]
     ) -> bool:
-        """Let `connection` gather the body of a PUT for `begin`, as `Uploads.admit`. Return False if it is one for
-        `handle`, which refuses a request without waiting for its body, or forwards it.
+        """Let `connection` buffer a PUT body for `begin`, as in `Uploads.admit`.
+
+        Return False if the request must go to `handle`, which rejects it without awaiting the body, or forwards it.
         """
         if self._is_closing or self._group.leader != self._host.node:
             return False
         try:
             self._access.check(headers, needed_role("PUT", path, False))
             key_of_put(path, headers, length)
-        except Exception:  # as in `begin`
+        except Exception:  # `handle` will hit the same error and report it
             return False
         return self.uploads.admit(connection, hand_over)
 
@@ -190,12 +192,12 @@ class HttpApi:
         return answer_json(describe(self._host, self._group, self._store, self._members, self.watches))
 
     async def _snapshot(self, _: Asked) -> web.Response:
-        """Bring the state to the disk of this node."""
+        """Save a snapshot of the state to this node's disk."""
         return answer_json({"index": await self._group.snapshot(seconds=30.0)})
 
 
 def _answer_error(error: Exception, target: str) -> web.Response:
-    """Return the answer that says `error`. A variable for it in the frame that caught it would make a cycle."""
+    """Return the response for `error`. A local variable in the catching frame would form a reference cycle."""
     problem = problem_of(error)
     if isinstance(error, NotLeaderError) and error.client_address:
         problem.status = HTTPStatus.TEMPORARY_REDIRECT

@@ -1,8 +1,8 @@
-"""Keys: reads and writes of one key, pages of keys, transactions, and sessions of clients.
+"""Handlers for single-key reads and writes, pages of keys, transactions and client sessions.
 
-Conditions are those of HTTP: the ETag of a key is its revision, `If-Match` and `If-None-Match` compare it. A write
-that has an `Idempotency-Key: SESSION-NUMBER` is applied once, however often it is sent; another one under the same
-number is refused.
+Conditions follow HTTP: a key's ETag is its revision, which `If-Match` and `If-None-Match` compare. A write with an
+`Idempotency-Key: SESSION-NUMBER` is applied once, however often it is sent; a different write with the same number is
+rejected.
 """
 
 from __future__ import annotations
@@ -44,30 +44,30 @@ logger = logging.getLogger(__name__)
 
 METHODS: Final = "GET, HEAD, PUT, DELETE"
 PARAMETERS: Final = ("consistency", "max_age", "forward")
-"""Those of a single key."""
+"""Query parameters allowed in a single-key request."""
 MAX_PAGE_KEYS: Final = 1000
 MAX_PAGE_BYTES: Final = 1 << 20
-"""A page ends with the key that reaches it."""
+"""Soft size limit of a page: the key that reaches it is the last."""
 KEPT_REPLIES: Final = 64
-"""The latest requests of a client whose replies are kept: that many may be under way at a time."""
+"""Replies kept per client session, which is also the limit on its requests in flight."""
 
 _ATTEMPTS: Final = 20
-"""Of a write whose conditions are checked here, while others write the same key."""
+"""Maximum attempts for a write whose conditions are checked locally, when other writes race with it."""
 _SHOWN_BYTES: Final = 60
-"""Of a key, in an error."""
+"""Maximum bytes of a key shown in an error message."""
 
 Answer = Callable[[KeyAnswer | web.Response], None]
 
 
 class KeysApi:
-    """Reads and writes of one member of the group that keeps the store."""
+    """Serves reads and writes on one member of the store's Raft group."""
 
     def __init__(self, group: Group, store: kv.Store) -> None:
         self._group = group
         self._store = store
 
     async def one(self, asked: Asked) -> web.Response:
-        """Answer a request for a single key: the path."""
+        """Handle a request for the single key that the path names."""
         key = _key_in(asked.path)
         headers = asked.request.headers
         asked.check_parameters(*PARAMETERS)
@@ -89,7 +89,7 @@ class KeysApi:
         return KeyAnswer(await write(asked, key, conditions, change)).response()
 
     async def _compare_and_write(self, asked: Asked, key: bytes, conditions: Conditions, change: bytes) -> int:
-        """Check the conditions here, and write if the key is still the same then; otherwise check again."""
+        """Check the conditions locally, then write only if the key is unchanged; retry if it changed."""
         for _ in range(_ATTEMPTS):
             revision = self._revision_of(key)
             if not conditions.hold(revision):
@@ -102,7 +102,7 @@ class KeysApi:
         raise NotServedError("the key changes more quickly than its tags can be compared", may_still_happen=False)
 
     async def _compare_and_write_once(self, asked: Asked, key: bytes, conditions: Conditions, change: bytes) -> int:
-        """Write with an Idempotency-Key. Its first attempt may have chosen another of the tags: the reply says so."""
+        """Write conditionally with an Idempotency-Key. The reply shows if an earlier attempt chose another tag."""
         if conditions.wanted is None or conditions.wanted.is_any:
             raise bad_request("with an Idempotency-Key, If-None-Match takes only *: name the revision in If-Match")
         items = {one: at_revision(key, one) for one in conditions.wanted.revisions if conditions.hold(one)}
@@ -117,9 +117,9 @@ class KeysApi:
         return found.revision if found is not None else 0
 
     def begin(self, method: str, path: str, headers: Mapping[str, str], body: bytes, answer: Answer) -> None:
-        """Begin a GET or a PUT of a single key, without a task; `answer` is called with the response, once and later.
+        """Start a single-key GET or PUT without creating a task. `answer` is called once, later, with the response.
 
-        Raises if it is refused, or is one for `one`: then nothing was done, and nothing is answered.
+        Raises if the request is invalid or must go through `one`; nothing is then done or answered.
         """
         if method == "GET":
             answer_read = partial(self._answer_read, _key_in(path), headers, answer)
@@ -140,7 +140,7 @@ class KeysApi:
     ) -> None:
         """Answer a GET whose read is done. Never raises: the caller is the event loop."""
         try:
-            failure = reader.exception()  # If it were raised here, it would be in a cycle with this frame.
+            failure = reader.exception()  # Raising it here would form a reference cycle with this frame.
             response = _problem(failure) if isinstance(failure, Exception) else self._found(key, headers)
         except Exception as error:
             response = _problem(error)
@@ -161,7 +161,7 @@ class KeysApi:
         return KeyAnswer(found.revision, found.value)
 
     async def _write(self, asked: Asked, command: bytes) -> int:
-        """Have a command applied; return the revision of the store. Raises ProblemError if it has changed nothing."""
+        """Propose a command and return the store's revision. Raises ProblemError if it changed nothing."""
         data = await self._propose(asked, command)
         return _revision(data, command, "Idempotency-Key" in asked.request.headers)
 
@@ -172,7 +172,7 @@ class KeysApi:
     # -- several keys
 
     async def page(self, asked: Asked) -> web.Response:
-        """Answer with the next keys in order."""
+        """Return the next page of keys, in key order."""
         count = asked.number("limit", MAX_PAGE_KEYS)
         if not count or count > MAX_PAGE_KEYS:
             raise bad_request(f"limit is a number from 1 to {MAX_PAGE_KEYS}")
@@ -188,7 +188,7 @@ class KeysApi:
         return answer_json({"revision": page.revision, "keys": keys, "after": last})
 
     async def transaction(self, asked: Asked) -> web.Response:
-        """Carry out several writes, or none."""
+        """Apply several writes atomically."""
         if any(name in asked.request.headers for name in ("If-Match", "If-None-Match")):
             raise bad_request("the conditions of a transaction stand in its body")
         _check_whole(asked.request.headers)
@@ -201,7 +201,7 @@ class KeysApi:
             raise
 
     async def raise_format(self, asked: Asked) -> web.Response:
-        """Lift the store to a newer format, for ever, if all members can read it."""
+        """Upgrade the store irreversibly to a newer format, if all members support it."""
         to = asked.number("to")
         if to is None or not self._store.format <= to <= kv.NEWEST_FORMAT:
             raise bad_request(f"expected to=N, a format from {self._store.format} to {kv.NEWEST_FORMAT}")
@@ -225,12 +225,12 @@ class KeysApi:
         return answer_json({"revision": await self._write(asked, kv.advance_revision(to))})
 
     async def register(self, _: Asked) -> web.Response:
-        """Begin a session of a client."""
+        """Register a client session."""
         return answer_json({"session": await self._group.register_client()}, HTTPStatus.CREATED)
 
 
 class _Write:
-    """Takes the outcome of a write, and answers; see `pyraft.host.machine.Waiter`."""
+    """Receives a write's outcome and sends the response. Implements `pyraft.host.machine.Waiter`."""
 
     __slots__ = ("_answer", "_command", "_is_done", "_is_numbered")
 
@@ -247,7 +247,7 @@ class _Write:
         self._is_done = True
         try:
             revision = _revision(result, self._command, self._is_numbered)
-        except Exception as error:  # the caller is the host
+        except Exception as error:  # must not propagate into the host
             self._answer(_problem(error))
         else:
             self._answer(KeyAnswer(revision))
@@ -258,7 +258,7 @@ class _Write:
 
 
 def _problem(error: Exception) -> web.Response:
-    """Return the answer that says `error`. An unexpected one is logged, and its request fails alone, as in aiohttp."""
+    """Return the response for `error`. As in aiohttp, an unexpected error is logged and fails only its request."""
     try:
         return answer_problem(problem_of(error))
     except Exception:
@@ -267,7 +267,7 @@ def _problem(error: Exception) -> web.Response:
 
 
 def key_of_put(path: str, headers: Mapping[str, str], length: int) -> bytes:
-    """Return the key of a PUT with a body of `length` bytes. Raises ProblemError if it is refused whatever they are."""
+    """Return the key of a PUT with a `length`-byte body. Raises ProblemError if no such body would be accepted."""
     key = _key_in(path)
     _check_whole(headers)
     if length > MAX_VALUE_BYTES:
@@ -285,9 +285,9 @@ def _key_in(path: str) -> bytes:
 
 
 def _revision(data: bytes, command: bytes, is_numbered: bool) -> int:
-    """Return the revision in the store's reply to `command`. Raises ProblemError if it has changed nothing.
+    """Return the revision in the store's reply to `command`. Raises ProblemError if the command changed nothing.
 
-    Only if the client has numbered the request can the reply be that to another command.
+    The reply can belong to a different command only if the request has an Idempotency-Key (`is_numbered`).
     """
     if is_numbered and not kv.is_reply_to(data, command):
         reason = "this Idempotency-Key belongs to another write, and this one has no effect: count further"
@@ -304,7 +304,7 @@ def _revision(data: bytes, command: bytes, is_numbered: bool) -> int:
 
 
 def _client_number(headers: Mapping[str, str]) -> ClientNumber | None:
-    """Return the session and the number of the request that its client has given it."""
+    """Parse `Idempotency-Key` into a session and request number; None if the header is absent."""
     text = headers.get("Idempotency-Key")
     if text is None:
         return None
@@ -316,7 +316,7 @@ def _client_number(headers: Mapping[str, str]) -> ClientNumber | None:
 
 
 def _condition_failed(place: int, key: bytes, revision: int) -> ProblemError:
-    """Return the error for a condition on `key`, which was last written at `revision`, 0 if it is absent."""
+    """Return the error for failed condition number `place`. `key` was last written at `revision` (0 if absent)."""
     name = key[:_SHOWN_BYTES].decode(errors="backslashreplace")
     now = f"was last written at revision {revision}" if revision else "does not exist"
     reason = f"nothing was changed: {name!a} {now} (condition {place})"
@@ -324,6 +324,6 @@ def _condition_failed(place: int, key: bytes, revision: int) -> ProblemError:
 
 
 def _check_whole(headers: Mapping[str, str]) -> None:
-    """Refuse a part of a body, which would be taken for all of it (RFC 9110, section 14.5). Raises ProblemError."""
+    """Raise ProblemError for a partial body, which would be stored as the whole value (RFC 9110, section 14.5)."""
     if "Content-Range" in headers:
         raise bad_request("a value is written as a whole: send all of it, without Content-Range")

@@ -1,4 +1,4 @@
-"""Members: who they are, how they change, who leads."""
+"""Handlers that list members, change membership and transfer leadership."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .changes import Change, change_in, member_in
 logger = logging.getLogger("raftexample")
 
 _CHANGE_SECONDS: Final = 5.0
-"""The time to wait for a membership change; it goes on afterwards."""
+"""How long a request waits for a membership change. The change continues after the timeout."""
 
 
 class MembersApi:
@@ -35,7 +35,7 @@ class MembersApi:
         return answer_json({"leader": self._group.leader, "version": members.version, "members": self.all()})
 
     async def add(self, asked: Asked) -> web.Response:
-        """Let one member join, or give it another role."""
+        """Add one member, or change its role."""
         return await self._change(asked, member_in(await asked.body(MAX_KEY_BYTES)))
 
     async def change(self, asked: Asked) -> web.Response:
@@ -43,31 +43,31 @@ class MembersApi:
         return await self._change(asked, change_in(await asked.body(MAX_KEY_BYTES)))
 
     async def remove(self, asked: Asked, id: int) -> web.Response:
-        """Remove a member for ever."""
+        """Remove a member permanently."""
         return await self._change(asked, Change(remove=[id]))
 
     async def go_join(self, asked: Asked, id: int) -> web.Response:
-        """Let a member join that is perhaps started later, as the Go app's users do it."""
+        """Add a member without waiting, since users of the Go raftexample may start it later."""
         url = (await asked.body(MAX_KEY_BYTES)).decode(errors="replace").strip()
         await self._change(asked, Change(add={id: url}), wait=False)
         return web.Response(status=HTTPStatus.NO_CONTENT)
 
     async def transfer(self, asked: Asked) -> web.Response:
-        """Let another voter lead: the one in `to`, or the one that has most of the log."""
+        """Transfer leadership to the voter in `to`, or by default to the most up-to-date voter."""
         to = asked.number("to", 0) or 0
         if not to:
-            await self._group.read(forward=False)  # names the leader, which alone knows who that is
+            await self._group.read(forward=False)  # redirects to the leader, which alone knows the best target
         logger.info(
             "%s at %s asks that %s leads", asked.caller, asked.request.remote, f"node {to}" if to else "another node"
         )
         return answer_json({"leader": await self._group.transfer(to)})
 
     def all(self) -> list[dict[str, object]]:
-        """Return the members, as answers have them."""
+        """Return the members in the form used in JSON responses."""
         return describe_members(self._host, self._group)
 
     async def _change(self, asked: Asked, change: Change, *, wait: bool = True) -> web.Response:
-        """Change the members, and answer once that is done, or in the log if the client does not want to wait."""
+        """Change the membership. Respond when the change is complete or, without `wait`, once it is in the log."""
         self._check_addresses({**change.add, **change.learners})
         wait, force = asked.flag("wait", wait), asked.flag("force", False)
         version = change.version if change.version is not None else asked.number("version")
@@ -85,7 +85,7 @@ class MembersApi:
         return web.Response(status=HTTPStatus.NO_CONTENT if wait else HTTPStatus.ACCEPTED)
 
     def _check_addresses(self, urls: Mapping[int, str]) -> None:
-        """Raise ChangeRefusedError if a member is said to be where it is not: it says itself where it is."""
+        """Raise ChangeRefusedError if `urls` gives a member a different address: members announce their own."""
         members = self._group.members
         for id, url in urls.items():
             now = self._host.addresses_of(id).address
@@ -103,7 +103,7 @@ def url_of(address: str) -> str:
 
 
 def _normalized(url: str) -> str:
-    """Return a URL as an address in its one spelling. Raises ChangeRefusedError."""
+    """Convert a URL to a canonical address. Raises ChangeRefusedError."""
     try:
         return normalize_address(url)
     except ValueError as error:

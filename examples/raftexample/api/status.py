@@ -1,4 +1,4 @@
-"""Status: all that a node knows of itself, without any key or value."""
+"""Builds a node's status report, which contains no keys or values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions, as clients describe them in JSON, and what any command of a client has to keep to."""
+"""Parses JSON transactions, and validates the commands that clients send."""
 
 from __future__ import annotations
 
@@ -74,8 +74,9 @@ def _objects(said: object) -> list[dict[str, object]]:
 
 
 def check_command(data: bytes) -> None:
-    """Raise ValueError for a command that a client may not send by itself: what this API would not make of a request.
-    Nobody could read or delete an empty key, or find in the history what a command of an old format has changed.
+    """Raise ValueError for a raw client command that the HTTP API would never produce.
+
+    An empty key could not be read or deleted, and changes by an old-format command would be missing from the history.
     """
     single = decode_put(data)
     if single is None:

@@ -1,13 +1,13 @@
-"""Watches: streams of what changes, one line of JSON for each revision.
+"""Watches: change streams with one JSON line per revision.
 
     {"revision": 17, "changes": [{"key": "a", "value": "1"}, {"key": "b", "deleted": true}]}
 
-A line is complete, and tells all that the revision has changed below the prefix. So whoever has read a line goes on
-from the revision after it, on any node. A line without changes comes now and then: nothing was missed up to there.
+A line holds all of its revision's changes under the prefix, so a client can resume from the next revision on any node.
+An occasional line without changes confirms that nothing was missed up to its revision.
 
 Each watch reads the history of the store at its own pace. If the history drops changes that a watch has not read, the
-watch keeps those below its prefix, so writes to other keys do not end it. One that falls too far behind with its own
-keys, whose client does not read, or whose node has lost the cluster, is ended.
+watch keeps those below its prefix, so writes to other keys do not end it. A watch ends if it falls too far behind on
+its own keys, its client stops reading, or its node loses the cluster.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ from .answers import TEXT_HEADERS, ProblemError, bad_request, problem_of
 from .asked import Asked
 
 MAX_CHANGES: Final = 500
-"""Changes that are sent at once."""
+"""Maximum changes sent in one batch."""
 
 MAX_CHANGE_BYTES: Final = 256 << 10
-"""Bytes of keys and values that are sent at once, and more only to complete a revision."""
+"""Maximum bytes of keys and values per batch, exceeded only to complete a revision."""
 
 _UNBUFFERED: Final = {"X-Accel-Buffering": "no"}
-"""Without it, nginx holds the lines back until its buffer is full."""
+"""Header that stops nginx from holding lines back until its buffer is full."""
 
 _QUIET_SECONDS: Final = 5.0
-"""After so long without a line the cluster is asked whether there is anything new, and a line without changes sent."""
+"""After this much silence, a watch does a linearizable read and sends a line without changes."""
 _WRITE_SECONDS: Final = 10.0
-"""The time for a client to take what it is sent."""
+"""Timeout for a client to accept one write."""
 _PAUSE_SECONDS: Final = 0.01
-"""Between two lots of lines: under many small changes, a watch must not cost as much as the writes."""
+"""Pause between batches, so that under many small changes a watch costs less than the writes."""
 
 
 class Watches:
@@ -72,7 +72,7 @@ class Watches:
         return self._count
 
     def wake(self) -> None:
-        """Have all watches look again."""
+        """Wake all watches to check for new changes."""
         if self._count:
             self._changed.set()
             self._changed = asyncio.Event()
@@ -111,7 +111,7 @@ class Watches:
             self._count -= 1
 
     async def _stream(self, request: web.Request, watch: _Watch) -> None:
-        """Send lines until the client is gone, or cannot be served any more; the last line says why."""
+        """Stream lines until the client leaves or the watch fails; on failure the last line holds the error."""
         self._streaming.add(watch)
         try:
             try:
@@ -121,16 +121,16 @@ class Watches:
                 await watch.send_position()
             except (HostError, HistoryLostError) as error:
                 await watch.send(problem_of(error).answer)
-        except (OSError, TimeoutError):  # it left, or does not read
+        except (OSError, TimeoutError):  # the client left, or stopped reading
             if request.transport is not None:
                 abort(request.transport)
         finally:
             self._streaming.remove(watch)
 
     async def _follow(self, watch: _Watch) -> None:
-        """Send what there is, until the watch has all that it wants.
+        """Send changes until the watch has passed its last requested revision.
 
-        Raises HostError, HistoryLostError; OSError, TimeoutError if the client does not take what it is sent.
+        Raises HostError, HistoryLostError; OSError, TimeoutError if the client stops reading.
         """
         loop = asyncio.get_running_loop()
         while watch.since <= watch.until:
@@ -148,7 +148,7 @@ class Watches:
 
 
 def _first(events: Sequence[Event], until: int) -> Sequence[Event]:
-    """Return the first of `events`, up to the revision `until`, and no more revisions after MAX_CHANGE_BYTES."""
+    """Return the leading `events` up to revision `until`, starting no new revision after MAX_CHANGE_BYTES."""
     size = last = 0
     for place, (revision, key, value) in enumerate(events):
         if revision > until or (size >= MAX_CHANGE_BYTES and revision != last):
@@ -166,7 +166,7 @@ async def _wait(changed: asyncio.Event) -> None:
 
 
 class _Watch:
-    """One client, and how far it has got."""
+    """One client's watch and its position in the history."""
 
     def __init__(
         self,
@@ -177,20 +177,20 @@ class _Watch:
         note_answer: Callable[[int], None],
     ) -> None:
         self.since = since
-        """The next revision to be shown."""
+        """The next revision to send."""
         self.until = until if until is not None else sys.maxsize
-        """The last one that is wanted."""
+        """The last revision that the client requested."""
         self.sent_at = 0.0
         self.response = response
         self._kept: list[Event] = []
-        """Changes below the prefix that the history has dropped: all from `since` to before `_unread`."""
+        """Changes under the prefix that the history has dropped, for revisions `since` to `_unread` - 1."""
         self._unread = since
         """The next revision to be read from the history."""
         self._prefix = prefix
         self._note_answer = note_answer
 
     def keep(self, forgotten: Sequence[Event]) -> None:
-        """Keep the unread changes below the prefix, of those that the history drops; as many as the history keeps."""
+        """Save the unread changes under the prefix that the history is dropping, up to the history's own limits."""
         if not forgotten[0][0] <= self._unread <= forgotten[-1][0]:
             return
         unread = forgotten[bisect_left(forgotten, (self._unread,)) :]
@@ -218,7 +218,7 @@ class _Watch:
         return True
 
     async def send_position(self) -> None:
-        """Say that all is shown up to here."""
+        """Send a line without changes, to report the watch's position."""
         await self.send({"revision": self.since - 1, "changes": []})
 
     async def send(self, line: dict[str, object]) -> None:
@@ -238,7 +238,7 @@ def _encode(line: dict[str, object]) -> bytes:
 
 @lru_cache(maxsize=4)
 def _encode_revision(events: tuple[Event, ...]) -> bytes:
-    """Return the line of one revision. All watches want it at the same time, and it may have megabytes."""
+    """Encode one revision as a line. Cached, since all watches need it at once and it may be megabytes long."""
     return _encode({"revision": events[0][0], "changes": list(map(_change, events))})
 
 

@@ -1,24 +1,23 @@
-"""Faults of all kinds under load, until it is certain enough that nothing is lost.
+"""Chaos test: injects many kinds of faults under load and checks that no data is lost.
 
     raftexample chaos [--minutes 10 | --kills N] [--faults kill,partition,...] [--seed S] [--nodes 3]
 
-Real processes on loopback, clients that write and read without pause. Nodes are killed; paused, so that a leader wakes
-up which has long been replaced; moved to other ports; stopped by a full disk, and held up by a slow one. Links between
-them are cut and slow. Members join, leave, and are replaced, several at once. Snapshots are cut in the middle. All of
-that goes on at the same time.
+Nodes are real processes on loopback, and clients read and write continuously. Nodes are killed, paused (so a deposed
+leader wakes up), moved to other ports, and given full or slow disks. Links are cut or slowed. Members join, leave and
+are replaced, several at once. Snapshot transfers are interrupted. All these faults overlap.
 
-Checked: every write that was acknowledged is there; reads are linearizable; adds that are sent again count once;
-watches miss nothing; the cluster serves soon after each fault; no node ends by itself, and all nodes end equal. Exits 1
-with the evidence otherwise, and leaves the directories and logs of the nodes.
+The run checks that acknowledged writes survive, reads are linearizable, retried adds count once, watches miss nothing,
+the cluster serves soon after each fault, no node exits by itself, and all nodes end in the same state. On failure it
+prints the evidence, keeps the nodes' directories and logs, and exits 1.
 
-    scene        what all faults share: cluster, network, who is being worked on
-    processes    faults of processes and disks
+    scene        state shared by all faults: cluster, network, reserved nodes
+    processes    process and disk faults
     disks        slow disks
     links        the network between the nodes; partitions: its faults
-    membership   changes of the members
-    snapshots    snapshots that are cut
-    judge        the cluster has to serve whenever it can
-    rivals       clients that fight over keys, and the judgement of what they saw
+    membership   membership changes
+    snapshots    interrupted snapshot transfers
+    judge        checks that the cluster serves whenever it has a quorum
+    rivals       clients that contend for keys, and the check of their history
     template     starts nodes quickly
-    timeline     the picture of the run
+    timeline     a chart of the run
 """

@@ -1,7 +1,7 @@
-"""Disks: how the disk of each node behaves, by a library that stands between a process and its system.
+"""Injects disk faults through a preloaded library that intercepts a node's system calls.
 
-`faulty_disk.c` is compiled when a run begins, and loaded by every node. It looks at a file for each, which says what is
-to happen. Without a C compiler, and elsewhere than on Linux, disks are as they are.
+`faulty_disk.c` is compiled at the start of a run and loaded by every node. A trigger file per node selects the fault.
+Disk faults need Linux and a C compiler; otherwise none are injected.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ class Disks:
     def __init__(self, directory: Path) -> None:
         library = directory / "faulty_disk.so"
         self.environment = {"LD_PRELOAD": str(library)} if compile_library(library) else {}
-        """The variables of a process that loads the library, and of those that come from it."""
+        """Environment variables that preload the library into a process and its children; empty if unavailable."""
         self._directory = directory
         self._generation = 0
 
     def environment_of(self, node: str) -> Mapping[str, str]:
-        """Return the variables that a node needs besides, by the name of its directory."""
+        """Return the extra environment variables for the node whose directory is named `node`."""
         if not self.environment:
             return {}
         return {"FAULTY_DIRECTORY": str(self._directory / node), "FAULTY_TRIGGER": str(self._trigger(node))}
 
     @contextmanager
     def slow(self, node: str, milliseconds: int) -> Iterator[None]:
-        """Let each sync of a node take so much longer, for the time of a `with` block."""
+        """Delay each fsync of a node by `milliseconds` during a `with` block."""
         self._generation += 1
         trigger = self._trigger(node)
         complete = trigger.with_suffix(".new")

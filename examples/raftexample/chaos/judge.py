@@ -1,7 +1,7 @@
-"""Judge: looks at the cluster all the time, and demands that it serves whenever it can.
+"""Availability checker: polls the cluster and requires it to serve whenever it can.
 
-It can serve if some node that runs reaches a quorum. From the moment at which a fault begins or ends, a write has to be
-acknowledged within a limit, unless the next fault comes before that. All that is seen goes to the `Timeline`.
+The cluster can serve if some running node reaches a quorum. After a fault begins or ends, a write must be acknowledged
+within a time limit, unless another fault comes first. Observations go to the `Timeline`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _ANSWER_SECONDS: Final = 1.0
 
 
 class Judge:
-    """Watches a cluster. `recoveries`: how often it could serve again, and did; `slowest`: the longest this took."""
+    """Checks availability. `recoveries` counts recoveries from outages; `slowest` is the longest, in seconds."""
 
     def __init__(self, scene: Scene, counts: Counts, timeline: Timeline, limit_seconds: float) -> None:
         self.recoveries = 0
@@ -31,14 +31,14 @@ class Judge:
         self._timeline = timeline
         self._limit = limit_seconds
         self._up: dict[int, int] = {}
-        """Nodes whose process has answered, and its number."""
+        """Maps each node id to the pid of its last process that answered."""
         self._seen: object = None
         self._since = time.monotonic()
         self._can_serve = False
         self._is_recovering = False
 
     async def watch(self) -> None:
-        """Look again and again. Raises FailedError if the cluster does not serve in time."""
+        """Check until cancelled. Raises FailedError if the cluster does not serve in time."""
         looking = asyncio.create_task(self._look_again())
         try:
             while not looking.done():
@@ -53,7 +53,7 @@ class Judge:
             await self._look()
             await asyncio.sleep(_LOOK_SECONDS)
 
-    # -- serving
+    # -- availability
 
     async def _judge(self, now: float) -> None:
         last_write = self._counts.last_write
@@ -83,7 +83,7 @@ class Judge:
         process = self._scene.cluster.nodes[id].process
         return process.pid if process is not None else 0
 
-    # -- looking
+    # -- polling
 
     async def _look(self) -> None:
         scene = self._scene
@@ -105,7 +105,7 @@ class Judge:
         self._timeline.add(self._counts.writes, {id: self._state(id, said) for id in scene.cluster.nodes}, marks)
 
     def _state(self, id: int, said: dict[int, dict[str, Any]]) -> str:
-        """Return the state of a node as the timeline has it."""
+        """Return a node's state as the timeline labels it."""
         scene = self._scene
         node = scene.cluster.nodes[id]
         if node.process is None:

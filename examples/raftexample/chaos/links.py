@@ -1,14 +1,12 @@
-"""Links: the network between the nodes of a cluster. It can be cut, slowed, and stopped in the middle of a snapshot.
+"""A proxy network between the nodes that can cut links, slow them, and stall a snapshot transfer.
 
-    node 1 ───> entrance of node 2 ───> port at which node 2 listens
+    node 1 ───> entrance (proxy port) of node 2 ───> port at which node 2 listens
 
-Each node advertises its entrance, so all that nodes say to each other comes through here. The first frame of a
-connection says who has opened it and what for (docs/contributing/wire.md). A way goes from one node to another; a
-connection has two.
+Each node advertises its entrance, so all peer traffic passes through here. A connection's first frame names the caller
+and the purpose (docs/contributing/wire.md). A "way" is one direction between two nodes; a connection has two.
 
-A way that is cut carries nothing and loses nothing: as with TCP, what was sent arrives once the way is open again, if
-both ends have waited so long. Clients are not cut off: they reach every node, also one that does not know that it is
-alone.
+A cut way holds data back without losing it: as with TCP, the data arrives once the way reopens, unless an end has given
+up. Clients are never cut off, so they also reach a node that does not yet know it is isolated.
 """
 
 from __future__ import annotations
@@ -27,17 +25,17 @@ from pyraft.host.support import HELLO_BYTES, Kind, Lane, decode_hello, split_fra
 LOOPBACK: Final = "127.0.0.1"
 
 Way = tuple[int, int]
-"""From a node to a node."""
+"""One direction of a link: (sender id, receiver id)."""
 
 _HEADER: Final = struct.Struct("!IIB")
 _MOST_WAITING: Final = 1 << 20
-"""Bytes that may wait on a way; then its sender has to."""
+"""Maximum bytes buffered in one direction before the sender is blocked."""
 _LOOK_AGAIN_SECONDS: Final = 0.02
 
 
 @dataclass(frozen=True)
 class Slowness:
-    """The delay of a way in seconds, and the bytes that it carries in a second."""
+    """A link's delay in seconds and its rate in bytes per second."""
 
     delay: float = 0.0
     rate: float = float("inf")
@@ -45,7 +43,7 @@ class Slowness:
 
 @dataclass(eq=False)
 class Trap:
-    """Stops the next snapshot for node `to` before the piece number `piece`, from 1: so it is certainly under way."""
+    """Stalls the next snapshot to node `to` before chunk `piece` (from 1), so that it is caught mid-transfer."""
 
     to: int
     piece: int
@@ -59,7 +57,7 @@ class Trap:
             self.end.abort()
 
     def release(self) -> None:
-        """Let it go on."""
+        """Let the stalled snapshot continue."""
         if self.end is not None:
             self.end.trap = None
             self.end.push()
@@ -77,7 +75,7 @@ class Links:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
-        """Break all connections, and take no more."""
+        """Abort all connections and stop accepting new ones."""
         tasks = [*self._tasks, *(accepting for _, accepting in self._entrances.values())]
         for id in list(self._entrances):
             self.close_entrance(id)
@@ -91,7 +89,7 @@ class Links:
     # -- entrances
 
     def open_entrance(self, id: int, port: int) -> int:
-        """Let others reach node `id`, which listens at `port`; return the port of its entrance. An earlier one ends."""
+        """Open a proxy port for node `id`, which listens at `port`, and return it. Closes any earlier one."""
         self.close_entrance(id)
         listening = socket.create_server((LOOPBACK, 0), backlog=128)
         listening.setblocking(False)
@@ -99,7 +97,7 @@ class Links:
         return int(listening.getsockname()[1])
 
     def close_entrance(self, id: int) -> None:
-        """Let nobody reach node `id` any more; connections that are open stay."""
+        """Stop accepting connections to node `id`; open connections remain."""
         if id in self._entrances:
             listening, accepting = self._entrances.pop(id)
             accepting.cancel()
@@ -112,7 +110,7 @@ class Links:
             await loop.connect_accepted_socket(lambda: _Caller(self, id, port), accepted)
 
     def connect(self, caller: _End, way: Way, port: int) -> None:
-        """Connect a caller to the port that it wants, once the way there is open."""
+        """Connect `caller` to `port` once the direction `way` is not cut."""
         task = asyncio.create_task(self._connect(caller, way, port))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -131,17 +129,17 @@ class Links:
     # -- faults
 
     def is_open(self, way: Way) -> bool:
-        """Return True if the way carries anything."""
+        """Return True if the direction `way` is not cut."""
         return not any(way in cut for cut in self._cuts)
 
     @property
     def closed_ways(self) -> frozenset[Way]:
-        """All ways that are cut now."""
+        """All (sender, receiver) directions that are currently cut."""
         return frozenset().union(*self._cuts)
 
     @contextmanager
     def cut(self, ways: Collection[Way]) -> Iterator[None]:
-        """Let these ways carry nothing for the time of a `with` block."""
+        """Block traffic in the directions `ways` during a `with` block."""
         cut = frozenset(ways)
         self._cuts.append(cut)
         try:
@@ -153,7 +151,7 @@ class Links:
 
     @contextmanager
     def slow(self, ways: Collection[Way], slowness: Slowness) -> Iterator[None]:
-        """Let these ways be slow for the time of a `with` block."""
+        """Slow traffic in the directions `ways` during a `with` block."""
         slow = frozenset(ways), slowness
         self._slow.append(slow)
         try:
@@ -163,7 +161,7 @@ class Links:
 
     @contextmanager
     def trap(self, to: int, piece: int) -> Iterator[Trap]:
-        """Stop the next snapshot for node `to`, until the end of a `with` block."""
+        """Stall the next snapshot to node `to` until the `with` block ends."""
         trap = Trap(to, piece)
         self.traps.append(trap)
         try:
@@ -173,7 +171,7 @@ class Links:
             trap.release()
 
     def slowness(self, way: Way) -> Slowness:
-        """Return how slow a way is now."""
+        """Return the current delay and rate of the direction `way`."""
         return next((slowness for ways, slowness in self._slow if way in ways), _FAST)
 
 
@@ -181,7 +179,7 @@ _FAST: Final = Slowness()
 
 
 class _End(asyncio.Protocol):
-    """One end of a connection. What comes in here waits until the network lets it leave at the other end."""
+    """One end of a proxied connection. Incoming data is queued until it may be forwarded to the other end."""
 
     transport: asyncio.Transport
 
@@ -191,32 +189,32 @@ class _End(asyncio.Protocol):
         self._other: _End | None = None
         self._way: Way = (0, 0)
         self._waiting: deque[tuple[float, bytes]] = deque()
-        """The moment at which each may leave, and the bytes."""
+        """Queued chunks as (earliest forwarding time, data)."""
         self._size = 0
         self._last = 0.0
         self._pieces: _Pieces | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_ended = False
         self._is_full = False
-        """The node at this end does not read as fast as the other one writes."""
+        """True while this end's write buffer is full, because its node reads too slowly."""
 
     def join(self, other: _End, way: Way) -> None:
-        """Let out at `other` what comes in here."""
+        """Start forwarding this end's incoming data to `other`."""
         self._other = other
         self._way = way
         self.push()
 
     def look_for_pieces(self) -> None:
-        """Know that this connection carries a snapshot."""
+        """Mark this connection as carrying a snapshot, and count its chunks."""
         self._pieces = _Pieces()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's are none by their class
+        """Store the transport and register this end."""
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._links.ends.add(self)
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Queue `data` with the link's delay, and check the snapshot traps."""
         slowness = self._links.slowness(self._way)
         self._last = max(self._last, asyncio.get_running_loop().time() + slowness.delay) + len(data) / slowness.rate
         self._waiting.append((self._last, data))
@@ -237,7 +235,7 @@ class _End(asyncio.Protocol):
                 trap.caught.set()
 
     def push(self) -> None:
-        """Let go on what may."""
+        """Forward the queued data that is due, unless the link is cut or stalled."""
         if self._other is None or self.trap is not None or not self._links.is_open(self._way):
             return
         way_out = self._other.transport
@@ -260,18 +258,18 @@ class _End(asyncio.Protocol):
         self.push()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """See asyncio.Protocol. The other end learns of it when what came before has got through."""
+        """Close the other end once the queued data has been forwarded."""
         self._has_ended = True
         if self._other is None:
             self._links.ends.discard(self)
         self.push()
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Stop forwarding data to this end."""
         self._is_full = True
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Resume forwarding data to this end."""
         self._is_full = False
         if self._other is not None:
             self._other.push()
@@ -284,7 +282,7 @@ class _End(asyncio.Protocol):
 
 
 class _Caller(_End):
-    """The end of the node that has opened a connection: its first frame says who it is."""
+    """The end facing the node that opened the connection. The first frame identifies that node."""
 
     def __init__(self, links: Links, called: int, port: int) -> None:
         super().__init__(links)
@@ -293,7 +291,7 @@ class _Caller(_End):
         self._first: bytearray | None = bytearray()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Identify the caller from the first frame, then queue `data`."""
         if self._first is not None:
             self._first += data
             frame = split_frame(self._first, HELLO_BYTES)
@@ -310,7 +308,7 @@ class _Caller(_End):
 
 
 class _Pieces:
-    """Counts the pieces of snapshots that have begun in a stream of frames."""
+    """Counts the snapshot chunks that have started in a stream of frames."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -319,7 +317,7 @@ class _Pieces:
         """Bytes of a frame that are still to come."""
 
     def read(self, data: bytes) -> None:
-        """Take what follows."""
+        """Consume the next bytes of the stream."""
         at = 0
         while at < len(data):
             if self._skipped:

@@ -1,4 +1,4 @@
-"""Membership changes while everything else happens: one joins, one leaves, several are replaced at once."""
+"""Membership changes during the other faults: add a node, remove one, or replace several at once."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from . import snapshots
 from .scene import FailedError, Scene
 
 WEIGHTS: Final = {"join": 30, "remove": 30, "replace": 40}
-"""Membership changes, and how often each is chosen."""
+"""Relative frequency of each kind of membership change."""
 CHANGE_SECONDS: Final = 60.0
 """The time that a membership change may take while nodes are killed."""
 
 _CUT_OFTEN: Final = 0.5
-"""The first snapshot for a node that joins is cut so often."""
+"""Probability of interrupting the first snapshot sent to a joining node."""
 _EXTRA_MEMBERS: Final = 2
-"""So many more members than at the beginning there may be."""
+"""Maximum growth of the cluster beyond its initial size."""
 
 
 class Membership:
-    """Changes the members of a cluster. `cuts_snapshots`: a node that joins may not get its first one at once."""
+    """Changes a cluster's membership. With `cuts_snapshots`, a joining node's first snapshot may be interrupted."""
 
     def __init__(self, scene: Scene, *, cuts_snapshots: bool) -> None:
         self._scene = scene
@@ -68,7 +68,7 @@ class Membership:
         scene.count(kind)
 
     async def _change(self, joining: list[int], leaving: list[int]) -> None:
-        """Ask for the change until a member says that it is done. To ask again for what is done does no harm."""
+        """Retry the change until a member confirms it. Repeating a completed change is harmless."""
         scene = self._scene
         urls = {id: scene.cluster.nodes[id].peer_url for id in joining}
         deadline = time.monotonic() + CHANGE_SECONDS

@@ -1,4 +1,4 @@
-"""Faults of the network: nodes that do not hear each other, or hear each other late."""
+"""Network faults: partitions and slow links."""
 
 from __future__ import annotations
 
@@ -9,16 +9,17 @@ from .links import Slowness, Way
 from .scene import Scene
 
 WEIGHTS: Final = {"partition": 85, "slow-link": 15}
-"""Kinds of faults, and how often each is chosen. `slow-link`: all links of a node are slow."""
+"""Relative frequency of each fault. `slow-link` slows all links of one node."""
 
 _SHAPES: Final = {"alone": 40, "groups": 20, "deaf": 15, "mute": 15, "pair": 10}
-"""Kinds of partitions: a node from all others, two groups, a node that hears nobody, a node that nobody hears, two
-nodes from each other."""
+"""Relative frequency of each partition: one node isolated, two groups, a node that cannot receive, a node that cannot
+send, one pair disconnected.
+"""
 _SLOW: Final = (Slowness(0.02), Slowness(0.1), Slowness(0.0, 200_000))
 
 
 async def disturb(scene: Scene, kind: str) -> None:
-    """Cut or slow down links for up to some seconds."""
+    """Cut or slow links for a few seconds."""
     ids = list(scene.cluster.nodes)
     chosen = scene.leader if scene.leader in ids and scene.rng.random() < 0.6 else scene.rng.choice(ids)
     others = [id for id in ids if id != chosen]
@@ -33,7 +34,7 @@ async def disturb(scene: Scene, kind: str) -> None:
 
 
 def _ways(scene: Scene, shape: str, chosen: int, others: list[int]) -> list[Way]:
-    """Return the ways that a partition of some shape cuts."""
+    """Return the (sender, receiver) directions that a partition of `shape` cuts."""
     if shape == "deaf":
         return [(other, chosen) for other in others]
     if shape == "mute":

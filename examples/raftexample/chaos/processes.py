@@ -1,4 +1,4 @@
-"""Faults of processes and their disks: killed, paused, moved to other ports; a disk that is full, or slow."""
+"""Process faults (kill, pause, move to other ports) and disk faults (full, slow)."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from ..node import EXIT_DISK
 from .scene import FailedError, Scene
 
 WEIGHTS: Final = {"kill": 78, "pause": 9, "move": 6, "full-disk": 3, "slow-disk": 4}
-"""Kinds of faults, and how often each is chosen."""
+"""Relative frequency of each fault."""
 FOUND_SECONDS: Final = 60.0
-"""The time that a node may take to be a member again after it has moved."""
+"""Timeout for a moved node to follow a leader again."""
 
 _FULL_SECONDS: Final = 5.0
 
 
 async def disturb(scene: Scene, kind: str, most: int) -> None:
-    """Do something to a node, or to as many as `most`."""
+    """Inject the fault `kind` into one node; a kill may hit up to `most` nodes."""
     size = len(scene.members)
     count = min(scene.rng.choices([1, 2, size], [75, 20, 5])[0], most) if kind == "kill" else 1
     victims = scene.choose(count)
@@ -50,7 +50,7 @@ async def restart(scene: Scene, victims: list[int], *, moves: bool = False) -> N
 
 
 async def _pause(scene: Scene, victims: list[int]) -> None:
-    """Stop nodes for longer than an election takes; they wake up believing what they believed before."""
+    """Pause nodes for longer than an election takes, so that they resume with stale state."""
     for victim in victims:
         scene.cluster.pause(victim)
         scene.count("pause", victim)
@@ -60,7 +60,7 @@ async def _pause(scene: Scene, victims: list[int]) -> None:
 
 
 async def _fill(scene: Scene, victims: list[int]) -> None:
-    """Let no file of a node grow, as if the disk were full: it has to stop, and to say why."""
+    """Simulate a full disk with a file size limit, and check that the node exits with EXIT_DISK."""
     if not sys.platform.startswith("linux"):
         return
     for victim in victims:
@@ -84,7 +84,7 @@ async def _fill(scene: Scene, victims: list[int]) -> None:
 
 
 async def _slow_down(scene: Scene, victims: list[int]) -> None:
-    """Let the disk of a node take its time."""
+    """Slow each victim's disk for a few seconds."""
     for victim in victims if scene.disks.environment else []:
         scene.count("slow-disk", victim)
         with scene.disks.slow(scene.cluster.nodes[victim].data.name, scene.rng.choice([5, 50, 200])):
