@@ -1,44 +1,44 @@
-"""The file of a recording: its format, what survives a crash, and what it costs.
+"""The recording file format, what survives a crash, and the cost of recording.
 
-A recording is a folder of segments, `node-ID-NUMBER.rec`. Each segment can be replayed alone, so the oldest ones can be
-deleted and the recording can continue for ever. The numbers increase over all lives (processes) of a node. The number
-of its first segment identifies a life.
+A recording is a directory of segments, `node-ID-NUMBER.rec`. Each segment can be replayed alone, so the oldest ones can
+be deleted and the recording can continue indefinitely. Segment numbers keep increasing across a node's restarts. A
+process run (`life`) is identified by the number of its first segment.
 
-    segment   "RAFTREC" version:1 byte, then records; the first is the Header
-    record    length, payload, checksum     payload: a Kind in one byte, and what that kind has
-    checksum  CRC-32, four bytes, little-endian, over length and payload, begun with the checksum of the record before
-              (of the first eight bytes for the first), so that records cannot be lost, doubled or exchanged unnoticed
-    numbers   varints as in protobuf, below 2^63, zigzag where they may be negative; bytes and text: length first
+    segment   "RAFTREC", a 1-byte version, then records; the first record is the Header
+    record    length, payload, checksum     payload: a 1-byte RecordKind, then the fields of that kind
+    checksum  CRC-32 of length and payload, 4 bytes, little-endian. It is seeded with the previous record's checksum
+              (at first, that of the file's first 8 bytes), so lost, duplicated or reordered records are detected
+    numbers   protobuf varints below 2^63, zigzag-encoded if they may be negative; bytes and text are length-prefixed
 
-    Header    node, life, number of the segment, of its first input, who wrote it; the Config and the CoreState
-              (`RawNode.export_state`) as names with values, so that another version can name what it lacks
-    Mark      begins each write: eight fixed bytes that are easy to find again, number of the next input, clock
-    an input  arguments; the answers that the core was given meanwhile, by Storage, random and a logger that raised,
-              each with its question; the output: a Ready in short, a value, or the error that was raised (`output`)
-    Note      text of the application, or a call that was refused for its arguments and changed nothing
-    End       why there is no more: it goes on in the next segment, was closed, or the node has failed
+    Header    node ID, process run, segment number, number of the first input, writer; the Config and the CoreState
+              (`RawNode.export_state`) as name-value pairs, so that another version can report missing fields
+    Mark      starts each write: 8 fixed bytes to resynchronize on, the number of the next input, a timestamp
+    an input  the arguments; the calls that the core made to Storage, random and a logger that raised, each with its
+              result; the output: an abbreviated Ready, a value, or the error that was raised (`output`)
+    Note      text from the application, or a call that was rejected for invalid arguments and changed nothing
+    End       why the segment ends: the recording continues in the next one, it was closed, or the node failed
 
 **What is not recorded.** Entries in a Ready are recorded as their position and a checksum, because the core creates
 them from its inputs. Snapshots of more than 4 KiB are replaced by their length and checksum, because the core does not
-read them. So a leader's proposal is written once, and so is a follower's append. If an answer of a storage thread is
-the same object as in a Ready, only its number is written. The constructor's questions to the Storage are not recorded,
-because they come before the first state. A call that never returns is not recorded either.
+read them. So a leader's proposal is written once, and so is a follower's append. If a storage thread's response is the
+same object as in a Ready, only its number is written. The constructor's Storage calls are not recorded, because they
+precede the first state. A call that never returns is not recorded either.
 
-**What survives a crash.** Records are collected in memory. One write() gives them to the operating system before
-`ready()` returns, when there are more than 64 KiB, and after 16 ticks without a Ready. There is no fsync. So after kill
--9 the recording is complete up to the last Ready, and contains the cause of everything that the node has sent. After a
-power failure, the file is cut at the first incomplete record, and this *torn tail* is reported. But if a complete
-record follows, the file was damaged, and reading it raises an error with file and offset. (If a length was damaged, the
-reader searches for a Mark, or for any record within 64 KiB.)
+**What survives a crash.** Records are buffered in memory. One write() passes them to the operating system before
+`ready()` returns, when there are more than 64 KiB, and after 16 ticks without a Ready. There is no fsync. So after
+`kill -9` the recording is complete up to the last Ready, and contains the cause of everything that the node has sent.
+After a power failure, the reader stops at the first incomplete record and reports this *torn tail*. But if a complete
+record follows, the file is corrupt, and reading it raises an error with the path and offset. (If a length is corrupt,
+the reader searches for a Mark, or for any record within 64 KiB.)
 
 **What it costs.** For each input: encoding the message once more (for a Ready: its messages and entries), one CRC-32
-(0.5 ms a MiB), and two small bytes objects. For each Ready: one write into the page cache. For each segment: one
-exported state. There is no compression and no thread. Each call of the core to its Storage takes one more Python call,
-but in normal operation there are none. benchmarks/figures.md has measurements.
+(0.5 ms per MiB), and two small bytes objects. For each Ready: one write into the page cache. For each segment: one
+exported state. There is no compression and no thread. Each Storage call by the core costs one more Python call, but in
+normal operation the core makes none. benchmarks/figures.md has measurements.
 
-**Files from strangers.** Reading raises only RecordingError, whoever wrote the file. Lengths are compared with the size
-of the file, nothing is evaluated, and no class is found by a name in the file. If a state or an input from the file
-makes the core raise an error, this is a different output.
+**Untrusted files.** Reading raises only RecordingError, whoever wrote the file. Lengths are checked against the file
+size, nothing is evaluated, and no class is looked up by a name from the file. If a state or an input from the file
+makes the core raise an error, the error counts as a differing output.
 """
 
 from __future__ import annotations
@@ -53,24 +53,24 @@ from pyraft.user_input import StrPath, as_path
 
 VERSION: Final = 3
 FIRST_VERSION: Final = 1
-"""That of release ae89cbd, which is still read (`first_format`). No release wrote 2."""
+"""The format version of release ae89cbd, which `first_format` still reads. No release wrote version 2."""
 MAGIC: Final = b"RAFTREC" + bytes((VERSION,))
 SUFFIX: Final = ".rec"
 SYNC: Final = b"\x8e\xd1\x07mark\xb5"
 
 MAX_FILE_BYTES: Final = 1 << 30
-"""A larger file is no segment of ours, and is not read."""
+"""The maximum size of a segment. A larger file is rejected without being read."""
 
 _NEAR_BYTES: Final = 64 << 10
 _SEARCH_BYTES: Final = 32 << 20
-"""Most bytes that a search for whole records after a damaged one may add up, near by."""
+"""The most bytes to checksum while searching for an intact record near a damaged one."""
 
 
 _SMALL: Final = tuple(bytes((n,)) for n in range(128))
 
 
 def varint(value: int) -> bytes:
-    """The varint of a number that is not negative."""
+    """Encode a non-negative integer as a varint."""
     if value < 128:
         return _SMALL[value]
     digits = bytearray()
@@ -105,11 +105,11 @@ class RecordKind(IntEnum):
     READY = 30
     ADVANCE = 31
     STATUS = 32
-    """Recorded only if the core asked its Storage for it."""
+    """Recorded only if the core read its Storage to compute the status."""
     END_LEASE = 33
 
     def is_input(self) -> bool:
-        """True for what happened to the node."""
+        """Return True if this kind records a call to the node, rather than metadata."""
         return self >= RecordKind.TICK
 
 
@@ -133,7 +133,7 @@ class BadValueError(RecordingError):
 
 
 class DamagedRecordingError(RecordingError):
-    """`path` is damaged at byte `offset`, or was never a recording that this version can read."""
+    """`path` is corrupt at byte `offset`, or is not a recording that this version can read."""
 
     def __init__(self, path: str, offset: int, detail: str) -> None:
         super().__init__(f"{path}: at byte {offset}: {detail}")
@@ -147,7 +147,7 @@ class DamagedRecordingError(RecordingError):
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One record: where it begins in the file, its kind, and its payload without that."""
+    """One record: its file offset, its kind, and its payload without the kind byte."""
 
     offset: int
     kind: RecordKind
@@ -156,7 +156,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Torn:
-    """A tail that was cut away: where it began, and how many bytes it had."""
+    """The file offset and size of a partly written tail that the reader discarded."""
 
     offset: int
     size_bytes: int
@@ -174,20 +174,20 @@ class Segment:
 
 
 class Chain:
-    """Puts payloads into records, one after the other."""
+    """Frames payloads as records, chaining each record's checksum to the previous one."""
 
     def __init__(self) -> None:
         self._checksum = zlib.crc32(MAGIC)
 
     def record(self, payload: bytes) -> bytes:
-        """The next record."""
+        """Return `payload` framed with its length and checksum."""
         framed = varint(len(payload)) + payload
         self._checksum = zlib.crc32(framed, self._checksum)
         return framed + self._checksum.to_bytes(4, "little")
 
 
 def is_recording(path: Path) -> bool:
-    """True if the file calls itself a segment, by its name or by its first bytes. Raises OSError."""
+    """Return True if the file's suffix or first bytes mark it as a segment. Raises OSError."""
     if path.suffix == SUFFIX:
         return True
     with path.open("rb") as file:
@@ -223,7 +223,7 @@ def read_segment(path: StrPath) -> Segment:
 
 
 def parse_segment(path: str, data: bytes) -> Segment:
-    """As `read_segment`, for bytes that are there already; `path` is for people."""
+    """Parse a segment from `data`, like `read_segment`. `path` only labels the segment and its errors."""
     if data[: len(MAGIC) - 1] != MAGIC[: min(len(data), len(MAGIC) - 1)] or not data:
         raise DamagedRecordingError(path, 0, "this is no recording")
     version = data[len(MAGIC) - 1] if len(data) >= len(MAGIC) else VERSION
@@ -252,7 +252,10 @@ def parse_segment(path: str, data: bytes) -> Segment:
 
 
 def _record_at(data: bytes, pos: int, before: int) -> tuple[Record, int, int] | None:
-    """The record at `pos`, where it ends and its checksum; None if there is no whole one after checksum `before`."""
+    """Return the record at `pos`, its end offset and its checksum, or None if it is not intact.
+
+    `before` is the checksum of the previous record.
+    """
     head = _length_at(data, pos)
     if head is None:
         return None
@@ -266,7 +269,7 @@ def _record_at(data: bytes, pos: int, before: int) -> tuple[Record, int, int] | 
 
 
 def _length_at(data: bytes, pos: int) -> tuple[int, int] | None:
-    """The beginning and the end of the payload if a record begins at `pos`; None if no length is there."""
+    """Return the start and end offsets of the payload of a record at `pos`, or None if its length is invalid."""
     length = 0
     for position in range(pos, min(pos + 5, len(data))):
         length |= (data[position] & 127) << 7 * (position - pos)
@@ -276,10 +279,10 @@ def _length_at(data: bytes, pos: int) -> tuple[int, int] | None:
 
 
 def _whole_record_after(data: bytes, pos: int) -> bool:
-    """True if a record is whole that begins after the damaged one at `pos`."""
+    """Return True if an intact record follows the damaged record at `pos`."""
 
     def is_whole(at: int) -> bool:
-        # The four bytes before a record are the checksum that its own begins with.
+        # The four bytes before a record are the previous checksum, which seeds this record's checksum.
         return at - 4 > pos and _record_at(data, at, int.from_bytes(data[at - 4 : at], "little")) is not None
 
     damaged = _length_at(data, pos)

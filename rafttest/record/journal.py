@@ -1,6 +1,6 @@
-"""Journal: writes the recording of a node, call by call, and ends it.
+"""Journal: writes the recording of a node, one call at a time.
 
-Invariant: nothing raises in here. What goes wrong with the recording ends the recording, with a reason and a warning.
+Invariant: nothing in this module raises. A recording error stops the recording, stores the reason and logs a warning.
 """
 
 from __future__ import annotations
@@ -25,28 +25,28 @@ T = TypeVar("T")
 logger = logging.getLogger("rafttest.record")
 
 MAX_ANSWERS: Final = 4096
-"""Answers of storage threads that are known by number at a time; more are written in full."""
+"""How many pending storage-thread responses can be referenced by number. Older ones are written in full."""
 
 _FLUSH_TICKS: Final = 16
 _UNCHANGED: Final = (TypeError, ValueError)
-"""Errors about arguments: if the node goes on after one, nothing has changed."""
+"""Errors that indicate invalid arguments. If the node has not failed after one, its state is unchanged."""
 
 
 class Journal:
-    """The recording of `raw`, whose collaborators leave what they answer in `answers`."""
+    """Records the calls to `raw`. The node's storage, random source and logger put their results into `answers`."""
 
     def __init__(self, config: Config, raw: RawNode, answers: Answers, ring: Ring) -> None:
         self.stopped = ""
-        """The reason why nothing is recorded any more; empty while it is."""
+        """The reason why recording has stopped, or empty while it continues."""
         self._config = config
         self._raw = raw
         self._max_entry_size = raw.max_entry_size
-        """The limit with which this segment will be replayed."""
+        """The entry size limit in this segment's header, which a replay will use."""
         self._answers = answers
         self._ring = ring
         self._ticks = 0
         self._numbered: dict[int, tuple[Message, int]] = {}
-        """Answers that storage threads have been asked for, by identity, with their numbers in this segment."""
+        """Maps the `id()` of each pending storage-thread response to the response and its number in this segment."""
         self._numbered_count = 0
         try:
             ring.open()
@@ -55,15 +55,15 @@ class Journal:
         except Exception as error:
             self._stop(error)
 
-    # -- of the application
+    # -- called by the application
 
     def note(self, text: str) -> None:
-        """Write a line."""
+        """Add a line of text to the recording."""
         if self._answers.is_on:
             self._add_text(RecordKind.NOTE, text)
 
     def flush(self) -> None:
-        """Hand what is in memory to the operating system."""
+        """Write the buffered records to the operating system."""
         self._ticks = 0
         if self._answers.is_on:
             try:
@@ -76,10 +76,10 @@ class Journal:
         if self._answers.is_on:
             self._end(End.CLOSED, "it was closed")
 
-    # -- of each call
+    # -- called around each node call
 
     def begin(self, call: Call, arguments: Sequence[object]) -> bytes | None:
-        """Return what the record of a call begins with; None if its arguments cannot be written, or need not be."""
+        """Encode a call's kind and arguments. Return None if recording is off or the arguments cannot be encoded."""
         if call is calls.PROPOSE or call is calls.PROPOSE_CONF_CHANGE:
             self._follow_entry_limit()
         if not self._answers.is_on:
@@ -94,9 +94,9 @@ class Journal:
             return None
 
     def _follow_entry_limit(self) -> None:
-        """Begin a new segment if the node's limit has changed, since the header's Config is what a replay uses.
+        """Begin a new segment if `max_entry_size` has changed, because a replay uses the header's Config.
 
-        The limit is read from the node, because a user's proxy around the recorder need not pass an assignment on.
+        The limit is read from the node, because a user's proxy around the recorder may not forward the assignment.
         """
         if not self._answers.is_on or self._raw.max_entry_size == self._max_entry_size:
             return
@@ -108,12 +108,12 @@ class Journal:
             self._stop(error)
 
     def _take_number(self, m: object) -> int | None:
-        """Return the number of an answer that a Ready has brought, which is given once; None for anything else."""
+        """Return and forget the number of a storage response that came from a Ready. Return None for other objects."""
         kept = self._numbered.pop(id(m), None)
         return None if kept is None or kept[0] is not m else kept[1]
 
     def ended(self, call: Call, begun: bytes | None, answer: object) -> None:
-        """Write the record of a call that has returned `answer`; `begun` is what `begin` gave."""
+        """Write the record of a call that returned `answer`. `begun` is the result of `begin`."""
         if not self._answers.is_on:
             return
         if isinstance(answer, Ready):
@@ -131,7 +131,7 @@ class Journal:
     def _write(self, begun: bytes | None, encode_output: Callable[[T], bytes], answer: T) -> None:
         try:
             output = encode_output(answer)
-            if begun is None:  # a state takes the place of a call that cannot be written
+            if begun is None:  # The call cannot be encoded, so start a segment with the resulting state.
                 self._go_on_in_next()
                 return
             ring = self._ring
@@ -143,7 +143,7 @@ class Journal:
             self._stop(error)
 
     def raised(self, begun: bytes | None, error: BaseException) -> None:
-        """Write the record of a call that has raised `error`, after which the node may have stopped for good."""
+        """Write the record of a call that raised `error`. End the recording if the node has failed permanently."""
         if not self._answers.is_on:
             return
         try:
@@ -151,7 +151,7 @@ class Journal:
         except NodeFailedError as failure:
             self._done_for_good(begun, error, failure)
             return
-        except Exception as other:  # an error that has no text
+        except Exception as other:  # The node failed with an error that cannot be formatted.
             self._stop(other)
             return
         if type(error) in _UNCHANGED:
@@ -161,20 +161,20 @@ class Journal:
             self._write(begun, output.of_error, error)
 
     def ticked(self) -> None:
-        """Count a tick: records that wait for a Ready do not wait for ever."""
+        """Count a tick, and flush every `_FLUSH_TICKS` ticks so that records are written even without a Ready."""
         self._ticks += 1
         if self._ticks >= _FLUSH_TICKS:
             self.flush()
 
     def looked(self) -> None:
-        """Write a record of a question for the status, if the core has asked its Storage for it."""
+        """Record a status call, but only if the core read its Storage during the call."""
         if self._answers.is_on and self._answers.has_any():
             self._write(calls.STATUS.encode(()), calls.STATUS.encode_output, None)
 
-    # -- segments and ends
+    # -- starting and ending segments
 
     def _begin_segment(self) -> None:
-        """Write a header with the state of now. Raises what keeps it from being written."""
+        """Start a segment with a header that holds the node's current state. Errors propagate."""
         parts = [encode_text(f"pyraft {__version__}, {'compiled' if COMPILED else 'interpreted'}")]
         put_fields(parts, encode_config(self._config))
         put_fields(parts, encode_state(self._raw.export_state()))
@@ -216,7 +216,7 @@ class Journal:
             self._stop(error)
 
     def _stop(self, error: Exception) -> None:
-        """End the recording because of `error`; the node goes on."""
+        """Stop recording because of `error`. The node keeps running."""
         self._answers.is_on = False
         self._answers.clear()
         self._numbered.clear()
@@ -229,5 +229,5 @@ class Journal:
 
 
 def answers_in(ready: Ready, id: int) -> list[Message]:
-    """The messages in a Ready that storage threads are to answer node `id` with, in order."""
+    """Return, in order, the responses in `ready` that the storage threads must deliver to node `id`."""
     return [answer for m in ready.messages if m.to < 0 for answer in m.responses if answer.to == id]

@@ -2,9 +2,9 @@
 
     node = RecordingNode(config, Path("recording"))      # in place of RawNode(config)
 
-It behaves like the RawNode in it, and you can use it in the same way: `NodeLike` is the type of both. If the recording
-fails, for example because the disk is full, the recording ends and the node continues. `stopped` then gives the reason,
-and the logger `rafttest.record` prints a warning.
+It behaves like the RawNode that it wraps, and you can use it in the same way: `NodeLike` is the type of both. If the
+recording fails, for example because the disk is full, the recording ends and the node continues. `stopped` then gives
+the reason, and the logger `rafttest.record` prints a warning.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class RecordingNode:
     # -- the calls of a node
 
     def _record(self, call: Call, method: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Make `call`, which is `method` of the node, and write down what went in and what came out."""
+        """Call the node's `method`, and record its arguments and its result as `call`."""
         begun = self._journal.begin(call, arguments)
         try:
             answer = method(*arguments)
@@ -240,7 +240,7 @@ class RecordingNode:
         return status
 
     def applied_state(self) -> tuple[int, ConfState]:
-        """Return the last applied index and the members at it. This call changes nothing and is not recorded."""
+        """Return the last applied index and the membership at that index. This call is read-only and not recorded."""
         return self._raw.applied_state()
 
     @cached_property  # Unlike a property, it lets a subclass have an attribute of this name.
@@ -250,12 +250,12 @@ class RecordingNode:
 
     @cached_property
     def storage(self) -> Storage:
-        """Your storage. Reading it is not recorded."""
+        """The storage from the node's config. Your own reads of it are not recorded."""
         return self._raw.storage
 
     @property
     def max_entry_size(self) -> int:
-        """The most bytes that a proposal may have. After a change, the next proposal begins a new segment."""
+        """The maximum size of a proposal, in bytes. After a change, the next proposal starts a new segment."""
         return self._raw.max_entry_size
 
     @max_entry_size.setter
@@ -268,5 +268,5 @@ class RecordingNode:
 
 
 def _fixed(data: bytes | bytearray | memoryview) -> bytes:
-    """Copy data that somebody could still change."""
+    """Copy a mutable buffer to `bytes`, because the caller could modify it later."""
     return bytes(data) if isinstance(data, (bytearray, memoryview)) else data

@@ -1,7 +1,7 @@
-"""Outputs: the result of a call as bytes, by which two runs are compared, and as text.
+"""Encodes the result of a node call as bytes, for comparing two runs, and formats those bytes as text.
 
-A Ready is written in short: everything but the data of entries and large snapshots, for which a checksum stands. The
-text of an error counts if it is the library's own; that of others may differ between the compiled and the plain build.
+A Ready is abbreviated: entry data and large snapshots are replaced by a checksum. An error's message is included only
+for pyraft's own errors, because other messages may differ between the compiled and the interpreted build.
 """
 
 from __future__ import annotations
@@ -61,45 +61,45 @@ _REFUSALS: Final[dict[str, Enum]] = {
 }
 
 _OWN_MODULES: Final = (RaftError.__module__, NodeFailedError.__module__)
-"""The modules of the library's errors; a class that an application derives from one of them is the application's."""
+"""The modules that define pyraft's errors. An application's subclass of such an error does not count as pyraft's."""
 
 _SOFT, _HARD, _SYNC, _SNAPSHOT, _ANSWERS = 1, 2, 4, 8, 16
 
 
 def of_nothing(answer: object) -> bytes:
-    """The output of a call whose answer is None, or is not compared."""
+    """Return the empty output, for a call whose result is None or is not compared."""
     return NOTHING
 
 
 def of_error(error: BaseException) -> bytes:
-    """An exception that left a call."""
+    """Encode an exception that a call raised."""
     if type(error) is ProposalDroppedError or type(error) is ReadDroppedError:
-        error = copy(error)  # made anew from its reason: without the advice, which earlier releases did not give
+        error = copy(error)  # A copy drops the advice text, which earlier releases did not include.
     text = str(error) if type(error).__module__ in _OWN_MODULES else ""
     return bytes((Form.ERROR,)) + encode_text(type(error).__name__) + encode_text(text)
 
 
 def of_refusal(refusal: CampaignRefusal | TransferRefusal | None) -> bytes:
-    """The answer of `campaign` or `transfer_leader`."""
+    """Encode the result of `campaign` or `transfer_leader`."""
     if refusal is None:
         return NOTHING
     return bytes((Form.REFUSAL,)) + encode_text(str(refusal))
 
 
 def of_conf_state(state: ConfState) -> bytes:
-    """The answer of `apply_conf_change`."""
+    """Encode the result of `apply_conf_change`."""
     return bytes((Form.CONF_STATE,)) + framed(encode_conf_state(state))
 
 
 def with_snapshot_synced(output: bytes) -> bytes:
-    """An output of format 1 as it is today: a Ready with a snapshot has `must_sync`."""
+    """Convert a format 1 output to the current format, in which a Ready with a snapshot has `must_sync` set."""
     if output[:1] == _READY and output[1] & _SNAPSHOT:
         return _READY + bytes((output[1] | _SYNC,)) + output[2:]
     return output
 
 
 def of_ready(ready: Ready) -> bytes:
-    """A Ready in short."""
+    """Encode a Ready in abbreviated form."""
     has_answers = bool(ready.read_states or ready.aborted_reads or ready.refused_conf_changes)
     flags = (
         (_SOFT if ready.soft_state is not None else 0)
@@ -142,10 +142,10 @@ def _put_answers(parts: list[bytes], ready: Ready) -> None:
 
 
 class _Shortener:
-    """Entries in short: how many, from where to where, and a checksum over all of them.
+    """Abbreviates a list of entries to its length, its index range and a checksum, and caches the last result.
 
-    One Ready has the same entries several times: to be written, and for each follower. Comparing lists of the same
-    objects is much cheaper than encoding them again.
+    One Ready holds the same entries several times: once for storage, and once for each follower. Comparing lists of the
+    same objects is much cheaper than encoding them again.
     """
 
     def __init__(self) -> None:
@@ -166,7 +166,7 @@ class _Shortener:
 _BARE: Final = b"\0"
 _WITH_MORE: Final = b"\1"
 _ODD: Final = b"\2"
-"""Forms of a message: as on the wire; with entries, in short; and with anything else that there may be."""
+"""Tags for an encoded message: plain wire format, wire format plus abbreviated entries, or any other message."""
 
 
 def _put_message(parts: list[bytes], m: Message, shortener: _Shortener) -> None:
@@ -194,7 +194,7 @@ def _put_message(parts: list[bytes], m: Message, shortener: _Shortener) -> None:
 
 
 def describe(output: bytes) -> list[str]:
-    """The lines of an output. Raises BadValueError if it is none."""
+    """Format an encoded output as lines of text. Raise BadValueError if it is malformed."""
     cursor = Cursor(output)
     lines = take(cursor)
     cursor.finish()
@@ -202,7 +202,7 @@ def describe(output: bytes) -> list[str]:
 
 
 def take(cursor: Cursor) -> list[str]:
-    """The lines of the output that comes next."""
+    """Read the next output from `cursor`, and format it as lines of text."""
     form = cursor.byte()
     if form == Form.NOTHING:
         return ["nothing"]

@@ -1,8 +1,8 @@
-"""Player: runs a segment again, and finds the first different output.
+"""Player: replays a segment and finds the first output that differs from the recording.
 
-It builds the node from the first state of the segment and gives it the recorded inputs in order. The Storage, the
-random source and the loggers give the recorded answers. Invariants: whoever made the recording, only RecordingError is
-raised; a segment that the same code recorded replays without a difference, also between compiled and interpreted code.
+It builds the node from the segment's initial state and feeds it the recorded inputs in order. The Storage, the random
+source and the loggers return the recorded results. Invariants: any file, even a malicious one, raises only
+RecordingError; a segment recorded by the same code replays identically, whether that code is compiled or interpreted.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from rafttest.record.state import Fields, Surroundings, decode_config, decode_st
 from rafttest.record.values import Cursor
 
 _LOG_TAIL: Final = 4096
-"""So many of the entries that the node handed out are remembered, to be shown."""
+"""The number of recent log entries that the player keeps for display."""
 
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """The content of a Header. `first_input`: how many inputs the node had had in this life; `writer`: for people."""
+    """A decoded Header. `first_input` counts the earlier inputs of this process run; `writer` names the build."""
 
     node: int
     life: int
@@ -57,7 +57,7 @@ class Input:
     answers: list[str]
     output: bytes
     milliseconds: int
-    """Time at which the write that has it began, since 1970; 0: not known."""
+    """Unix time in milliseconds at which the write containing this input began, or 0 if unknown."""
 
     def __str__(self) -> str:
         return self.call.describe(self.arguments)
@@ -111,13 +111,13 @@ class Player:
         """
         self.segment = segment
         self.notes: list[tuple[int, str]] = []
-        """Lines that the application wrote, each behind the number of the input before it."""
+        """The application's notes, as (number of the preceding input, text)."""
         self.entries: dict[int, Entry] = {}
-        """The latest entries that were handed out for writing or read from the Storage, by index."""
+        """The most recent entries that the node returned for writing or read from the Storage, by index."""
         self.recent: deque[str] = deque(maxlen=10)
-        """The last inputs, for people."""
+        """Readable descriptions of the last few inputs."""
         self.end: End | None = None
-        """The reason why the segment ends; None: it names none."""
+        """The reason why the segment ends, or None if no End record has been read."""
         self.config: Config
         self._is_first_format = segment.version == FIRST_VERSION
         self._script = first_format.UnorderedAnswers(self.entries) if self._is_first_format else RecordedAnswers()
@@ -126,7 +126,7 @@ class Player:
         self._numbered_count = 0
         self._position = 0
         self.milliseconds = 0
-        """Time at which the write that has the last record began, since 1970; 0: not known."""
+        """Unix time in milliseconds at which the write containing the last replayed record began, or 0 if unknown."""
         try:
             self.opening = self._open(Cursor(segment.header))
             self.config = self.opening.config
@@ -137,7 +137,7 @@ class Player:
             raise self._damaged(0, f"its state is none: {type(error).__name__}: {error}") from error
         self._storage.is_building = False
         self.inputs = self.opening.first_input
-        """Number of inputs that the node has had in this life."""
+        """The number of inputs that the node has received in this process run."""
         self._remember(list(self.opening.state.log.unstable.entries))
 
     def _open(self, cursor: Cursor) -> Opening:
@@ -240,7 +240,7 @@ class Player:
         recorded = output.with_snapshot_synced(cursor.data[start:]) if self._is_first_format else cursor.data[start:]
         return Input(self.inputs, record.offset, call, arguments, answers, recorded, self.milliseconds)
 
-    # -- to be overridden by a class that watches; they change nothing
+    # -- hooks for observing subclasses; they do nothing by default
 
     def taking(self, one: Input) -> None:
         """Override this method to observe each recorded input just before the input is replayed."""
@@ -279,14 +279,14 @@ class Player:
         """
         try:
             mine = encode_state(self.node.export_state())
-        except Exception as error:  # a node that has failed, and a recording that goes on
+        except Exception as error:  # The replayed node has failed, although the recording continues.
             return [f"{type(error).__name__}: {error}"]
         return [name for name, value in sorted(following.state_fields.items()) if mine.get(name) != value]
 
     # -- inputs
 
     def _call(self, kind: RecordKind, cursor: Cursor) -> tuple[Call, tuple[Any, ...]]:
-        """The call that a record is of, and its arguments."""
+        """Decode a record's call and its arguments."""
         call = (first_format.CALLS if self._is_first_format else CALLS)[kind]
         arguments = call.decode(cursor)
         if call is not calls.STEP_STORAGE_BY_NUMBER:
@@ -298,7 +298,7 @@ class Player:
         return calls.STEP_STORAGE, (answer,)
 
     def _run(self, one: Input) -> bytes:
-        """Make the call; return its output."""
+        """Repeat the recorded call on the node, and return its encoded output."""
         arguments = one.arguments
         if one.call is calls.STEP:
             self.stepping(*arguments)
@@ -332,7 +332,7 @@ class Player:
 
 
 def _distinct_lines(expected: bytes, actual: bytes) -> tuple[list[str], list[str]]:
-    """Both outputs in words; in bytes too if the words are the same."""
+    """Format both outputs as text. If the texts are equal, also show the raw bytes."""
     said = output.describe(expected), output.describe(actual)
     if said[0] != said[1]:
         return said

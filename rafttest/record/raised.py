@@ -1,7 +1,7 @@
-"""Raised: the exceptions of a Storage and of other collaborators, as a recording has them.
+"""Records and recreates the exceptions raised by a core's Storage, random source and loggers.
 
-The core answers some of them itself, also those of classes that an application derives from them. So the recording has
-the name of the class, and behind it that of the known class that it derives from.
+The core handles some of these exceptions itself, including an application's subclasses of them. So a recording stores
+the class name, followed by the name of the known base class.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _KNOWN: Final[dict[str, type[Exception]]] = {
     )
 }
 _ANSWERED: Final = (CompactedError, UnavailableError, SnapshotUnavailableError)
-"""Those that the core answers itself."""
+"""The storage errors that the core catches and handles itself."""
 
 
 class StrangeError(Exception):
-    """An exception of a class that only the application knows."""
+    """Stands in, during a replay, for an exception class that only the application defines."""
 
 
 def name_of(error: BaseException) -> str:
@@ -42,7 +42,7 @@ def name_of(error: BaseException) -> str:
 
 
 def named_error(recorded: str, text: str) -> Exception:
-    """Return an exception that says the same as the one that was recorded. Raises BadValueError."""
+    """Create an exception with the recorded class name and message. Raise BadValueError if the name is invalid."""
     name, _, base = recorded.partition(":")
     known = _KNOWN.get(name)
     if known is not None:

@@ -1,8 +1,8 @@
-"""Ring: the segments of one recording on disk, written one after the other, the oldest deleted.
+"""Ring: writes the segment files of one recording in sequence, and deletes the oldest.
 
-Invariants: all segments of the node together stay below `total_bytes`, or are one (a segment is as long as its first
-state, `segment_bytes` and one write take); nothing is overwritten; a file that this node's ring did not write is not
-touched. Whoever calls deals with OSError.
+Invariants: the node's segments stay below `total_bytes` in total, unless only one is left (a segment can hold its
+initial state, plus `segment_bytes`, plus one write); nothing is overwritten; a file that this node's ring did not write
+is never touched. The caller must handle OSError.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from rafttest.record.format import MAGIC, SUFFIX, SYNC, Chain, RecordKind, varin
 from rafttest.record.values import number as encoded_number
 
 BUFFER_BYTES: Final = 64 << 10
-"""With so much in memory it is written, Ready or not."""
+"""The buffer is written as soon as it reaches this size, without waiting for a Ready."""
 
 _MARK: Final = bytes((RecordKind.MARK,)) + SYNC
 
 
 class Ring:
-    """The folder, and the segment that is being written. `clock` gives seconds since 1970, for people."""
+    """A recording's directory and its current segment. `clock` returns the Unix time for informational timestamps."""
 
     def __init__(
         self, directory: Path, node: int, segment_bytes: int, total_bytes: int, clock: Callable[[], float] | None
@@ -39,16 +39,16 @@ class Ring:
         self._file_bytes = 0
         self._limit_bytes = 0
         self.inputs = 0
-        """Number of inputs in this life."""
+        """The number of inputs recorded in this process run."""
         self.life = 0
-        """The number of this life's first segment."""
+        """Identifies this process run by the number of its first segment."""
         self.number = 0
         """Number of the segment that is being written."""
         self._older: list[tuple[int, Path, int]] = []
         self._older_bytes = 0
 
     def open(self) -> None:
-        """List the segments that are there."""
+        """Create the directory if necessary, and scan it for this node's existing segments."""
         self._directory.mkdir(parents=True, exist_ok=True)
         self._older = [(found, path, path.stat().st_size) for found, path in segments(self._directory, self._node)]
         self._older_bytes = sum(size for _, _, size in self._older)
@@ -57,11 +57,11 @@ class Ring:
 
     @property
     def is_full(self) -> bool:
-        """True if it is time for the next segment."""
+        """True if the current segment has reached its size limit."""
         return self._file_bytes >= self._limit_bytes
 
     def begin(self, header: bytes) -> None:
-        """Begin the next segment with what `header` says after the numbers of life, segment and first input."""
+        """Start the next segment. Its Header holds the node, run, segment and input numbers, followed by `header`."""
         self.close()
         self.number += 1
         path = self._directory / segment_name(self._node, self.number)
@@ -75,7 +75,7 @@ class Ring:
         self._write()
 
     def add(self, payload: bytes) -> None:
-        """Add a record; it is in memory until `flush`, or until there is much of it."""
+        """Buffer a record. It is written by `flush`, or when the buffer reaches `BUFFER_BYTES`."""
         if not self._parts:
             self._mark()
         record = self._chain.record(payload)
@@ -85,12 +85,12 @@ class Ring:
             self._write()
 
     def flush(self) -> None:
-        """Hand everything to the operating system."""
+        """Write the buffered records to the operating system."""
         if self._parts:
             self._write()
 
     def close(self) -> None:
-        """Write what is in memory, and close the file."""
+        """Flush the buffer and close the file."""
         if self._file is None:
             return
         try:
@@ -103,7 +103,7 @@ class Ring:
             os.close(file)
 
     def abandon(self) -> None:
-        """Close the file, and forget what is in memory."""
+        """Close the file and discard the buffered records."""
         if self._file is not None:
             file, self._file = self._file, None
             self._parts = []
@@ -136,12 +136,12 @@ class Ring:
 
 
 def segment_name(node: int, number: int) -> str:
-    """The name of a segment's file."""
+    """Return the file name of a segment."""
     return f"node-{node}-{number:08d}{SUFFIX}"
 
 
 def segments(directory: Path, node: int) -> list[tuple[int, Path]]:
-    """The segments of a node that are in a folder, with their numbers, oldest first. Raises OSError."""
+    """Return the number and path of each of `node`'s segments in `directory`, oldest first. Raises OSError."""
     found = []
     prefix = f"node-{node}-"
     for path in directory.iterdir():

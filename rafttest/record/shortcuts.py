@@ -1,6 +1,7 @@
-"""Two shortcuts of the released cores, which in rare cases gave another output than the reference's.
+"""Emulates two optimizations of released cores, whose output in rare cases differed from etcd/raft's.
 
-Today's core takes neither in those cases. The player takes them for it, so that a release's recording replays the same.
+The current core skips both optimizations in those cases. The player applies them, so that a recording from such a
+release still replays identically.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from raftpb.message import Message
 
 
 def without_old_position(node: RawNode, m: Message) -> Message:
-    """Return what both releases took `m` for: a heartbeat's answer with a confirmed position released no read."""
+    """Strip an already confirmed read position from a heartbeat response. In both releases, it released no read."""
     if m.type is MSG_HEARTBEAT_RESP and len(m.context) == CONTEXT_BYTES:
         if 0 < position_of(m.context) <= node._raft.reads.confirmed:
             return Message(m.type, m.to, m.from_, m.term)
@@ -20,7 +21,7 @@ def without_old_position(node: RawNode, m: Message) -> Message:
 
 
 def skip_own_acks(node: RawNode) -> None:
-    """Before `advance`, keep only a leader's last acknowledgement to itself where 1069777 did."""
+    """Before `advance`, drop all but the leader's last self-acknowledgement, in the cases where release 1069777 did."""
     r, own = node._raft, node._builder.self_messages
     if not own or own[-1].type is not MSG_APP_RESP or own[-1].term != r.term or r.role is not Role.StateLeader:
         return
