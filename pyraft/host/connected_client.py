@@ -1,9 +1,9 @@
-"""ConnectedClient: one client of a port for clients, with its requests under way.
+"""ConnectedClient: the server side of one connection to a client port, with the client's requests in flight.
 
-    REQUESTS ─> outbox, or a read that all of a frame share ─> ANSWERS, by number, in the order in which they are ready
+    REQUESTS ─> outbox, or one shared read for all reads of a frame ─> ANSWERS, numbered, in order of completion
 
-No request has a task or a timer here, and answers that are ready together leave in one write. A client that asks
-for more than its window is not read until it has answers; one that reads nothing is given up.
+Requests have no task or timer of their own, and answers that are ready together are sent in one write. If a client
+exceeds its window, reading from it pauses until answers are sent. A client that reads nothing is disconnected.
 """
 
 from __future__ import annotations
@@ -54,18 +54,19 @@ from pyraft.host.options import ClientLimits
 from pyraft.host.replica.requests.outbox import Pending
 
 Query = Callable[[bytes], bytes]
-"""Answers a read from the state as it is, and changes nothing. Raises ValueError if the query makes no sense."""
+"""Answers a read from the current state, without changing it. Raises ValueError for an invalid query."""
 
 Check = Callable[[bytes], object]
 """Raises ValueError for a request that clients may not make."""
 
 Hold = Callable[[bytes, Callable[[], None]], Callable[[], None] | None]
-"""Takes the query of a read that may wait, and a function to call once when it is to be answered, within some seconds.
-Returns a function that ends the waiting; None if the read is to be answered now. Raises as `Query`."""
+"""Registers a long-polling read. Takes the query, and a callback to call once, within a few seconds, when the read
+should be answered. Returns a function that cancels the wait, or None to answer at once. Raises like `Query`.
+"""
 
 
 class Served(NamedTuple):
-    """A group at a port for clients. Without `query` it answers no reads, without `check` it takes every request."""
+    """A group served on a client port. Without `query`, reads are refused; without `check`, any request is accepted."""
 
     group: Group
     node: int
@@ -75,22 +76,22 @@ class Served(NamedTuple):
 
 
 class Port(Protocol):
-    """A port as its clients see it; `pyraft.host.client_port` describes the methods."""
+    """The interface of a client port (`pyraft.host.client_port`) that ConnectedClient uses."""
 
     limits: ClientLimits
     log: QuietLog
 
     def serve_reads(self, client: ConnectedClient) -> None:
-        """Have the reads of `client` answered."""
+        """Schedule answering the ready reads of `client`."""
         ...
 
     def refuse(self, connection: Connection, code: Refusal, text: str) -> None:
-        """Say why a client is not served, and hang up."""
+        """Send the client a refusal with its reason, and close the connection."""
         ...
 
 
 class PortUsage:
-    """The clients of one port, and the bytes of their requests. Only ConnectedClient changes it."""
+    """The clients of one port, and the total size of their pending requests. Only ConnectedClient updates it."""
 
     def __init__(self) -> None:
         self.clients: dict[ConnectedClient, None] = {}
@@ -98,7 +99,7 @@ class PortUsage:
 
 
 class _Request:
-    """One request of a client; it waits for its own outcome (`pyraft.host.machine.Waiter`)."""
+    """One client request. It implements `pyraft.host.machine.Waiter` to receive its own outcome."""
 
     __slots__ = ("_client", "code", "data", "is_held", "number", "pending", "release", "size")
 
@@ -106,35 +107,35 @@ class _Request:
         self.number = number
         self.size = len(data)
         self.code: Code | None = None
-        """Its outcome; None while it has none."""
+        """The outcome code; None while the request is pending."""
         self.data = data
-        """The query of a read; later the data of the answer."""
+        """The request's payload or query at first; later the payload of the answer."""
         self.pending: Pending[_Request] | None = None
         self.is_held = False
-        """True for a WAIT that is outside the window."""
+        """True for a WAIT (a long-polling read) that does not count against the client's window."""
         self.release: Callable[[], None] | None = None
         self._client = client
 
     def done(self) -> bool:
-        """See Waiter."""
+        """Return True if the request has an outcome."""
         return self.code is not None
 
     def set_result(self, result: bytes, /) -> None:
-        """See Waiter."""
+        """Store the reply, and queue it for sending."""
         self.code, self.data = _bounded(result, encode_applied)
         self._client.answer(self)
 
     def set_exception(self, exception: Exception, /) -> None:
-        """See Waiter."""
+        """Encode the error as an answer, and queue it for sending."""
         self.code, self.data = _describe(exception)
         self._client.answer(self)
 
 
 class ConnectedClient:
-    """One client: its requests under way, and the answers that wait to be sent."""
+    """One client connection: its requests in flight, and the answers that wait to be sent."""
 
     def __init__(self, port: Port, usage: PortUsage, connection: Connection, served: Served) -> None:
-        """Serve a group to whoever is at the other end, and say so there."""
+        """Start serving the group on `connection`, and send the welcome frame."""
         self._port = port
         self._usage = usage
         self._connection = connection
@@ -144,7 +145,7 @@ class ConnectedClient:
         self._bytes = 0
         self._answers: deque[_Request] = deque()
         self._reads: deque[_Request] = deque()
-        """Those that are answered once somebody asks `query`."""
+        """Reads that are ready to be answered and only wait for the call of `query`."""
         self._held = 0
         self._held_bytes = 0
         self._is_due = False
@@ -158,14 +159,14 @@ class ConnectedClient:
         connection.deliver(self._take)
 
     def hang_up(self, reason: str) -> None:
-        """Say why it is not served any more, and hang up. It asks another node for what has no answer."""
+        """Send `reason` and close the connection. The client retries its unanswered requests on another node."""
         self._port.refuse(self._connection, Refusal.BUSY, reason)
 
     # -- requests
 
     def _take(self, kind: int, body: bytes) -> int:
-        """Take a frame; return how many requests it held."""
-        if self._connection.has_ended:  # the requests were forgotten, and this one would never be
+        """Handle a frame, and return the number of requests in it (1 for any other frame)."""
+        if self._connection.has_ended:  # `_end` has already run, so a new request would never be cleaned up
             return 1
         try:
             if kind == ClientKind.REQUESTS:
@@ -177,7 +178,7 @@ class ConnectedClient:
         return 1
 
     def _take_requests(self, body: bytes) -> int:
-        if self.group.closed:  # it may be open again, as another Group
+        if self.group.closed:  # the group may have been reopened as another Group object
             self.hang_up(self.group.closed)
             return 1
         session, low, asked = decode_requests(body)
@@ -201,7 +202,7 @@ class ConnectedClient:
         return len(asked)
 
     def _admit_wait(self, request: _Request) -> bool:
-        """Take a WAIT out of the window; return False if it is not held."""
+        """Exempt a WAIT (a long-polling read) from the client's window; return False if it cannot be held."""
         if self._hold is None or self._held >= MAX_WAITS or self._held_bytes + request.size > self._port.limits.bytes:
             return False
         request.is_held = True
@@ -210,7 +211,7 @@ class ConnectedClient:
         return True
 
     def _begin(self, request: _Request, kind: int, client: ClientNumber | None) -> None:
-        """Give a request to the group. Raises HostError, ValueError."""
+        """Submit a request to the group. Raises HostError or ValueError."""
         self._check_bytes(request.size)
         group = self.group
         data, request.data = request.data, b""
@@ -230,12 +231,12 @@ class ConnectedClient:
             check(data)
         except (HostError, ValueError):
             raise
-        except (Exception, asyncio.CancelledError) as error:  # the client's other requests go on
+        except (Exception, asyncio.CancelledError) as error:  # must not affect the client's other requests
             self._port.log.warn(0, f"the check of a client's request has failed: {error!r}")
             raise ValueError("the check has failed; the node's log says why") from None
 
     def _begin_reads(self, reads: list[_Request]) -> None:
-        """Have the group confirm once, for all of them, that its state is new enough."""
+        """Start one linearizable read that covers all of `reads`."""
         try:
             self._check_bytes(sum(read.size for read in reads))
             reader = self.group.begin_read(forward=False)
@@ -270,12 +271,14 @@ class ConnectedClient:
 
     def _answer_read(self, read: _Request) -> None:
         read.release = None
-        if read.code is None:  # else the client is gone
+        if read.code is None:  # otherwise the client has disconnected
             self._reads.append(read)
             self._port.serve_reads(self)
 
     def _check_bytes(self, own: int) -> None:
-        """Raise NotServedError if the port is full, unless these `own` bytes are all that it has."""
+        """Raise NotServedError if the port is over its byte limit, unless the caller's `own` bytes are the only
+        ones.
+        """
         if self._usage.bytes > self._port.limits.all_bytes and self._usage.bytes > own:
             raise NotServedError("too many bytes are under way here", may_still_happen=False)
 
@@ -287,16 +290,17 @@ class ConnectedClient:
     # -- answers
 
     def answer(self, request: _Request) -> None:
-        """Send the answer with the others of this turn."""
-        request.pending = None  # They refer to each other.
+        """Queue the request's answer, to be sent with the others of this event loop iteration."""
+        request.pending = None  # Break the reference cycle.
         self._answers.append(request)
         if not self._is_due:
             self._is_due = True
             self._loop.call_soon(self._flush)
 
     def answer_reads(self, clock: Callable[[], float], end: float) -> None:
-        """Ask `query` for the answers of one frame, until the time `end` at most, and send them."""
-        group: Any = self.group  # Compiled code would demand the very classes, and refuse a stand-in for the group.
+        """Answer ready reads by calling `query`, until one frame is full or `clock` reaches `end`; then send them."""
+        # Typed as Any: compiled code would check the exact classes, and reject a stand-in for the group.
+        group: Any = self.group
         if group.driver.requests.reads.is_state_torn:
             self._defer_reads()
             return
@@ -311,7 +315,7 @@ class ConnectedClient:
         self._flush()
 
     def _defer_reads(self) -> None:
-        """Let the reads wait until the state is whole again."""
+        """Postpone the ready reads until the state machine's state is consistent again."""
         reads = list(self._reads)
         self._reads.clear()
         try:
@@ -323,7 +327,7 @@ class ConnectedClient:
         whole.add_done_callback(partial(self._end_reads, reads, may_hold=False))
 
     def _flush(self) -> None:
-        """Send answers as long as the client reads them."""
+        """Send queued answers while the connection is writable."""
         self._is_due = False
         while self._answers and self._connection.is_writable:
             self._connection.write(encode_answers(self._next_answers()))
@@ -333,7 +337,7 @@ class ConnectedClient:
             self._connection.release()
 
     def _next_answers(self) -> list[Numbered]:
-        """Take as many answers as go into one frame."""
+        """Dequeue as many answers as fit into one frame."""
         taken: list[Numbered] = []
         size = freed = 0
         while self._answers and len(taken) < FRAME_REQUESTS and size < BATCH_BYTES:
@@ -351,8 +355,8 @@ class ConnectedClient:
         return taken
 
     def _look_up(self, query: bytes) -> tuple[Code, bytes]:
-        """Have the application answer a read."""
-        if self.group.closed:  # the state that was new enough may have given way to one that is being loaded
+        """Call the application's `query`, and return the answer's code and data."""
+        if self.group.closed:  # the state confirmed for this read may have been replaced by one that is still loading
             return _describe(NotServedError(self.group.closed, may_still_happen=False))
         if self._query is None:
             return _describe(ValueError("this service answers no reads"))
@@ -363,12 +367,12 @@ class ConnectedClient:
             return _bounded(answer, encode_refused)
         except (NotServedError, ValueError) as error:
             return _describe(error)
-        except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
+        except (Exception, asyncio.CancelledError) as error:  # untrusted input must not crash the node
             self._port.log.warn(0, f"a query of a client has failed: {error!r}")
             return _describe(ValueError("the query has failed; the node's log says why"))
 
     def _end(self, reason: Exception) -> None:
-        """Forget the requests: nobody waits for the answers any more."""
+        """Drop all requests after the connection has ended, since nobody waits for their answers."""
         if isinstance(reason, FrameError):
             self._port.log.warn(0, f"a client was given up: {reason}")
         self._usage.clients.pop(self, None)
@@ -388,14 +392,14 @@ class ConnectedClient:
 
 
 def _bounded(answer: bytes, encode: Callable[[Exception], tuple[Code, bytes]]) -> tuple[Code, bytes]:
-    """Return an answer, or the refusal of one that is too long: another attempt would get the same."""
+    """Return `answer`, or a refusal if it is too long, since a retry would get the same answer."""
     if len(answer) > MAX_ANSWER_BYTES:
         return encode(RequestRefusedError("too_long", f"{len(answer)} bytes; the limit is {MAX_ANSWER_BYTES}"))
     return Code.DONE, answer
 
 
 def _describe(error: Exception) -> tuple[Code, bytes]:
-    """Return the answer that tells a client of `error`."""
+    """Encode `error` as the code and data of an answer."""
     if isinstance(error, NotLeaderError):
         return Code.NOT_LEADER, encode_leader(error.leader, error.client_address)
     if isinstance(error, RemovedError):

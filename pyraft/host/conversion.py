@@ -1,4 +1,4 @@
-"""Conversion: the data directories of a new cluster that begins with a state from elsewhere."""
+"""Creates the data directories for a new cluster whose initial state is imported from elsewhere."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ __all__ = ["CONVERSION_FILE", "CONVERTED", "first_members", "is_converted", "wri
 def first_members(
     addresses: Mapping[int, str], voters: Collection[int], promote: Collection[int] = (), removed: Collection[int] = ()
 ) -> Members:
-    """Return members for `write_directory`. Those in `addresses` that are no `voters` are learners; the first leader
-    promotes those in `promote`. The ids in `removed` cannot be used again.
+    """Build the initial membership for `write_directory`.
+
+    Nodes in `addresses` that are not in `voters` are learners, and the first leader promotes the learners in `promote`.
+    The ids in `removed` cannot be used again.
     """
     learners = frozenset(addresses).difference(voters)
     conf_state = ConfState(voters=sorted(voters), learners=sorted(learners))
@@ -53,10 +55,11 @@ def write_directory(
     index: int,
     term: int,
 ) -> None:
-    """Make a new data directory for `node`, with a log that has one snapshot: `machine` at `index` and `term`.
+    """Create a data directory for `node` whose log holds a single snapshot: `machine` at `index` and `term`.
 
-    Call it for each member, with all other arguments equal. `cluster_id`: 32 hexadecimal digits that differ between
-    conversions with different results. The first start chooses the kind of log. Raises DataDirectoryError, OSError.
+    Call this for each member, with all other arguments equal. `cluster_id` is 32 hexadecimal digits, and must differ
+    between conversions with different results. The node's first start chooses the log backend. Raises
+    DataDirectoryError or OSError.
     """
     directory = as_path(directory, "directory")
     index, term = as_int("index", index), as_int("term", term)
@@ -84,11 +87,13 @@ def write_groups(
     cluster_id: str,
     progress: Callable[[int, int], None] = lambda done, total: None,
 ) -> None:
-    """Make the new data directory of the founder with `options`. `groups`: the state and the voters of each group, by
-    name; the directory gets those in which this node votes. `progress` is told how many of them are written.
+    """Create the data directory of the initial member that `options` describes.
 
-    Call it for each founder, with equal `groups` and `cluster_id` (as in `write_directory`). If it is interrupted, no
-    node starts on the directory: call it again. Raises ValueError, DataDirectoryError, OSError.
+    `groups` maps each group's name to its state and voters; only groups in which this node votes are written.
+    `progress` is called with the number of groups written and their total.
+
+    Call this for each initial member, with equal `groups` and `cluster_id` (see `write_directory`). After an
+    interruption no node starts on the directory, so call it again. Raises ValueError, DataDirectoryError or OSError.
     """
     addresses = {id: normalize_address(address) for id, address in sorted(options.founders.items())}
     if options.data_dir is None or options.node not in addresses:

@@ -1,13 +1,13 @@
-"""SqliteStateMachine: a state machine that keeps its state in SQLite, with no limit but the disk.
+"""SqliteStateMachine: a state machine that keeps its state in SQLite, so that only the disk limits its size.
 
-apply     in a transaction that stays open (`pyraft.host.durable_connection`); nothing waits for the disk
-save      commits it, in another thread, with what the host has to know; a power failure may undo that, and the log has
-          it still
-sync      in another thread: what was committed reaches the disk, and the database has all of it, or nearly so
-save      after that: the database gets the rest, and the write-ahead log begins anew, or it would grow for ever
-reclaim   after a save: free pages go back to the file system, step by step, and the write-ahead log is emptied
+apply     runs in a transaction that stays open (`pyraft.host.durable_connection`), without waiting for the disk
+save      commits the transaction and the host's metadata, in another thread; a power failure may undo the commit, but
+          the Raft log still has the entries
+sync      in another thread: fsyncs the commits, and checkpoints all or nearly all of the write-ahead log (WAL)
+save      after a sync: checkpoints the rest, so that the WAL restarts instead of growing forever
+reclaim   after a save: returns free pages to the file system in steps, and truncates the WAL
 
-DIRECTORY/state-N.db     the highest N counts: a snapshot of the leader becomes the next one, by a renaming
+DIRECTORY/state-N.db     the highest N is current; a snapshot from the leader is renamed to the next N
 """
 
 from __future__ import annotations
@@ -44,23 +44,28 @@ C = TypeVar("C", bound=sqlite3.Connection)
 _FILE: Final = "state.db"
 _NAME: Final = re.compile(r"state-([0-9]+)\.db(-wal)?")
 _OWN: Final = re.compile(r"(state-[0-9]+|snapshot-[0-9]+|arriving)\.db(-wal|-shm|-journal)?")
-"""The names of all files that are made here. Whatever else lies in the directory is somebody else's."""
+"""Matches every file name that this module creates. Other files in the directory are left alone."""
 _SAVED: Final = "CREATE TABLE IF NOT EXISTS pyraft_saved (id INTEGER PRIMARY KEY, data BLOB NOT NULL)"
 _CHECKPOINTS: Final = 10
 _LONG_PAGES: Final = 16384
 _LONG_SHARE: Final = 8
-"""A write-ahead log is to begin anew if it has more pages, 64 MiB, and more than this part of the database."""
+"""Restart the write-ahead log once it exceeds both _LONG_PAGES (64 MiB) and 1/_LONG_SHARE of the database."""
 _FEW_PAGES: Final = 1024
 _MOST_TIMES: Final = 16
-"""The group waits while the log begins anew, so no more pages should be left to copy than _FEW_PAGES, 4 MiB. While
-much is written, there are more; then the log may become _MOST_TIMES as long first."""
+"""Restarting the write-ahead log blocks the group, so it waits until at most _FEW_PAGES (4 MiB) remain to be copied.
+Under heavy writes more remain; the restart is then forced at _MOST_TIMES the usual length limit.
+"""
 _SPARE_BYTES: Final = 2 << 20
 _SPARE_SHARE: Final = 8
-"""A write-ahead log of _SPARE_BYTES may stay, and as much in free pages, or this part of the database."""
+"""Space that is not reclaimed: a write-ahead log of up to _SPARE_BYTES, and free pages of up to _SPARE_BYTES or
+1/_SPARE_SHARE of the database, whichever is more.
+"""
 _QUIET_PAGES: Final = 256
-"""While commits write more, requests wait for no checkpoint, unless the log is too long for the disk."""
+"""If more pages than this were written since the last `reclaim_space`, it skips its checkpoint so that requests do not
+wait, unless the write-ahead log is too long for the disk.
+"""
 _DISK_SHARE: Final = 8
-"""It is too long if it has more than this part of the disk's free space."""
+"""The write-ahead log is too long for the disk if it exceeds 1/_DISK_SHARE of the free space."""
 _ERASES: Final = 1
 """The value of `PRAGMA secure_delete` for ON."""
 _NOT_ERASED: Final = (
@@ -76,15 +81,18 @@ _MARK_REPLACED: Final = """
     PRAGMA schema_version={};
     COMMIT;
 """
-"""SQLite cannot parse this row. After a new `schema_version`, each query fails with the row's name in its message."""
+"""Inserts a schema row that SQLite cannot parse. Once `schema_version` changes, every query on the replaced file fails,
+with the row's name in the error message.
+"""
 _INDEX: Final = struct.Struct("=16xI76xI")
-"""The beginning of the index of a write-ahead log: the last page in the log, and the last that the database has.
+"""Reads two fields of the WAL index header: the number of pages in the WAL, and how many are checkpointed.
 
-Source: sqlite.org/walformat.html, 2.1."""
+Source: sqlite.org/walformat.html, 2.1.
+"""
 _PAGES: Final = 256
-"""Pages that are copied at a time, 1 MiB."""
+"""The number of pages (1 MiB) per step when the database is copied for a snapshot."""
 _SYNC_STEPS: Final = 16
-"""The copy is synced after so many times: all at once would hold up the log's disk."""
+"""Fsync the snapshot copy after this many steps, since one large fsync would stall the Raft log's disk."""
 
 
 class SqliteStateMachine(ABC):
@@ -104,7 +112,7 @@ class SqliteStateMachine(ABC):
     """
 
     schema: str = ""
-    """The statements that make the tables of a new state; run at each opening too, so say IF NOT EXISTS."""
+    """The SQL statements that create the tables. They run each time the database is opened, so use IF NOT EXISTS."""
 
     def __init__(self, directory: StrPath) -> None:
         """Open the state in a directory, or create a new state there.
@@ -120,9 +128,9 @@ class SqliteStateMachine(ABC):
         forks.own(self)
         self._numbers = count(1)
         self._is_long = False
-        """The write-ahead log is long enough to begin anew."""
+        """True if the write-ahead log is long enough to be restarted."""
         self._is_too_long = False
-        """It has to, whatever that takes."""
+        """True if the write-ahead log must be restarted, however many pages remain to be copied."""
         self._replaced = ReplacedStates(_close_and_remove)
         try:
             self._database = self._open()
@@ -130,15 +138,15 @@ class SqliteStateMachine(ABC):
             self._place.close()
             raise
         self.connection: sqlite3.Connection = self._database.connection
-        """For reading, on the event loop. What it shows is applied, and may not be on the disk yet."""
-        # A subclass with its own `apply` or `save` may rightly write there.
+        """The connection for reads on the event loop. It shows applied requests, which may not be on disk yet."""
+        # A subclass that overrides `apply` or `save` may legitimately change rows outside `apply_request`.
         is_plain = type(self).apply is SqliteStateMachine.apply and type(self).save is SqliteStateMachine.save
         self._database.report_to(ReplicaWarnings(watches_rows=is_plain))
 
     def _open(self) -> _Database:
-        """Open the state that counts; then remove what is left over."""
+        """Open the current state file, then delete leftover files."""
         path = self._place.find_state(_NAME)
-        if holds_data(path.with_name(f"{path.name}-wal")) and not holds_data(path):  # SQLite would delete it
+        if holds_data(path.with_name(f"{path.name}-wal")) and not holds_data(path):  # SQLite would delete the WAL
             raise state_error(path, "is missing or empty, but its write-ahead log is there")
         try:
             database = _Database(path, self)
@@ -210,7 +218,7 @@ class SqliteStateMachine(ABC):
         """Call `apply_request` for each request, and return the replies. The host calls this."""
         self._database.check_files()
         connection = self._database.connection
-        for replaced in self._replaced.readable:  # its transaction may lock an attached database
+        for replaced in self._replaced.readable:  # its open transaction may lock an attached database
             sqlite3.Connection.rollback(replaced.connection)
         if self._database.is_read:
             self._database.is_read = False
@@ -240,8 +248,8 @@ class SqliteStateMachine(ABC):
         self._database.save(saved)
         self._replaced.note_save()
         if self._is_long and (self._is_too_long or self._database.pages_left() <= _FEW_PAGES):
-            # SQLite begins the write-ahead log anew only if a transaction finds all of it in the database. While
-            # requests come without a pause, that can be between two transactions alone, which is here.
+            # SQLite restarts the write-ahead log only if it is fully checkpointed when a transaction begins. Under
+            # continuous load, the only chance for that is here, between two transactions.
             self._is_long = False
             with _unless_in_use():
                 self._database.checkpoint(self._database.connection.query, wait=False)
@@ -266,19 +274,19 @@ class SqliteStateMachine(ABC):
         database = self._database
         path = database.path
         database.check_files()
-        # A checkpoint syncs nothing if it can copy nothing: as long as somebody reads an older state.
-        sync_directory(path.with_name(f"{path.name}-wal"))  # which does the same for a file
+        # Fsync explicitly: a checkpoint syncs nothing if a reader of an older state keeps it from copying pages.
+        sync_directory(path.with_name(f"{path.name}-wal"))  # also fsyncs a regular file
         sync_directory(self._directory)
         with closing(_connect(path, "rw", sqlite3.Connection)) as connection:
             connection.execute("PRAGMA synchronous=FULL")
-            for _ in range(_CHECKPOINTS):  # until it has overtaken what is committed meanwhile
+            for _ in range(_CHECKPOINTS):  # repeat until the checkpoint catches up with concurrent commits
                 written, emptied = database.checkpoint(lambda sql: connection.execute(sql).fetchall(), wait=True)
                 if written == emptied:
                     (pages,) = connection.execute("PRAGMA page_count").fetchone()
                     most = max(_LONG_PAGES, pages // _LONG_SHARE)
                     self._is_long, self._is_too_long = written > most, written > _MOST_TIMES * most
                     break
-        database.check_files()  # the log is shortened next
+        database.check_files()  # the host compacts the Raft log next
 
     def capture(self) -> _Capture:
         """Return a frozen view of the state as of the last database commit, from which the host writes a snapshot."""
@@ -306,7 +314,7 @@ class SqliteStateMachine(ABC):
     def _replace(
         self, copy: Callable[[Path], None], fill: Callable[[sqlite3.Connection], object], saved: bytes
     ) -> None:
-        """Make the next database: `copy` may bring its file, and `fill` may write to it."""
+        """Replace the database with a new one: `copy` may supply its file, and `fill` may write rows to it."""
 
         def make(arriving: Path) -> None:
             copy(arriving)
@@ -346,16 +354,17 @@ class _Database:
         self._index = -1
         self.reusable_bytes = 0
         self.is_read = False
-        """A reader has kept the write-ahead log from being emptied: perhaps a cursor of `connection`."""
+        """True if a reader, possibly a cursor of `connection`, has prevented truncating the write-ahead log."""
         self._written = 0
-        """The pages in the write-ahead log at the last `reclaim_space`."""
+        """The number of pages in the write-ahead log at the last `reclaim_space`."""
         self._keeps_wal = holds_data(path.with_name(f"{path.name}-wal"))
-        """The write-ahead log is that of an earlier process, and nothing was saved since."""
+        """True while the write-ahead log is as an earlier process left it, with nothing saved since."""
         self._watch = FileWatch(path.parent, state_error)
         self.connection = connection = _connect(path, "rwc", StateConnection)
         try:
             self._watch.add(path.name)
-            # Later it has no effect. The file's size does not tell: SQLite first undoes a creation that was cut short.
+            # auto_vacuum takes effect only on an empty database. Check the page count, not the file size, because
+            # SQLite first rolls back an interrupted creation.
             if connection.number("page_count") == 0:
                 connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
             connection.execute("PRAGMA journal_mode=WAL")
@@ -371,31 +380,31 @@ class _Database:
             self.has_stopped_erasing = build_erases and _has_stopped_erasing(connection, machine)
             if before is not None:
                 before.hand_over(connection)
-            connection.query("PRAGMA wal_autocheckpoint=0")  # whatever the schema says: see `checkpoint`
-            # It stays open. To close a file gives up all locks of the process on it, and SQLite has some on this one;
-            # then the next process that looks at the database empties the index under us
+            connection.query("PRAGMA wal_autocheckpoint=0")  # override the schema's setting; `checkpoint` explains why
+            # Keep this descriptor open. Closing it would release all of this process's locks on the file, including
+            # SQLite's, and the next process to open the database would reset the WAL index while we use it
             # (sqlite.org/howtocorrupt.html, 2.2).
             self._index = os.open(f"{path}-shm", os.O_RDONLY | os.O_CLOEXEC)
             self._watch.add(path.name, grows_to=1)
             self._watch.add(f"{path.name}-wal")
-            self._watch.add(f"{path.name}-shm")  # with another one, two connections would not see each other
+            self._watch.add(f"{path.name}-shm")  # if this file were replaced, connections would not see each other
         except BaseException:
             self.close()
             raise
 
     def report_to(self, warnings: ReplicaWarnings) -> None:
-        """Have the schema checked, and the application's statements from now on."""
+        """Let `warnings` check the schema now, and the application's statements from now on."""
         self.warnings = self.connection.warnings = warnings
-        warnings.schema_version = -1  # The count of another file says nothing.
+        warnings.schema_version = -1  # The schema version of another database file is not comparable.
         warnings.check_schema(self.connection.query, self.connection.has_function)
 
     def check_files(self) -> None:
-        """Raise DataDirectoryError if its files were deleted, renamed or replaced while it is open."""
+        """Raise DataDirectoryError if the open database's files were deleted, renamed or replaced."""
         if self._index >= 0:
             self._watch.check()
 
     def save(self, saved: bytes) -> None:
-        """Commit what was applied, together with `saved`."""
+        """Commit the applied requests together with the host's metadata `saved`."""
         self.check_files()
         self._keeps_wal = False
         self.connection.save(saved)
@@ -406,7 +415,8 @@ class _Database:
         size, pages, free = map(self.connection.number, ("page_size", "page_count", "freelist_count"))
         self.reusable_bytes = free * size
         before, self._written = self._written, self._pages()[0]
-        can_shrink = self.connection.number("auto_vacuum") != 0  # earlier releases made databases without
+        # earlier releases created databases without auto_vacuum
+        can_shrink = self.connection.number("auto_vacuum") != 0
         shrinks = can_shrink and free > max(_SPARE_BYTES // size, pages // _SPARE_SHARE)
         if not shrinks and os.stat(f"{self.path}-wal").st_size <= _SPARE_BYTES:
             return False
@@ -415,11 +425,11 @@ class _Database:
         if (is_too_long or 0 <= self._written - before <= _QUIET_PAGES) and self._empty_wal() and shrinks:
             self.connection.shrink(max(1, min(room, _FEW_PAGES)))
             self.reusable_bytes = self.connection.number("freelist_count") * size
-            self._empty_wal()  # only then does the file become shorter
+            self._empty_wal()  # the database file shrinks only at a checkpoint
         return True
 
     def _empty_wal(self) -> bool:
-        """Copy all pages, and cut the write-ahead log; return False if somebody reads it, or is at a checkpoint."""
+        """Checkpoint and truncate the write-ahead log; return False if a reader or another checkpoint prevents it."""
         if not self._checkpointing.acquire(blocking=False):
             return False
         try:
@@ -437,17 +447,18 @@ class _Database:
             self._checkpointing.release()
 
     def pages_left(self) -> int:
-        """Return how many pages of the write-ahead log the database has not got."""
+        """Return the number of write-ahead log pages that are not checkpointed yet."""
         last, copied = self._pages()
         return last - copied
 
     def checkpoint(self, query: Query, *, wait: bool) -> tuple[int, int]:
-        """Copy pages into the database; return how many the write-ahead log has, and how many of them are copied. Do
-        nothing if another thread is at it, unless told to `wait`.
+        """Run a checkpoint; return the number of pages in the write-ahead log (WAL), and how many are checkpointed.
 
-        Up to 3.51.2, SQLite loses commits if one connection begins the write-ahead log anew while another one starts a
-        checkpoint (sqlite.org/wal.html#walresetbug). It begins anew only when all pages are copied. So checkpoints
-        take turns, and none starts unless pages are left: then that cannot happen before it has ended.
+        If another thread is checkpointing, do nothing unless `wait` is true.
+
+        Up to 3.51.2, SQLite loses commits if one connection restarts the WAL while another starts a checkpoint
+        (sqlite.org/wal.html#walresetbug). The WAL restarts only when it is fully checkpointed. So checkpoints are
+        serialized, and start only if pages remain: then no restart can happen before the checkpoint ends.
         """
         if not self._checkpointing.acquire(blocking=wait):
             return 0, 0
@@ -460,15 +471,15 @@ class _Database:
             self._checkpointing.release()
 
     def close(self) -> bool:
-        """Close the files; return whether they still have their names."""
+        """Close the database; return False if its files were deleted, renamed or replaced."""
         with self._checkpointing, ExitStack() as readers:
             is_there = False
             with suppress(DataDirectoryError, OSError, sqlite3.Error):
                 self._watch.check()
                 is_there = True
                 if self._keeps_wal:
-                    # The last connection deletes the write-ahead log, with whatever follows a damaged page, unless it
-                    # can only read. A start that was refused must leave that.
+                    # Closing the last connection deletes the write-ahead log, including any data after a damaged page,
+                    # unless that connection is read-only. A refused startup must preserve that data.
                     reader = readers.enter_context(closing(_connect(self.path, "ro", sqlite3.Connection)))
                     reader.execute("PRAGMA schema_version").fetchone()
             self.connection.close()
@@ -484,7 +495,7 @@ class _Database:
 
 
 class _Capture:
-    """The state as a read transaction sees it."""
+    """A frozen view of the state, held by an open read transaction."""
 
     def __init__(self, path: Path, copy: Path, set_up: Callable[[sqlite3.Connection], None]) -> None:
         self._copy = copy
@@ -493,14 +504,15 @@ class _Capture:
             self._connection = _connect(path, "rw", sqlite3.Connection)
             set_up(self._connection)
             self._connection.execute("BEGIN")
-            self._connection.execute("SELECT data FROM pyraft_saved").fetchone()  # from here on it sees no change
+            # the first read fixes the transaction's view
+            self._connection.execute("SELECT data FROM pyraft_saved").fetchone()
         except sqlite3.OperationalError as error:  # perhaps there is no file descriptor left
             raise OSError(f"the state cannot be copied: {error}") from error
 
     def write(self, writer: SnapshotWriter) -> None:
         try:
             with closing(sqlite3.connect(self._copy, isolation_level=None)) as target:
-                target.execute("PRAGMA synchronous=OFF")  # the writer syncs it
+                target.execute("PRAGMA synchronous=OFF")  # the snapshot writer fsyncs the file
                 self._copy_pages(target, writer)
                 target.execute("PRAGMA journal_mode=DELETE")
             writer.move(_FILE, self._copy)
@@ -511,7 +523,7 @@ class _Capture:
 
     @contextmanager
     def reading(self) -> Iterator[sqlite3.Connection]:
-        """Read the captured tables, in place of `write`: for a snapshot in a format of your own."""
+        """Yield a connection to the captured tables. Use this instead of `write` for a custom snapshot format."""
         try:
             yield self._connection
         except sqlite3.OperationalError as error:
@@ -523,7 +535,7 @@ class _Capture:
         def pause(*_: int) -> None:
             writer.pace(_PAGES * 4096)
             if next(steps) % _SYNC_STEPS == 0:
-                sync_directory(self._copy)  # which does the same for a file
+                sync_directory(self._copy)  # also fsyncs a regular file
 
         self._connection.backup(target, pages=_PAGES, progress=pause)
 
@@ -532,7 +544,7 @@ class _Capture:
 
 
 def _has_stopped_erasing(connection: StateConnection, machine: SqliteStateMachine) -> bool:
-    """Return True for a database of release 0.3 or before, whose program leaves `secure_delete` to the default."""
+    """Return True if release 0.3 or earlier created the database, and the application does not set `secure_delete`."""
     has_set_up = type(machine).set_up_connection is not SqliteStateMachine.set_up_connection
     has_chosen = has_set_up or "secure_delete" in machine.schema.lower()
     return not has_chosen and connection.number("auto_vacuum") == 0
@@ -540,7 +552,7 @@ def _has_stopped_erasing(connection: StateConnection, machine: SqliteStateMachin
 
 @contextmanager
 def _unless_in_use() -> Iterator[None]:
-    """For work that can wait: ignore a reader in its way, and a full disk. The state stays as it was."""
+    """Suppress SQLite's busy, locked and disk-full errors around work that can wait. The state is unchanged."""
     try:
         yield
     except sqlite3.OperationalError as error:
@@ -549,7 +561,7 @@ def _unless_in_use() -> Iterator[None]:
 
 
 def _connect(path: Path, mode: str, kind: type[C]) -> C:
-    """Open a database, to read (ro), to write (rw), or also to create it (rwc)."""
+    """Open a database with `mode` "ro" (read), "rw" (read and write) or "rwc" (also create)."""
     uri = f"{path.absolute().as_uri()}?mode={mode}"
     connection = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False, factory=kind)
     if isinstance(connection, StateConnection):
@@ -564,10 +576,10 @@ def _names(directory: Path) -> list[str]:
 
 
 def _close_and_remove(database: _Database) -> None:
-    """Remove a replaced database, and make connections fail that would go on reading the deleted file."""
+    """Delete a replaced database, and make remaining connections fail instead of reading the deleted file."""
     if not database.close():
         return
-    # The connection outlasts the file's name: SQLite runs a checkpoint at closing, unless the file is deleted.
+    # Delete the file before closing the connection: SQLite checkpoints on close unless the file is deleted.
     with ExitStack() as stack:
         try:
             connection = stack.enter_context(closing(_connect(database.path, "rw", sqlite3.Connection)))
@@ -578,10 +590,11 @@ def _close_and_remove(database: _Database) -> None:
 
 
 def _mark_replaced(connection: sqlite3.Connection, path: Path) -> None:
-    """Commit _MARK_REPLACED to the write-ahead log alone. Open transactions, such as that of a capture, keep their
-    view, and a hard link to the database keeps its contents.
+    """Commit _MARK_REPLACED to the write-ahead log only, without a checkpoint.
+
+    Open transactions, such as a capture's, keep their view, and a hard link to the database keeps its contents.
     """
-    connection.execute("PRAGMA busy_timeout=50")  # a reader that closes takes a lock for a moment
+    connection.execute("PRAGMA busy_timeout=50")  # a reader briefly takes a lock when it closes
     connection.execute("PRAGMA synchronous=OFF")
     connection.execute("PRAGMA wal_autocheckpoint=0")
     (version,) = connection.execute("PRAGMA schema_version").fetchone()
@@ -591,7 +604,7 @@ def _mark_replaced(connection: sqlite3.Connection, path: Path) -> None:
 
 
 def _remove(path: Path) -> None:
-    """Remove a database and what SQLite keeps beside it."""
+    """Delete a database file and its -wal, -shm and -journal files."""
     for suffix in ("", "-wal", "-shm", "-journal"):
         with suppress(FileNotFoundError):
             path.with_name(path.name + suffix).unlink()
