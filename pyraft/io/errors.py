@@ -1,4 +1,4 @@
-"""Why a `SqliteStorage` refuses its file."""
+"""The errors that a `SqliteStorage` raises when it cannot use its file."""
 
 from pyraft import StorageError
 

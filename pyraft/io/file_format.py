@@ -1,15 +1,15 @@
-"""Format 3 of a `SqliteStorage`: a host's SQLite log with one group, and how a file gets this format.
+"""File format 3 of `SqliteStorage` (a host's SQLite log with one group), and the conversion of older files.
 
-It differs from a host's `raft.db` in four ways:
+The format differs from a host's `raft.db` in four ways:
 
-- `PRAGMA user_version` is 3, and the file may have other tables. One is `entry`, so that older releases refuse it.
-- The data of the snapshot is a reference (`pyraft.io.snapshot_files`).
-- The hard state is in the log's one text record, the `Header`. With a commit index in its own column, the log
-  would stop at harmless writes: a Ready that is saved a second time, or a hard state with a lower commit index.
-- The header says whether the file was closed. Only then is it known to be complete without its mark.
+- `PRAGMA user_version` is 3, and extra tables are allowed. A dummy table `entry` makes older releases refuse the file.
+- The snapshot's data is a reference (`pyraft.io.snapshot_files`).
+- The hard state is in the log's one text record, the `Header`. If the commit index had its own column, the log would
+  reject harmless writes: a Ready saved twice, or a hard state with a lower commit index.
+- The header says whether the file was closed cleanly. Only then is it known to be complete without its mark file.
 
-A new file is converted like an old one that is empty. The conversion is one transaction. A file of format 2 differs
-only as a host's log of format 2 does, and keeps its format.
+A new file is created by converting an empty one. A conversion is one transaction. A file of format 2 is not converted;
+it differs from format 3 only in the way that a host's log of format 2 does.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ logger = logging.getLogger("pyraft.io")
 
 GROUP: Final = 1
 IDENTITY: Final = Identity(cluster="pyraft.io", cluster_id="", node=1, directory=1, incarnation=0)
-"""The same in every file: a SqliteStorage learns its node only after it has opened (`pyraft.io.owner`)."""
+"""Placeholder identity of every file: a SqliteStorage learns its node only after opening (`pyraft.io.owner`)."""
 
 
 class Header(NamedTuple):
-    """What the file holds besides entries and snapshot."""
+    """The stored hard state, and whether the file was closed cleanly."""
 
     hard_state: HardState
     is_closed: bool = False
@@ -72,10 +72,10 @@ class FileReader(Reader):
 
 
 def prepare(place: LoneFile, snapshots: SnapshotFiles) -> None:
-    """Give the database this format and a mark, unless it has both. Raises DataDirectoryError, and OSError."""
+    """Convert the database to this format and create its mark file, if needed. Raises DataDirectoryError, OSError."""
     path = place.database
     if not holds_data(path):
-        # SQLite must not see the file before this: it deletes the write-ahead log of an empty database.
+        # Check before SQLite opens the file, because SQLite deletes the write-ahead log of an empty database.
         _refuse_traces(place, [place.side_file("wal"), *snapshots.paths()])
     mark = place.peek_mark()
     if mark:
@@ -118,7 +118,7 @@ def _refuse_traces(place: LoneFile, side_files: list[Path]) -> None:
 
 
 def _check_closed(connection: sqlite3.Connection, place: LoneFile) -> None:
-    """Raise DataDirectoryError unless a database that has no mark was closed, so that it has all its commits."""
+    """Raise DataDirectoryError unless the database was closed cleanly; without a mark, commits could be missing."""
     name = place.database.name
     found = FileReader(connection, place.database).read(0)
     if found is None or not Header.decode(found.contents.nodes, place.database).is_closed:
@@ -127,7 +127,7 @@ def _check_closed(connection: sqlite3.Connection, place: LoneFile) -> None:
 
 
 def _convert_old(connection: sqlite3.Connection, place: LoneFile, snapshots: SnapshotFiles, stored: StoredLog) -> None:
-    """Convert a file that has data. If the space does not suffice, the release that wrote it still opens it."""
+    """Convert a file that has data. If the disk fills up, the release that wrote the file can still open it."""
     # With a rollback journal the database grows before the commit, and the journal's space is free after it. A commit
     # to the write-ahead log could leave a converted file that has no space for its checkpoint.
     connection.execute("PRAGMA journal_mode=DELETE").fetchall()
@@ -141,8 +141,8 @@ def _convert_old(connection: sqlite3.Connection, place: LoneFile, snapshots: Sna
 
 
 def _convert(connection: sqlite3.Connection, place: LoneFile, snapshots: SnapshotFiles, stored: StoredLog) -> None:
-    """Replace the tables of an older format, if there are any, by those of this one."""
-    # The old mark guards the write-ahead log, so it can go only when the database has all commits itself.
+    """Create this format's tables from `stored`, dropping those of an older format."""
+    # The old mark detects a lost write-ahead log, so checkpoint all commits before resetting the mark.
     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     place.reset_mark()
     for unfinished in snapshots.paths():

@@ -9,20 +9,20 @@ from pyraft.host.snapshots.policy import needed_from
 
 
 class Followers:
-    """What was noted when a snapshot was last due.
+    """The followers' progress, as recorded when a snapshot was last due.
 
-    An own loop reports a snapshot as finished when it has left, not when it has arrived. Until the follower has
-    received and restored it, the follower may be silent, and look like one that is gone.
+    An application's own loop reports a snapshot as finished once it is sent, not once it has arrived. Until the
+    follower has restored the snapshot, it may be silent and look dead.
     """
 
     def __init__(self) -> None:
         self.needed_from = NO_LIMIT
-        """The lowest index that a follower is catching up from; beyond all entries if there is none."""
+        """The lowest index that a follower still needs; NO_LIMIT if there is no such follower."""
         self._sent: dict[int, int] = {}
-        """By follower, the index of a snapshot that it has not confirmed."""
+        """By follower id, the index of a sent snapshot that the follower has not acknowledged."""
 
     def note(self, progress: Mapping[int, Progress], me: int, snapshot_index: int, first_index: int) -> None:
-        """Take the `progress` of node `me`, whose log has a snapshot at `snapshot_index` and this `first_index`."""
+        """Update `needed_from` from the `progress` of node `me`, given its log's snapshot index and first index."""
         sent = {}
         for id, one in progress.items():
             is_receiving = one.state is ProgressState.StateSnapshot

@@ -1,6 +1,6 @@
-"""HeldAppends: a leader's appends that carry only a new commit index, and wait for the next append to replace them.
+"""HeldAppends: delays a leader's appends that carry only a commit index, so that the next append can replace them.
 
-With one write after the other, these appends and their answers are half of all messages.
+With sequential writes, these appends and their responses are half of all messages.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from raftpb.enums import MSG_APP
 
 _HOLD_SECONDS: Final = 0.002
 _WAITING_SECONDS: Final = 1.0
-"""For this long after a follower has forwarded a request, it is told of each commit at once."""
+"""For this long after a follower forwards a request, commit updates to that follower are not delayed."""
 
 
 class HeldAppends:
-    """Holds at most one append for each peer. `send` gets those that nothing has replaced in time."""
+    """Delays at most one empty append per peer, and passes it to `send` if no later append replaces it in time."""
 
     def __init__(self, send: Callable[[list[Message]], None]) -> None:
         self._send = send
@@ -28,7 +28,7 @@ class HeldAppends:
         self._timer: asyncio.TimerHandle | None = None
 
     def note_forwarded(self, peer: int) -> None:
-        """Take note that callers on `peer` wait to learn of a commit."""
+        """Record that `peer` forwarded a request, so its callers are waiting to learn of a commit."""
         self._forwarded_at[peer] = asyncio.get_running_loop().time()
 
     def hold(self, messages: list[Message]) -> list[Message]:
@@ -50,7 +50,9 @@ class HeldAppends:
         return rest
 
     def put_before(self, messages: list[Message]) -> list[Message]:
-        """Return `messages` with each receiver's held append before them, unless its first message replaces that."""
+        """Return `messages`, preceded by each receiver's held append unless that receiver's first message replaces
+        it.
+        """
         if not self._held:
             return messages
         earlier = [held for m in messages if (held := self._held.pop(m.to, None)) and not _replaces(m, held)]
@@ -72,5 +74,5 @@ class HeldAppends:
 
 
 def _replaces(m: Message, held: Message) -> bool:
-    """Return True if `m` tells the follower all that `held` would."""
+    """Return True if the append `m` makes the append `held` redundant."""
     return m.type is MSG_APP and m.term == held.term and m.index >= held.index and m.commit >= held.commit

@@ -1,4 +1,4 @@
-"""The handshake of `Transport`. Its frames are those of `pyraft.host.net.frames`, with bodies of its own.
+"""The handshake of `Transport`. It uses the frames of `pyraft.host.net.frames`, with these bodies:
 
     HELLO, WELCOME    magic | sender u64 | receiver u64 | longest message u64 | largest snapshot u64 | group, UTF-8
     REFUSED           the reason, UTF-8
@@ -25,13 +25,13 @@ _MAGIC: Final = b"pyraft.io 1\n"
 _HEAD: Final = Struct(f"!{len(_MAGIC)}sQQQQ")
 
 SPARE_BYTES: Final = 256 * 1024
-"""Every node takes a frame of this size, and a message in pieces that is so much longer than its largest snapshot."""
+"""Minimum frame size that every node accepts; also how far a chunked message may exceed the snapshot limit."""
 _AROUND_AN_ENTRY: Final = 128
-"""The most bytes of an append of one entry besides that entry's data."""
+"""Maximum overhead in bytes of an append with one entry, beyond the entry's data."""
 
 
 class Hello(NamedTuple):
-    """What a node says about itself: who it is, and how much it takes."""
+    """A node's handshake data: its id, group and size limits."""
 
     id: int
     group: str
@@ -40,27 +40,27 @@ class Hello(NamedTuple):
 
     @property
     def frame_bytes(self) -> int:
-        """The longest message that it takes in one frame."""
+        """The largest message that the node accepts in one frame."""
         return max(self.message_bytes, SPARE_BYTES)
 
     @property
     def pieces_bytes(self) -> int:
-        """The longest message that it takes in pieces."""
+        """The largest message that the node accepts in chunks."""
         return self.snapshot_bytes + SPARE_BYTES
 
     @property
     def entry_bytes(self) -> int:
-        """The most data of an entry that can reach it."""
+        """The largest entry payload that the node can receive."""
         return max(self.frame_bytes, self.pieces_bytes) - _AROUND_AN_ENTRY
 
     def frame(self, kind: Kind, to: int) -> bytes:
-        """Return it as a HELLO or a WELCOME for node `to`."""
+        """Return a HELLO or WELCOME frame for node `to`."""
         head = _HEAD.pack(_MAGIC, self.id, to, self.message_bytes, self.snapshot_bytes)
         return encode_frame(kind, head + self.group.encode())
 
 
 async def read_hello(connection: Connection, expected: Kind, me: Hello, tls: TlsFiles | None) -> Hello:
-    """Read who the other side is. Raises FrameError if either side refuses the other, and OSError."""
+    """Read and check the peer's handshake. Raises FrameError if either side refuses the other, and OSError."""
     kind, body = await connection.read()
     if kind == Kind.REFUSED:
         raise FrameError(f"it refuses this node: {body[:TEXT_BYTES].decode(errors='replace')!a}")

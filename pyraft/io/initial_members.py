@@ -1,11 +1,11 @@
-"""InitialMembers: the list that a log was bootstrapped with. Peers compare theirs when they connect.
+"""InitialMembers: the member list that a log was bootstrapped with. Peers compare their lists when they connect.
 
-Bootstrap entries have term 1 on every node, so Raft takes two different lists for the same entries.
+Bootstrap entries have term 1 on every node, so Raft's log matching cannot detect that two lists differ.
 
-Most loops make a snapshot as soon as they have applied those entries. It has term 1, and one voter for each entry. A
-group that was not bootstrapped can have a leader in term 1, which may make such a snapshot by chance and then add more
-members. So the voters of a snapshot are the whole list only once an entry of a later term is committed after them,
-or if `OwnMembers` has seen them appear without a peer.
+Most applications take a snapshot right after applying those entries; it has term 1 and one voter per entry. But a group
+that was not bootstrapped can have a leader in term 1, which may take such a snapshot by chance and then add members. So
+a snapshot's voters count as the complete list only once the next committed entry has a later term, or if `OwnMembers`
+saw them appear before any peer connected.
 """
 
 from __future__ import annotations
@@ -25,24 +25,25 @@ _MOST_BYTES: Final = 64 * 1024
 
 
 class InitialMembers(NamedTuple):
-    """The default says that nothing is known, as after a snapshot of later entries."""
+    """The known ids of a log's initial members. The default means unknown, as after a snapshot of later entries."""
 
     ids: frozenset[int] = frozenset()
     is_complete: bool = False
-    """False if there may be more: a node that joins can receive the entries one by one."""
+    """False if `ids` may lack members: a joining node can receive the bootstrap entries one by one."""
     is_blank: bool = False
-    """The storage has neither entries nor members. This is not sent."""
+    """True if the storage has neither entries nor members. Not sent to peers."""
 
     @staticmethod
     def read(storage: Storage) -> InitialMembers:
-        """Return what the beginning of a log says."""
-        with suppress(RaftError, DecodeError):  # The node reports a failed storage, and a thread may compact it.
+        """Return the initial members according to the log's first entries or its snapshot."""
+        # The node itself reports storage failures, and another thread may compact the log.
+        with suppress(RaftError, DecodeError):
             return _from_entries(storage) if storage.first_index() == 1 else _from_snapshot(storage)
         return InitialMembers()
 
     @staticmethod
     def decode(data: bytes) -> InitialMembers:
-        """Return what `encode` was called on. Other bytes say nothing."""
+        """Decode the output of `encode`. Invalid data gives an empty list, meaning unknown."""
         if len(data) % _ID.size != 1 or len(data) > 1 + _MOST_MEMBERS * _ID.size:
             return InitialMembers()
         return InitialMembers(frozenset(id for (id,) in _ID.iter_unpack(data[1:])), data[0] == 1)
@@ -57,7 +58,7 @@ class InitialMembers(NamedTuple):
 
 
 class OwnMembers:
-    """A node's initial members. What a blank storage has gained before the first connection is from `bootstrap`."""
+    """This node's initial members. Members added to a blank storage before any connection come from `bootstrap`."""
 
     def __init__(self, read: Callable[[], InitialMembers]) -> None:
         self._read = read
@@ -65,7 +66,7 @@ class OwnMembers:
         self._bootstrapped: frozenset[int] = frozenset()
 
     def get(self) -> InitialMembers:
-        """Return what is known. The first call must come before the node gets a message."""
+        """Return the initial members known so far. Call this once before the node receives any message."""
         if self._is_new:
             self._is_new = False
             self._bootstrapped = self._read().ids
@@ -86,7 +87,7 @@ def _from_entries(storage: Storage) -> InitialMembers:
 
 def _from_snapshot(storage: Storage) -> InitialMembers:
     compacted = storage.first_index() - 1
-    if compacted > _MOST_MEMBERS or storage.term(compacted) != 1:  # This spares the read of a large snapshot.
+    if compacted > _MOST_MEMBERS or storage.term(compacted) != 1:  # Avoids reading a large snapshot.
         return InitialMembers()
     made = storage.snapshot().metadata
     voters = made.conf_state.voters

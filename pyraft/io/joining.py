@@ -1,4 +1,4 @@
-"""Fewer messages that do the same work. A node makes one append for each proposal, and one answer for each append."""
+"""Merges outgoing messages, since a node produces one append per proposal and one response per append."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from raftpb import Message
 from raftpb.enums import MSG_APP, MSG_APP_RESP
 
 _JOINED_BYTES: Final = 48 * 1024
-"""A joined append stays shorter than a piece, so it delays no heartbeat for longer."""
+"""Size limit of a merged append. It is below the chunk size, so merging does not delay heartbeats further."""
 _AROUND_DATA: Final = 32
-"""The most bytes that an entry takes besides its data."""
+"""Maximum overhead in bytes of an encoded entry, beyond its data."""
 
 
 def joined(messages: list[Message]) -> list[Message]:

@@ -1,4 +1,4 @@
-"""Link: the connections with one peer, and when its messages are written to which."""
+"""Link: the connections to one peer, and the sending of queued messages over them."""
 
 from __future__ import annotations
 
@@ -17,18 +17,17 @@ from pyraft.io.send_queue import SendQueue
 from raftpb import Message
 
 _BYTES_WITHOUT_PAUSE: Final = 2**20
-"""After writing so much, the event loop's other work comes first."""
+"""Yield to the event loop after writing this many bytes."""
 _DOUBT_SECONDS: Final = 1.0
-"""The time that a connection has to answer a ping after the peer has opened another."""
+"""How long an existing connection has to answer a ping after the peer opens a new one."""
 
 
 class Link:
-    """Sends over the oldest open connection, whichever side has opened it. The messages of one turn of the event loop
-    share a write.
+    """Sends a peer's messages over the oldest open connection, whichever side opened it.
 
-    Without a connection, it runs `dial(link)` in a task from `spawn`. If the peer connects meanwhile, the messages
-    leave at once, and the dial goes on: two nodes that each gave up their dial for the other's would have none left.
-    `on_idle(link)` is called when it has no connection, dial or message any more.
+    Messages from one event loop iteration share a write. Without a connection, `dial(link)` runs in a task from
+    `spawn`. If the peer connects meanwhile, messages are sent at once but the dial continues: if both nodes cancelled
+    their dials, no connection would remain. `on_idle(link)` is called when no connection, dial or message is left.
     """
 
     def __init__(
@@ -53,7 +52,7 @@ class Link:
         self._queue = SendQueue(id, limits, log, report)
         self._flushing: asyncio.Handle | None = None
         self._behind: Connection | None = None
-        """The connection that has taken only a part of what waits. The rest is of no use on another."""
+        """The connection that has sent only part of the queue, or None. The rest would be useless on another one."""
         self._dialing: asyncio.Task[None] | None = None
         self._retry_seconds = limits.first_retry_seconds
 
@@ -68,25 +67,25 @@ class Link:
         self._flush_soon()
 
     def detach(self, connection: Connection, reason: Exception) -> None:
-        """Send nothing more over a connection."""
+        """Stop sending over `connection`."""
         self.connections.pop(connection, None)
         if connection is self._behind:
             self._fail(reason)
         self._flush_soon()
 
     def hang_up(self, connection: Connection) -> None:
-        """Detach a connection, and close it after what was written."""
+        """Detach a connection, and close it once its buffered data is sent."""
         self.detach(connection, ConnectionResetError("its address was changed or removed"))
         connection.finish()
 
     def check_connections(self) -> None:
-        """End those that do not answer soon. A peer that dials has lost them, unless both sides dialed at once."""
+        """Ping all connections and close silent ones. A peer that dials has lost them, unless both sides dialed."""
         for connection in self.connections:
             connection.write(encode_frame(Kind.PING))
             self._spawn(_end_if_silent(connection, connection.heard))
 
     def restart_dial(self) -> None:
-        """Give up a dial, or the pause after one, because the peer has a new address."""
+        """Cancel the current dial or back-off, because the peer has a new address."""
         self._retry_seconds = self._limits.first_retry_seconds
         if self._dialing is not None:
             self._dialing.cancel()
@@ -98,7 +97,7 @@ class Link:
         return None
 
     async def _connect(self) -> None:
-        """Dial once. After a failure, pause for longer each time."""
+        """Dial once. After a failure, sleep with exponential back-off."""
         try:
             await self._dial(self)
             if self._open() is None:
@@ -123,7 +122,7 @@ class Link:
         self._queue.put(m)
 
     def flush(self) -> None:
-        """Write what waits as far as a connection takes it, or dial."""
+        """Write as many queued messages as the connection accepts, or dial if there is no connection."""
         if self._flushing is not None:
             self._flushing.cancel()
             self._flushing = None
@@ -137,7 +136,7 @@ class Link:
             self._on_idle(self)
 
     def drop_all(self) -> None:
-        """Report all that waits as lost."""
+        """Drop all queued messages and report them as lost."""
         self._behind = None
         self._queue.drop_all()
 

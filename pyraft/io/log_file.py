@@ -1,7 +1,7 @@
 """LogFile: the files of a `SqliteStorage`. The host's `SqliteLog` writes the database, and detects its loss or damage.
 
 pyraft.io.lone_file         the names of the files, the lock and the mark
-pyraft.io.file_format       what the database holds, and how an older one is converted
+pyraft.io.file_format       the database's contents, and conversion of older formats
 pyraft.io.snapshot_files    the data of the snapshot
 pyraft.io.owner             the node that the files belong to
 """
@@ -29,27 +29,28 @@ logger = logging.getLogger("pyraft.io")
 
 
 class NoSpaceError(StorageError):
-    """A write that the node can do without did not fit on the disk, and has changed nothing."""
+    """An optional write (a snapshot or a compaction) did not fit on the disk. Nothing was changed."""
 
 
 class LogFile:
-    """Call `open` first. One thread at a time may write or close; others may call `store` and `remove_unused`.
+    """The database and snapshot files of a `SqliteStorage`. Call `open` first.
 
-    A write raises OSError or DataDirectoryError if it fails. Only `close` may be called then. `name_snapshot` and
-    `compact` may also raise NoSpaceError, after which the file remains usable.
+    One thread at a time may write or close; other threads may call `store` and `remove_unused`. A failed write raises
+    OSError or DataDirectoryError, after which only `close` may be called. `name_snapshot` and `compact` may also raise
+    NoSpaceError, after which the file remains usable.
     """
 
     def __init__(self, path: Path) -> None:
-        self._path = path.resolve()  # as SQLite does; all names of the file lead to one lock
+        self._path = path.resolve()  # like SQLite, so that all paths to the file share one lock
         self.owner: Owner | None = None
         self._is_usable = False
         self._resources = ExitStack()
         self._snapshot_path: Path | None = None
         self._unused: deque[Path] = deque()
-        """Snapshot files that the log does not name. Removing a large one takes long, so no write waits for it."""
+        """Unreferenced snapshot files, queued for removal: deleting a large file is slow and must not delay writes."""
 
     def open(self, create: bool) -> StoredLog:
-        """Lock the files, check all that they hold, and make it durable. Raises StorageError."""
+        """Lock, verify and sync the files, and return the stored log. Raises StorageError."""
         try:
             if self._path.is_dir():
                 raise StorageError(f"{self._path} is a directory; expected the name of a file")
@@ -86,7 +87,7 @@ class LogFile:
             self.owner = read_owner(self._log.connection)
         header = Header.decode(self._log.nodes, self._path)
         self._hard_state = self._newest_hard_state = header.hard_state
-        """The first is in the file. The second may be a deferred one, which the next write or `close` stores."""
+        """`_hard_state` is on disk. `_newest_hard_state` may be deferred until the next write or `close`."""
         if header.is_closed:
             # From now on commits go to the write-ahead log, and a copy of the database alone must not look complete.
             self._commit([Header(header.hard_state).record()], sync=True)
@@ -98,7 +99,7 @@ class LogFile:
         return StoredLog(header.hard_state, snapshot, first - 1, log.term(first - 1), entries)
 
     def _refusal(self, error: DataDirectoryError) -> StorageError:
-        """Return the error of the host's log as one for the user of a SqliteStorage."""
+        """Convert an error of the host's log to a StorageError worded for SqliteStorage users."""
         name = self._path.name
         if isinstance(error, DirectoryLockedError):
             return StorageLockedError(
@@ -113,7 +114,7 @@ class LogFile:
         return StorageError(f"{error.path} {error.problem}. {way_out}")
 
     def close(self) -> None:
-        """Close the files, and give up the lock. May be repeated."""
+        """Close the files and release the lock. Idempotent."""
         was_usable, self._is_usable = self._is_usable, False
         try:
             with self._resources:
@@ -123,7 +124,7 @@ class LogFile:
             logger.warning("%s was not closed in order; keep its side files: %s", self._path, error)
 
     def set_owner(self, owner: Owner) -> None:
-        """Note whose the files are, durably."""
+        """Durably record the node and group that own the files."""
         self._is_usable = False
         with self._log.transaction(sync=True):
             write_owner(self._log.connection, owner)
@@ -131,11 +132,11 @@ class LogFile:
         self._is_usable = True
 
     def append(self, hard_state: HardState, entries: list[Entry], *, sync: bool) -> None:
-        """Write `entries`, which replace all from their first index on, and the hard state."""
+        """Write `entries` and the hard state. Stored entries from the first new index on are replaced."""
         self._write(Write(GROUP, entries, sync=sync), hard_state)
 
     def defer(self, hard_state: HardState) -> None:
-        """Note a hard state without writing it."""
+        """Remember a hard state, to be stored by a later write or by `close`."""
         self._newest_hard_state = hard_state
 
     def replace(self, hard_state: HardState, snapshot: Snapshot, entries: list[Entry]) -> None:
@@ -148,7 +149,7 @@ class LogFile:
         return self._snapshots.store(data)
 
     def name_snapshot(self, hard_state: HardState, named: Snapshot, compact_to: int) -> None:
-        """Keep a snapshot whose data is a reference from `store`, and delete the entries up to `compact_to`."""
+        """Record a snapshot whose data is a reference from `store`, and delete the entries up to `compact_to`."""
         try:
             self._write_if_it_fits(Write(GROUP, snapshot=named, compact_to=compact_to), hard_state)
         except NoSpaceError:
@@ -160,7 +161,7 @@ class LogFile:
         self._write_if_it_fits(Write(GROUP, compact_to=index, sync=False), self._newest_hard_state)
 
     def discard(self, reference: bytes) -> None:
-        """Note that the log will never name what `store` has returned."""
+        """Queue the file of a `store` result for removal, because the log will never refer to it."""
         if path := self._snapshots.path_of(reference):
             self._unused.append(path)
 
@@ -202,7 +203,7 @@ class LogFile:
                 transaction.add(record)
 
     def _watch_snapshot(self, named: Snapshot) -> None:
-        """Note which snapshot the log names. Later writes fail if its file is lost."""
+        """Switch to the file of snapshot `named`, and watch it: later writes fail if the file is lost."""
         if self._snapshot_path is not None:
             self._place.watch.forget(self._snapshot_path.name)
             self._unused.append(self._snapshot_path)
@@ -212,12 +213,11 @@ class LogFile:
 
 
 class NoFile:
-    """Stands for a LogFile where the path is `":memory:"`: it keeps nothing."""
+    """A replacement for LogFile that stores nothing, used for the path `":memory:"`."""
 
     owner: Owner | None = None
 
     def set_owner(self, owner: Owner) -> None:
-        """Note whose the storage is."""
         self.owner = owner
 
     def open(self, create: bool) -> StoredLog:
@@ -225,7 +225,7 @@ class NoFile:
         return empty_log()
 
     def store(self, data: bytes) -> bytes:
-        """Return a reference to nothing."""
+        """Discard `data` and return an empty reference."""
         return b""
 
     def _ignore(self, *args: object, **options: object) -> None:

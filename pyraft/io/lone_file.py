@@ -1,8 +1,8 @@
-"""LoneFile: the place of a log that has no directory of its own, but shares one with any other files.
+"""LoneFile: the file layout of a log that shares its directory with unrelated files.
 
 NAME, NAME-wal      the database (`pyraft.io.log_file`)
 NAME-snapshot-N     the data of a large snapshot (`pyraft.io.snapshot_files`)
-NAME-synced         the mark, as `pyraft.host.log.directory` describes it
+NAME-synced         the mark, which counts synced commits (`pyraft.host.log.directory`)
 NAME-lock           locked while a process uses the log
 """
 
@@ -15,11 +15,11 @@ from pyraft.host.base import forks
 from pyraft.host.log.directory import LogPlace, decode_mark, lock_file, make_directory, write_empty_mark
 
 _MODE: Final = 0o644
-"""As SQLite creates the database. The mark and the lock hold nothing but numbers."""
+"""Permissions of the mark and lock files, which hold only numbers. SQLite uses the same for the database."""
 
 
 class LoneFile(LogPlace):
-    """A locked database and its mark."""
+    """A locked database file and its mark, the side file that counts synced commits."""
 
     def __init__(self, path: Path) -> None:
         """Lock the database at `path`, which need not exist. Raises DirectoryLockedError, and OSError."""
@@ -34,20 +34,20 @@ class LoneFile(LogPlace):
         return self.database.with_name(f"{self.database.name}-{suffix}")
 
     def mark_bytes(self) -> bytes:
-        """Return what the mark's file holds, in whatever format; nothing if it is missing."""
+        """Return the raw contents of the mark file, or empty bytes if it is missing."""
         try:
             return self._mark_path.read_bytes()
         except FileNotFoundError:
             return b""
 
     def peek_mark(self) -> int | None:
-        """Return what the mark counts; None if it is missing, damaged, or of an older format."""
+        """Return the mark file's commit count; None if the file is missing, damaged, or of an older format."""
         return decode_mark(self.mark_bytes())
 
     def reset_mark(self) -> None:
-        """Replace the mark by one that counts nothing."""
+        """Replace the mark file with one whose commit count is 0."""
         write_empty_mark(self._mark_path, self.side_file("synced-new"), _MODE)
 
     def open_mark(self) -> int:
-        """Open the mark for writing, and return what it counts. Raises DataDirectoryError, and OSError."""
+        """Open the mark file for writing, and return its commit count. Raises DataDirectoryError, and OSError."""
         return self._open_mark()

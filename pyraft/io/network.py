@@ -1,4 +1,4 @@
-"""Network: the port and the connections of a `Transport`. It knows messages, and no node."""
+"""Network: the listening port and connections of a `Transport`. It handles messages and does not access the node."""
 
 from __future__ import annotations
 
@@ -25,15 +25,16 @@ from raftpb import DecodeError, Message, MessageType, decode_message
 logger = logging.getLogger("pyraft.io")
 
 _FORWARDED: Final = (MessageType.MsgProp, MessageType.MsgReadIndex, MessageType.MsgTransferLeader)
-"""Followers pass these on, so `from_` may name another node than the peer. None of them counts for a quorum."""
+"""Message types that followers forward, so `from_` may differ from the peer. None counts toward a quorum."""
 _MOST: Final = 2**62
 
 
 class Network:
-    """`deliver` gets each message that arrives; `report` is as in SendQueue. `addresses` belongs to the caller.
-    `meet` gets the hello of each peer that connects, before its messages. `initial_members` returns this node's.
+    """Sends and receives Raft messages over TCP.
 
-    Without `checks_ids`, `id` need not be that of a node, and any peer may send in any name.
+    `deliver` is called with each incoming message; `report` is as in SendQueue. The caller maintains `addresses`.
+    `meet` is called with each connecting peer's hello, before its messages. `initial_members` returns this node's
+    initial members. Without `checks_ids`, `id` need not be a node id, and a peer may send under any id.
     """
 
     def __init__(
@@ -65,11 +66,11 @@ class Network:
         self._accepted: dict[int, Connection] = {}
         self._acceptor = Acceptor(self._serve, limits=limits, log=self.log, open_ones=self._connections)
         self._links: dict[int, Link] = {}
-        """Of the peers with a connection or with messages that wait."""
+        """Links by peer id, for peers with a connection or queued messages."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def start(self, listen: str) -> str:
-        """Listen, and return where. Raises OSError."""
+        """Start listening, and return the bound address. Raises OSError."""
         address = await self._acceptor.start(listen, self._streams)
         if self._tls is None and not is_loopback(address):
             logger.warning(
@@ -80,7 +81,7 @@ class Network:
         return address
 
     async def close(self) -> None:
-        """Stop listening, and hang up on everybody. What still waits is reported as lost."""
+        """Stop listening and close all connections. Messages still queued are reported as lost."""
         for link in list(self._links.values()):
             link.flush()
             link.drop_all()
@@ -98,12 +99,12 @@ class Network:
         self._link(m.to).put(m)
 
     def flush(self) -> None:
-        """Write what is queued now, and not at the end of the event loop's turn."""
+        """Write queued messages immediately instead of at the end of the event loop iteration."""
         for link in list(self._links.values()):
             link.flush()
 
     def restart_dial(self, id: int) -> None:
-        """Do not wait for a dial to the earlier address of node `id`."""
+        """Cancel any dial to the previous address of node `id`."""
         if link := self._links.get(id):
             link.restart_dial()
 
@@ -163,7 +164,7 @@ class Network:
         self._spawn(self._receive(connection, link))
 
     async def _serve(self, connection: Connection, place: str) -> None:
-        """Shake hands with whoever has connected, and take its messages."""
+        """Perform the handshake on an accepted connection, then receive its messages."""
         try:
             async with asyncio.timeout(self._limits.handshake_seconds):
                 peer = await read_hello(connection, Kind.HELLO, self.me, self._tls)
@@ -172,7 +173,8 @@ class Network:
         except (OSError, FrameError) as error:
             self.log.warn(0, f"no connection with {place}: {describe(error)}")
             connection.finish(encode_frame(Kind.REFUSED, describe(error).encode()[:TEXT_BYTES]))
-            await connection.wait_ended()  # until then it counts against the limit for strangers
+            # until it ends, it counts against the limit on connections without a handshake
+            await connection.wait_ended()
             return
         self._acceptor.admit()
         if older := self._accepted.get(peer.id):

@@ -1,4 +1,4 @@
-"""The kinds of nodes that `pyraft.io` takes, and what it reads from their core."""
+"""The node types that `pyraft.io` accepts, and helpers that read their Raft state."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ AnyNode = RawNode | NodeProxy | DrivenNode | Node
 
 
 def raw_of(node: object) -> RawNode:
-    """Return the RawNode inside `node`. Raises TypeError if it is no node.
+    """Return the RawNode inside `node`. Raises TypeError if `node` is not a node.
 
-    A recorder does not see calls of the result, so make none that is an input or reads the storage, as `status` does.
+    Calls on the result bypass any recorder, so they must not feed it input or read the storage (as `status` does).
     """
     inner = node.node if isinstance(node, (Node, DrivenNode)) else node
     raw = getattr(inner, "raw", inner)
@@ -22,7 +22,7 @@ def raw_of(node: object) -> RawNode:
 
 
 def status_of(node: AnyNode) -> Status:
-    """Return the status of `node`. That may read its storage, which a recorder has to see."""
+    """Return the status of `node`, through its wrappers: this may read the storage, which a recorder must see."""
     return (node.node if isinstance(node, DrivenNode) else node).status()
 
 
@@ -42,7 +42,7 @@ def storage_of(node: AnyNode) -> Storage:
 
 
 def has_failed(raw: RawNode) -> bool:
-    """Tell whether `raw` has stopped for good."""
+    """Return True if `raw` has failed permanently."""
     try:
         raw.has_ready()
     except NodeFailedError:

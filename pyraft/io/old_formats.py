@@ -3,9 +3,9 @@
     entry (idx, term, type, data, sum)
     state (name, value, sum)                "hard state", "snapshot", "bounds"
 
-`sum` is the CRC-32 of the rest of the row. "bounds" has the ends of the log and the number of the last commit, and
-NAME-synced, if it exists, the number of the last synced one. Format 0, which the example of releases 0.1 to 0.3 wrote,
-has none of the three.
+`sum` is the CRC-32 of the rest of the row. "bounds" holds the log's index range and the number of the last commit.
+NAME-synced, if it exists, holds the number of the last synced commit. Format 0, which the example of releases 0.1 to
+0.3 wrote, has none of the three.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MARK: Final = Struct("!QI")
 
 
 class StoredLog(NamedTuple):
-    """All that a file holds, in any format. `entries` follow the entry `compacted`."""
+    """The contents of a storage file of any format. `entries` begin at index `compacted` + 1."""
 
     hard_state: HardState
     snapshot: Snapshot
@@ -41,7 +41,7 @@ def empty_log() -> StoredLog:
 
 
 def synced_commits(mark: bytes) -> int:
-    """Return what a mark of format 1 counts; 0 for any other bytes."""
+    """Return the commit count in a mark file of format 1, or 0 for any other bytes."""
     if len(mark) < _MARK.size:
         return 0
     commits, checksum = _MARK.unpack_from(mark)
@@ -49,7 +49,7 @@ def synced_commits(mark: bytes) -> int:
 
 
 def read_old_format(connection: sqlite3.Connection, path: Path, format: int, mark: bytes) -> StoredLog:
-    """Read and check all of a file. `connection` returns texts as bytes. Raises DataDirectoryError."""
+    """Read and verify a file of format 0 or 1. `connection` must return text as bytes. Raises DataDirectoryError."""
     try:
         return _read(connection, path, format, mark)
     except (ValueError, TypeError, KeyError, StructError) as error:

@@ -25,7 +25,7 @@ def read_owner(connection: sqlite3.Connection) -> Owner | None:
 
 
 def write_owner(connection: sqlite3.Connection, owner: Owner) -> None:
-    """Replace the owner, within the caller's transaction. The id is a text, because SQLite's integers are signed."""
+    """Replace the owner, within the caller's transaction. The id is stored as text: SQLite's integers are signed."""
     connection.execute("CREATE TABLE IF NOT EXISTS pyraft_owner (node TEXT NOT NULL, group_name TEXT NOT NULL)")
     connection.execute("DELETE FROM pyraft_owner")
     connection.execute("INSERT INTO pyraft_owner VALUES (?, ?)", (f"{owner.id:d}", owner.group))

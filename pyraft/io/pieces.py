@@ -1,7 +1,7 @@
-"""A long message in pieces. The data of a snapshot is never copied in one go, which would hold up the event loop.
+"""Splits long messages into chunks (pieces), because copying a snapshot's data at once would block the event loop.
 
-The pieces of a message, joined, are its protobuf encoding. A snapshot's data comes first, in a `snapshot` field of its
-own; every reader merges that field with the second one, which has the metadata. Release 0.4 sends a single field.
+Concatenated, the chunks are the message's protobuf encoding. Snapshot data comes first, in a `snapshot` field of its
+own; any decoder merges that with the second `snapshot` field, which has the metadata. Release 0.4 sends one field.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from raftpb import DecodeError, Message, Snapshot, decode_message, encode_messag
 from raftpb.wire import read_varint
 
 PIECE_BYTES: Final = 64 * 1024
-"""A heartbeat waits for the piece before it, so pieces are short."""
+"""Maximum chunk size. It is small because a heartbeat has to wait for the chunk ahead of it."""
 
 _SNAPSHOT_TAG: Final = 9 << 3 | 2
 _DATA_TAG: Final = 1 << 3 | 2
 
 
 def encode_parts(m: Message) -> list[bytes]:
-    """Return the encoding of `m` in parts, of which one is its snapshot's data itself. Raises EncodeError."""
+    """Encode `m` as a list of byte strings, without copying its snapshot's data. Raises EncodeError."""
     if m.snapshot is None or not m.snapshot.data:
         return [encode_message(m)]
     data = m.snapshot.data
@@ -55,10 +55,10 @@ class Assembly:
         self._rest = BytesIO()
         self._data = BytesIO()  # `getvalue` hands out its buffer, where `bytes(bytearray)` would copy it
         self._missing = 0
-        """Bytes of the data that are still to come."""
+        """Bytes of snapshot data that are still to come."""
 
     def add(self, piece: bytes) -> None:
-        """Take the next piece. Raises DecodeError."""
+        """Append the next chunk. Raises DecodeError."""
         is_first = self.size == 0
         self.size += len(piece)
         if is_first:
@@ -69,10 +69,13 @@ class Assembly:
         self._rest.write(piece[len(data) :])
 
     def _take_head(self, piece: bytes) -> bytes:
-        """If a snapshot's data begins in `piece`, keep what precedes it as if it were empty; return the remainder."""
+        """If snapshot data begins in `piece`, buffer the fields before it, sized as if without data; return the
+        rest.
+        """
         end = len(piece)
         field = 0
-        while field < end and piece[field] < 128 and piece[field] & 7 == 0:  # the numbers before the snapshot
+        # skip the varint fields before the snapshot
+        while field < end and piece[field] < 128 and piece[field] & 7 == 0:
             _, field = read_varint(piece, field + 1, end)
         if field == end or piece[field] != _SNAPSHOT_TAG:
             return piece
@@ -98,7 +101,7 @@ class Assembly:
 
 
 def _field_head(tag: int, size: int) -> bytes:
-    """Return what precedes the `size` bytes of a protobuf field."""
+    """Return the tag and length prefix of a protobuf field of `size` bytes."""
     head = bytearray([tag])
     while size >= 128:
         head.append(size & 127 | 128)

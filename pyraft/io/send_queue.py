@@ -1,4 +1,4 @@
-"""SendQueue: the messages that wait for one peer, and the frames in which they leave."""
+"""SendQueue: queues the messages for one peer, and encodes them as frames."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from raftpb import Message
 from raftpb.enums import MSG_APP, MSG_PROP
 
 _IN_ORDER: Final = (MSG_APP, MSG_PROP)
-"""These never overtake: an append that came before the entries or the snapshot that it follows would be rejected."""
+"""Message types that never jump the queue: an append that overtook earlier entries or a snapshot would be rejected."""
 
 _HOSTS_MESSAGES: Final = Limits().queued_messages
 _DEFAULT_MESSAGES: Final = 1_000_000
-"""Replaces the default of a host, which batches its requests. In an own loop, each proposal and read is a message."""
+"""Default queue limit. Higher than a host's, which batches requests; here each proposal and read is a message."""
 
 
 class _Queued(NamedTuple):
@@ -36,15 +36,15 @@ def _encode(m: Message) -> _Queued:
 
 
 class SendQueue:
-    """Is true while a message waits.
+    """The outgoing messages for one peer. Truthy while not empty.
 
-    Each message leaves at most once. Messages keep their order, but while much data waits, those without entries or a
-    snapshot overtake it, and a long message goes in pieces to let them pass. `report(m, is_sent)` is called when a
-    message has left or is dropped.
+    Each message is sent at most once. Order is kept, except that under congestion messages without entries or a
+    snapshot go first; long messages are chunked to let them pass. `report(m, is_sent)` is called when a message is sent
+    or dropped.
 
-    A leader that hears of a loss sends all unacknowledged entries again, including those that still wait here. So an
-    overflow is reported only once no append waits, and by one call for all that was dropped until then. New appends are
-    dropped meanwhile, since the follower would reject what follows a gap.
+    A leader that learns of a loss resends all unacknowledged entries, including those still queued. So an overflow is
+    reported only when no append is queued, with one call for all drops until then. New appends are dropped meanwhile,
+    since the follower would reject entries after a gap.
     """
 
     def __init__(self, id: int, limits: Limits, log: QuietLog, report: Callable[[Message, bool], None]) -> None:
@@ -56,13 +56,13 @@ class SendQueue:
         self._queue: deque[_Queued] = deque()
         self._urgent: deque[_Queued] = deque()
         self._queued_bytes = 0
-        """Those of `_queue` without a snapshot's, whose data is not copied."""
+        """Size of the messages in `_queue`, excluding snapshots, whose data is not copied."""
         self._queued_appends = 0
         self._has_snapshot = False
         self._unreported: Message | None = None
-        """A message that did not fit, while appends still wait."""
+        """A message dropped on overflow, to be reported once no append is queued; None if there is none."""
         self._frames: Iterator[bytes] | None = None
-        """The rest of the first message, if it is leaving in several frames."""
+        """The remaining frames of the first message, if it is being sent in several frames."""
 
     def __bool__(self) -> bool:
         return bool(self._queue or self._urgent)
@@ -93,7 +93,8 @@ class SendQueue:
 
     def _put_urgent(self, m: Message) -> None:
         queued = _encode(m)
-        if len(self._urgent) >= self._most_messages or queued.size > PIECE_BYTES:  # a node makes none so long
+        # a node never produces such a message that large
+        if len(self._urgent) >= self._most_messages or queued.size > PIECE_BYTES:
             self._overflow(m)
         else:
             self._urgent.append(queued)
@@ -112,7 +113,7 @@ class SendQueue:
         return self._has_snapshot or self._queued_bytes > PIECE_BYTES or bool(self._urgent)
 
     def _repeats_long_append(self, m: Message) -> bool:
-        """A leader repeats a probe at heartbeat responses, and those arrive while a long probe is still leaving."""
+        """Return True if `m` repeats a long queued probe. Leaders repeat probes on each heartbeat response."""
         if m.type is not MSG_APP or not self._queue or self._queue[-1].size <= PIECE_BYTES:
             return False
         last = self._queue[-1].message
@@ -121,7 +122,7 @@ class SendQueue:
     # -- taking
 
     def take(self, peer: Hello) -> bytes:
-        """Return the next frames, about as many bytes as a piece has. The caller must write them."""
+        """Dequeue and return about PIECE_BYTES of frames, which the caller must write."""
         frames = []
         size = 0
         while size < PIECE_BYTES and (self._queue or self._urgent):
@@ -130,7 +131,7 @@ class SendQueue:
         return b"".join(frames)
 
     def _next_frame(self, peer: Hello) -> bytes:
-        """Return a frame, or nothing at the end of a long message."""
+        """Return the next frame, or empty bytes at the end of a long message."""
         if self._urgent:
             queued = self._urgent.popleft()
             self._report(queued.message, True)
@@ -153,7 +154,7 @@ class SendQueue:
         self._remove_first(is_sent=is_sent)
 
     def _frames_of(self, queued: _Queued, peer: Hello) -> Generator[bytes, None, bool]:
-        """Yield a message in a form that the peer takes; return False if there is none."""
+        """Yield frames for a message within the peer's size limits; return False if it cannot be made to fit."""
         if PIECE_BYTES < queued.size <= peer.pieces_bytes:
             left = queued.size
             for piece in pieces_of(queued.parts):
@@ -188,7 +189,7 @@ class SendQueue:
             self._report(lost, False)
 
     def drop_all(self) -> None:
-        """Report all that waits as lost."""
+        """Drop all queued messages and report them as lost."""
         while self._urgent:
             self._report(self._urgent.popleft().message, False)
         while self._queue:

@@ -1,7 +1,7 @@
-"""Snapshots of before: one piece of bytes in the log, of versions 2 and less.
+"""Converts inline snapshots (format versions 1 and 2), whose data is stored in the log itself, to files.
 
-They are written to files when the log is opened, each time until it names another. It keeps the old bytes so long, and
-an opening that is interrupted does no harm.
+The conversion runs each time the log is opened, until a newer snapshot replaces the inline one. The log keeps the old
+bytes until then, so an interrupted conversion does no harm.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _VERSION: Final = 2
 
 
 def is_inline(snapshot: Snapshot) -> bool:
-    """Return True if the data of `snapshot` is all of it, and no reference."""
+    """Return True if `snapshot.data` holds the whole snapshot rather than a reference to files."""
     return snapshot.data.startswith(_MAGIC)
 
 
 def with_files(group: int, snapshot: Snapshot, store: SnapshotStore) -> Snapshot:
-    """Return `snapshot` with a reference to files; write them to `store` if it is one of before.
+    """Return `snapshot` with a reference to files; an inline snapshot is first written to `store`.
 
     Raises ValueError, OSError.
     """

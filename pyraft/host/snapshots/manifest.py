@@ -1,9 +1,9 @@
-"""Manifest: what belongs to a snapshot, and how each block of it is checked.
+"""Manifest: the list of a snapshot's files, with a checksum for each block.
 
-A snapshot is known by the digest of its manifest. Two with the same digest hold the same bytes, whoever made them, so
-that what one node has begun to send another can go on with.
+The manifest's digest identifies a snapshot. Snapshots with equal digests hold the same bytes, so one node can resume a
+transfer that another node began.
 
-Manifests come from other nodes too: names of files are taken in one form only, which cannot leave a directory.
+Manifests also arrive from other nodes, so file names must match a strict pattern that cannot escape the directory.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from pyraft.host.membership import Members
 from raftpb import ConfState, SnapshotMetadata
 
 VERSION: Final = 3
-"""Versions 1 and 2 were one piece of bytes in the log (`pyraft.host.snapshots.inline`)."""
+"""The snapshot format version. Versions 1 and 2 stored the data in the log (`pyraft.host.snapshots.inline`)."""
 BLOCK_BYTES: Final = 1 << 20
 MANIFEST_BYTES: Final = 1_000_000
-"""The longest manifest: it has to fit into a frame. That is a snapshot of about 120 GiB."""
+"""Maximum size of a manifest, which must fit in one frame. This limits a snapshot to about 120 GiB."""
 HOST_FILE: Final = "host"
-"""The host's own part: sessions."""
+"""Name of the snapshot file with the host's own state, such as sessions."""
 MACHINE: Final = "machine/"
-"""Files of the state machine lie below this."""
+"""Path prefix of the state machine's files in a snapshot."""
 
 _NAME: Final = re.compile(r"(?:host|machine/[A-Za-z0-9_][A-Za-z0-9_.-]{0,99})", re.ASCII)
 _CHECK: Final = struct.Struct(">I")
@@ -40,7 +40,7 @@ _MAGIC: Final = b"snap"
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """One file. `checks`: the CRC-32 of each block, 4 bytes each; `digest`: BLAKE2b of all of it, in hexadecimal."""
+    """A snapshot file. `checks` has a 4-byte CRC-32 per block; `digest` is the whole file's BLAKE2b in hex."""
 
     name: str
     size: int
@@ -86,7 +86,7 @@ class Manifest:
         raise KeyError(name)
 
     def encode(self) -> bytes:
-        """Return it as JSON, the same bytes for equal manifests. Raises ValueError if it is too long."""
+        """Encode as JSON; equal manifests give equal bytes. Raises ValueError if the result is too long."""
         state = self.metadata.conf_state
         text = json.dumps(
             {
@@ -125,7 +125,7 @@ class Manifest:
             raise ValueError(f"expected the manifest of a snapshot, got something else: {error!r}"[:200]) from None
 
     def reference(self) -> Reference:
-        """Return what the log and the core hold of it."""
+        """Return the reference that the log and the Raft core store in place of this snapshot's data."""
         digest = blake2b(self.encode(), digest_size=_DIGEST_BYTES).digest()
         return Reference(digest, self.size, self.has_machine)
 
@@ -140,7 +140,7 @@ def _decode(fields: Any) -> Manifest:
     metadata = SnapshotMetadata(conf_state, _number(fields["index"]), _number(fields["term"]))
     members = Members.decode(json.dumps(fields["members"]).encode(), conf_state)
     files = tuple(_decode_file(file) for file in fields["files"])
-    taken = [file.name.lower() for file in files]  # some file systems take two spellings for one name
+    taken = [file.name.lower() for file in files]  # some file systems ignore case
     if len(set(taken)) < len(taken) or HOST_FILE not in taken:
         raise ValueError("expected a file of the host, and each name once")
     return Manifest(metadata, members, files, fields["has_machine"] is True)
@@ -161,21 +161,20 @@ def _number(value: Any) -> int:
 
 
 def check_name(name: str) -> None:
-    """Raise ValueError unless `name` is one that a file of a snapshot may have."""
+    """Raise ValueError unless `name` is a valid name for a snapshot file."""
     if not _NAME.fullmatch(name):
         raise ValueError(f"expected a name of at most 100 letters, digits and ._-, got {name[:120]!a}")
 
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """The data of the core's Snapshot: which snapshot it is, and the bytes of its files."""
+    """Stored as `Snapshot.data` in the Raft core: the manifest's digest and the total size of the files."""
 
     digest: bytes
     size: int
     has_machine: bool
 
     def encode(self) -> bytes:
-        """Return it as bytes."""
         return _REFERENCE.pack(_MAGIC, VERSION, self.has_machine, self.size, self.digest)
 
     @staticmethod
@@ -199,14 +198,14 @@ class Blocks:
             self.count += file.block_count
 
     def find(self, number: int) -> tuple[File, int]:
-        """Return the file that block `number` belongs to, and its number there. Raises ValueError if there is none."""
+        """Return the file of block `number` and the block's index in that file. Raises ValueError if out of range."""
         if not 0 <= number < self.count:
             raise ValueError(f"expected a block from 0 to {self.count - 1}, got {number}")
         position = bisect_right(self._starts, number) - 1
         return self._files[position], number - self._starts[position]
 
     def all(self) -> Iterator[tuple[int, File, int]]:
-        """Yield every block: its number, its file, and its number there."""
+        """Yield (overall block number, file, index within the file) for every block."""
         for start, file in zip(self._starts, self._files, strict=True):
             for block in range(file.block_count):
                 yield start + block, file, block

@@ -1,6 +1,6 @@
-"""Marks: the requests that have failed on this node (`pyraft.host.replica.skipping.rules`).
+"""Marks: durable records of the requests that failed on this node (`pyraft.host.replica.skipping.rules`).
 
-Each is a directory `GROUP/failed-KEY` beside the group's snapshots. Everything here waits for the disk.
+Each mark is a directory `GROUP/failed-KEY` beside the group's snapshots. All methods block on disk I/O.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _NAME: Final = re.compile(r"failed-([0-9]+)", re.ASCII)
 
 
 class Marks:
-    """Those of all groups of a node."""
+    """The failed-request marks of all groups on a node."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -24,7 +24,7 @@ class Marks:
         return sorted(int(found[1]) for found in map(_NAME.fullmatch, self._files.names(str(group))) if found)
 
     def add(self, group: int, key: int, first_needed: int) -> None:
-        """Make a mark durable, and remove those below `first_needed`, whose entries the log has no more."""
+        """Store a mark durably, and remove the marks below `first_needed`, whose entries have left the log."""
         for old in self.of(group):
             if old < first_needed:
                 self._files.remove(f"{group}/failed-{old}")

@@ -1,11 +1,11 @@
-"""NewDirectory: the data directory of a founder whose groups begin with snapshots. No node starts on a part of it.
+"""NewDirectory: builds an initial member's data directory from snapshots. A node refuses an unfinished directory.
 
-    snapshots/unfinished    first: a node refuses a directory that has something there, and no log
+    snapshots/unfinished    written first: a node refuses a directory with files in snapshots/ but no log
     snapshots/GROUP/...
-    unfinished-log/         the log is made here, and moved up
-    raft.mark               moved last: a node refuses a log without it
+    unfinished-log/         the log is created here, then moved up
+    raft.mark               moved last: a node refuses a log without this file
 
-So the directory may be a mount point, which could not be renamed.
+The directory is filled in place because it may be a mount point, which cannot be renamed.
 """
 
 from __future__ import annotations
@@ -47,9 +47,10 @@ class NewDirectory:
     """A directory that is being written: put snapshots into `snapshots`, then `finish` it. Always `close` it."""
 
     def __init__(self, path: Path, *, cluster: str, node: int, is_kind_chosen: bool) -> None:
-        """Lock it for `node` of the new `cluster`. Remove what an attempt that was interrupted has left, a log of
-        that node which has never had a group, or that of a replica which was never let into a cluster.
-        Raises DataDirectoryError, OSError.
+        """Lock the directory for `node` of the new `cluster`. Raises DataDirectoryError, OSError.
+
+        Removes the leftovers of an interrupted attempt, this node's log if it never had a group, and the log of a
+        replica that was never admitted to a cluster.
         """
         self._path = path
         self._owner = (cluster, node)
@@ -63,7 +64,7 @@ class NewDirectory:
                 give_to_owner(made, like=made.parent)
             self._check_unused()
             make_directory(self._note.parent, 0o700)
-            with self._note.open("a") as file:  # it is never empty again
+            with self._note.open("a") as file:  # append, so that a retry never empties the file
                 file.write(_NOTE)
             sync_directory(self._note)
             sync_directory(self._note.parent)
@@ -105,7 +106,7 @@ class NewDirectory:
     def finish(
         self, open_log: Callable[[Path], LogStore], cluster_id: str, groups: Mapping[str, Snapshot], nodes: NodesRecord
     ) -> None:
-        """Write the log, in which each of `groups` has its snapshot. From then on a node starts on the directory."""
+        """Write a log in which each of `groups` begins with its snapshot. After this, a node can start here."""
         records: list[GroupRecord | Write | NodesRecord] = []
         for name, snapshot in groups.items():
             number, metadata = group_number(name), snapshot.metadata
@@ -125,13 +126,13 @@ class NewDirectory:
         shutil.rmtree(self._log)
 
     def close(self) -> None:
-        """Let another process have the directory. If root has written it, its owner gets the files."""
+        """Unlock the directory. If root wrote the files, hand them to the directory's owner."""
         give_to_owner(self._path, like=self._path)
         self._lock.close()
 
 
 def _has_only_waited(contents: Contents) -> bool:
-    """Return True for the log of a replica that has drawn its id, and has neither founded a cluster nor joined one."""
+    """Return True for the log of a replica that generated its id but never bootstrapped or joined a cluster."""
     identity = contents.identity
     if identity.cluster_id or identity.node != drawn_id(identity.directory):
         return False

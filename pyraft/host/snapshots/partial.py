@@ -13,23 +13,23 @@ from raftpb import Snapshot
 
 
 class OwningStore(Protocol):
-    """The store of snapshots that it belongs to."""
+    """The methods of `SnapshotStore` that a `Partial` needs."""
 
     def complete(self, group: int, directory: str, manifest: Manifest) -> Snapshot:
-        """Make a directory whose files are synced a snapshot like any other."""
+        """Turn a directory of synced files into a complete snapshot."""
         ...
 
     def note_arrived(self, directory: str, size: int) -> None:
-        """Expect so many bytes less."""
+        """Reduce the space reserved for `directory` by the `size` bytes that have arrived."""
         ...
 
     def end_writing(self, directory: str) -> None:
-        """Note that nobody writes to a directory any more."""
+        """Unregister a writer of `directory`."""
         ...
 
 
 class Partial:
-    """A snapshot that is arriving."""
+    """A partly received snapshot, which accepts its missing blocks."""
 
     def __init__(self, store: OwningStore, files: Files, directory: str, final: str, manifest: Manifest) -> None:
         """Use `SnapshotStore.receive`."""
@@ -66,7 +66,7 @@ class Partial:
         return file.block_size(block)
 
     def put(self, number: int, data: bytes) -> None:
-        """Take a block. Raises ValueError if it is not what the manifest says, OSError."""
+        """Write a received block. Raises ValueError if it does not match the manifest, and OSError."""
         file, block = self._blocks.find(number)
         if len(data) != file.block_size(block) or crc32(data) != file.check(block):
             raise ValueError(f"expected block {number} as in the manifest, got another")
@@ -79,8 +79,8 @@ class Partial:
             self._sync(path)
 
     def _sync(self, path: str) -> None:
-        """Make a file durable. If that fails, all has to come again: the system may show what it could not write, and
-        the next sync would succeed.
+        """Fsync a file. On failure, delete all received data: reads could still return the unwritten bytes from the OS
+        cache, and the next fsync would succeed.
         """
         try:
             self._files.sync(path)
@@ -89,8 +89,9 @@ class Partial:
             raise
 
     def finish(self) -> Snapshot:
-        """Make it a snapshot like any other, durably; return what the log shall name. Raises ValueError if blocks are
-        missing, OSError.
+        """Complete the snapshot durably, and return the `Snapshot` to record in the log.
+
+        Raises ValueError if blocks are missing, and OSError.
         """
         if self.missing:
             raise ValueError(f"expected all blocks, {len(self.missing)} are missing")
@@ -104,7 +105,7 @@ class Partial:
         return snapshot
 
     def close(self) -> None:
-        """Let another go on with it, or remove it."""
+        """Release the directory, so that another transfer can resume it or cleanup can remove it."""
         if self._is_open:
             self._is_open = False
             self._store.end_writing(self._directory)

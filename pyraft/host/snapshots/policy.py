@@ -1,9 +1,9 @@
-"""SnapshotPolicy: when a snapshot is due, and how much of the log may go after it. Hosts and `pyraft.io` share it.
+"""SnapshotPolicy: when to take a snapshot and how far to compact the log. Shared by hosts and `pyraft.io`.
 
-A snapshot costs as much as the state is large. So a limit that nobody has set is only a minimum, and the log first
-grows to a multiple of the last snapshot (thesis §5.1.2), as long as a start replays it soon.
+The cost of a snapshot grows with the state. So a limit left at its default is only a minimum: the log first grows to a
+multiple of the last snapshot's size (thesis §5.1.2), provided that replaying it at startup stays fast.
 
-The replay is estimated: the time that applying took, plus 25 microseconds for each entry, plus the bytes at 200 MB/s.
+Estimated replay time: the time that applying took, plus 25 microseconds per entry, plus the bytes at 200 MB/s.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from typing import Final
 from pyraft import NO_LIMIT, Progress, ProgressState, Storage
 
 LOG_PER_SNAPSHOT: Final = 4
-"""Times the size of the last snapshot to which the log grows."""
+"""With default limits, the log may grow to this multiple of the last snapshot's size."""
 REPLAY_SECONDS: Final = 5.0
-"""It grows no further once a start would need so long for it: to apply it as it was applied, and to read it."""
+"""With default limits, a snapshot is due when reading and applying the log at startup would take this long."""
 _READ_SECONDS_PER_ENTRY: Final = 25e-6
 _READ_BYTES_PER_SECOND: Final = 200e6
 
 _LEAST_PAGE: Final = 16
 _MOST_PAGE: Final = 2048
 _PAGE_BYTES: Final = 256 << 10
-"""So much of the log is read at a time, if entries are as long as those before. The disk may have it."""
+"""Target size of one log read, which may hit the disk. The entry count is estimated from the previous page."""
 
 
 class Unset(int):
-    """The default of a limit. It reads as a number, and is told from the same number that somebody has set."""
+    """An int that marks a limit's default, to distinguish it from the same value set explicitly."""
 
     __slots__ = ()
 
@@ -40,7 +40,7 @@ SLOW_FOLLOWER_BYTES: Final = 64 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotPolicy:
-    """The limits have the names and the meanings of those in `GroupOptions`."""
+    """Snapshot and compaction limits, with the same names and meanings as in `GroupOptions`."""
 
     snapshot_entries: int = SNAPSHOT_ENTRIES
     snapshot_bytes: int = SNAPSHOT_BYTES
@@ -49,7 +49,7 @@ class SnapshotPolicy:
     slow_follower_bytes: int = SLOW_FOLLOWER_BYTES
 
     def is_log_long(self, entries: int, size: int, snapshot_size: int, apply_seconds: float = 0.0) -> bool:
-        """Return True if `entries` of `size` bytes, applied since a snapshot of `snapshot_size`, call for another."""
+        """Return True if a snapshot is due, given the `entries` and `size` bytes applied since the last snapshot."""
         has_enough_entries = entries >= self.snapshot_entries
         has_enough_bytes = size >= self.snapshot_bytes
         if not (has_enough_entries or has_enough_bytes):
@@ -62,19 +62,19 @@ class SnapshotPolicy:
         return size >= LOG_PER_SNAPSHOT * snapshot_size or replay_seconds >= REPLAY_SECONDS
 
     def estimate_freed(self, entries: int, size: int, lag: int) -> int:
-        """Return the bytes that a snapshot frees of `entries` of `size` bytes, if a follower lacks the last `lag`.
+        """Estimate how many of the log's `size` bytes a snapshot frees, if a follower lacks the last `lag` `entries`.
 
-        All entries are taken to be equally long, so that the log need not be read.
+        Assumes entries of equal size, to avoid reading the log.
         """
         near = min(self.catch_up_bytes, size * min(self.catch_up_entries, entries) // entries)
         awaited = min(self.slow_follower_bytes, size * min(lag, entries) // entries)
         return size - max(near, awaited)
 
     def search_compaction(self, storage: Storage, index: int, needed: int) -> Iterator[int]:
-        """Find up to where the log may go after a snapshot at `index`, if followers need the entries from `needed` on.
+        """Find the compaction index after a snapshot at `index`, if followers need the entries from `needed` on.
 
-        A slow follower may need hundreds of thousands of entries. So this yields 0 after each page that must stay, and
-        the caller can do other work. It ends by yielding the index, unless all entries stay.
+        A slow follower may need hundreds of thousands of entries, so this yields 0 after each page that must be kept,
+        letting the caller do other work. It finally yields the index, unless all entries must be kept.
         """
         first, last = storage.first_index(), index
         count = size = 0
@@ -94,10 +94,10 @@ class SnapshotPolicy:
 
 
 def needed_from(progress: Mapping[int, Progress], me: int, applied: int) -> int:
-    """Return the lowest index that a follower which answers, or to which something is on its way, has not got."""
+    """Return the lowest index still needed by a follower that is responsive or has data in flight."""
     needed = applied + 1
     for one in progress.values():
-        # While much is on its way over a slow link, nothing is heard; if the link breaks, the state becomes Probe.
+        # A follower is silent while much data is in flight on a slow link; if the link breaks, the state becomes Probe.
         if one.id != me and (one.recent_active or one.state is not ProgressState.StateProbe):
             is_receiving = one.state is ProgressState.StateSnapshot
             needed = min(needed, (one.pending_snapshot if is_receiving else one.match) + 1)

@@ -1,7 +1,7 @@
 """SavedState: the host's part of a group's state, as snapshots and durable state machines keep it.
 
-In a snapshot, index and members are in the manifest, and the rest is the file `host`. A durable state machine keeps all
-of it as one piece of bytes (`encode_saved`), in the same transaction as its own data.
+In a snapshot, index and members are in the manifest, and the rest is the file `host`. A durable state machine keeps
+everything as one byte string (`encode_saved`), in the same transaction as its own data.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _VERSION: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class SavedState:
-    """The state as of `index`, without the state machine's."""
+    """The host's own state (membership and sessions) as of log index `index`."""
 
     index: int
     members: Members
@@ -48,12 +48,12 @@ class SavedState:
 
 
 def encode_host(sessions_made: int, replies_crc: int, processes: Sessions, clients: Sessions) -> bytes:
-    """Return sessions, and what goes with them, as bytes; the same on every member."""
+    """Encode the sessions, their counter and the reply checksum. Every member produces the same bytes."""
     return _NUMBERS.pack(sessions_made, replies_crc) + processes.encode() + clients.encode()
 
 
 def encode_saved(index: int, members: Members, host: bytes) -> bytes:
-    """Return all of it in one piece."""
+    """Encode the index, the members and the result of `encode_host` as one checksummed byte string."""
     configuration, text = encode_conf_state(members.conf_state), members.encode()
     body = configuration + text + host
     return _HEAD.pack(_MAGIC, _VERSION, zlib.crc32(body), index, len(configuration), len(text)) + body
@@ -78,8 +78,9 @@ def decode_saved(data: bytes) -> SavedState:
 
 
 def with_owner(saved: bytes, owner: str) -> bytes:
-    """Return what `encode_saved` wrote, with an owner (`replica.owned_state`). That is one more key in the JSON of
-    the members, which every release can read past.
+    """Add an owner (`replica.owned_state`) to the output of `encode_saved`.
+
+    The owner is an extra key in the members' JSON, which releases that do not know it ignore.
     """
     *_, index, length, text_length = _HEAD.unpack_from(saved)
     middle = _HEAD.size + length
@@ -97,8 +98,9 @@ def owner_of(saved: bytes) -> str:
 
 
 def read_saved(reader: SnapshotReader) -> SavedState:
-    """Return the host's part of a snapshot, and let a durable state machine have it. Raises SnapshotDamagedError,
-    ValueError.
+    """Return the host's state from a snapshot, and set `reader.saved` for a durable state machine.
+
+    Raises SnapshotDamagedError, ValueError.
     """
     manifest, host = reader.manifest, reader.host()
     index = manifest.metadata.index

@@ -1,8 +1,8 @@
-"""Space: how much room a node needs on its disk, and when a group makes a snapshot early to save some.
+"""Space: how much free disk space a node needs, and when a group takes an early snapshot to reclaim some.
 
-A node needs room for its largest snapshot once more, and for each log to grow until a snapshot frees more than it
-takes. The last snapshots stand for the next ones. There is no timer: the disk is asked when somebody wants a report,
-and on the ticks of a group whose log is long enough. So a resting group costs nothing.
+A node needs room for a second copy of its largest snapshot, and for each log to grow until a snapshot frees more than
+it uses. Future snapshot sizes are estimated from the latest. Free space is measured only for reports and on the ticks
+of a group with a long enough log. There is no timer, so a quiescent group costs nothing.
 """
 
 from __future__ import annotations
@@ -14,23 +14,22 @@ from typing import Final
 from pyraft.host.snapshots.files import PLENTY, Files
 
 BASE_BYTES: Final = 64 << 20
-"""Needed however small the state is: for the log up to the first snapshot, and for that snapshot."""
+"""Minimum free space for any state size: covers the first snapshot and the log before it."""
 LEAST_FREED_BYTES: Final = 1 << 20
-"""No snapshot is made early for less: logs give up their space in pieces of about this size."""
+"""An early snapshot must free at least this much, because logs release space in chunks of about this size."""
 _FRESH_SECONDS: Final = 0.05
-"""The groups of a node share a measurement for so long."""
+"""How long the groups of a node reuse one measurement of free space."""
 
 
 @dataclass(frozen=True, slots=True)
 class DiskSpace:
-    """The bytes that are free on a node's disk, and those that should be."""
+    """The free bytes on a node's disk, and the free bytes that the node needs."""
 
     free: int
     needed: int
 
     @property
     def is_low(self) -> bool:
-        """True if less is free than should be."""
         return self.free < self.needed
 
     @property
@@ -45,19 +44,19 @@ class DiskSpace:
 
 
 def is_worth_making(size: int, freed: int) -> bool:
-    """Return True if `freed` bytes of log pay for a snapshot of `size`, even if the state has grown by half."""
+    """Return True if a snapshot of `size` bytes uses less than the `freed` log bytes, even if it grows by half."""
     return freed >= LEAST_FREED_BYTES and 2 * freed > 3 * size
 
 
 class Space:
-    """The disk space of one node. Other threads than that of the event loop may call `measure` and `was_low`."""
+    """The disk space of one node. Only `measure` and `was_low` may be called outside the event loop's thread."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
         self._sizes: dict[int, int] = {}
-        """By open group, the size of its last snapshot."""
+        """Size in bytes of each open group's last snapshot."""
         self._early_group: int | None = None
-        """The group that makes a snapshot early. Two at a time would count on the same free bytes."""
+        """The group taking an early snapshot, if any. Two at once would both count on the same free bytes."""
         self._measured: DiskSpace | None = None
         self._measured_at = -math.inf
 
@@ -67,16 +66,16 @@ class Space:
         return measured is not None and measured.is_low
 
     def note_size(self, group: int, size: int) -> None:
-        """Take the size of a group's last snapshot."""
+        """Record the size of a group's last snapshot."""
         self._sizes[group] = size
 
     def forget(self, group: int) -> None:
-        """Count a closed group no longer."""
+        """Stop counting a closed group."""
         self._sizes.pop(group, None)
         self.end_early(group)
 
     def measure(self) -> DiskSpace | None:
-        """Ask the disk. Return None if there is none, or if it does not tell."""
+        """Measure free and needed space. Return None if there is no disk or its free space is unknown."""
         try:
             free = self._files.free()
         except OSError:
@@ -89,7 +88,7 @@ class Space:
     def begin_early(self, group: int, size: int, freed: int, now: float) -> int:
         """Decide on an early snapshot of about `size` bytes, which frees `freed` bytes of log.
 
-        Return the most bytes that it may take, or 0 if it is not to be made. Otherwise `end_early` has to follow.
+        Return the snapshot's size limit in bytes, or 0 to skip it. After a nonzero result, call `end_early`.
         """
         if self._early_group is not None or not is_worth_making(size, freed):
             return 0

@@ -1,15 +1,15 @@
 """SnapshotStore: the snapshots of all groups of a node.
 
-    GROUP/tmp-N                        being made, or being deleted
-    GROUP/incoming-INDEX-TERM-DIGEST   arriving; only blocks that are as the manifest says
-    GROUP/INDEX-TERM-DIGEST            whole and synced: manifest.json, host, machine/...
-    GROUP/failed-KEY                   no snapshot: see `pyraft.host.snapshots.marks`
+    GROUP/tmp-N                        being written or deleted
+    GROUP/incoming-INDEX-TERM-DIGEST   being received; only blocks that match the manifest
+    GROUP/INDEX-TERM-DIGEST            complete and synced: manifest.json, host, machine/...
+    GROUP/failed-KEY                   not a snapshot: see `pyraft.host.snapshots.marks`
 
-A snapshot gets its last name by one renaming, when all of it is durable; nothing in it changes after that. The log
-names it next. So a crash leaves nothing, a snapshot, or what `sweep` removes. What arrives may go on after a crash:
-there is no record of how far it came, the blocks themselves are checked.
+Once fully durable, a snapshot is renamed to its final name and never changes again. Only then does the log refer to it.
+So a crash leaves nothing, a complete snapshot, or leftovers that `sweep` removes. A transfer can resume after a crash:
+its progress is found by verifying the blocks.
 
-Everything here waits for the disk: call it in a thread. Several may work at a time.
+The methods block on disk I/O, so call them in a thread. Several threads may use the store at once.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from raftpb import Snapshot, SnapshotMetadata
 
 MANIFEST_FILE: Final = "manifest.json"
 FREE_BYTES: Final[int] = Unset(256 << 20)
-"""An incoming snapshot leaves so many bytes free for the log, or a quarter of its own size if that is less."""
+"""Space that an incoming snapshot must leave free for the log, capped at a quarter of the snapshot's size."""
 
 _PACE_SECONDS: Final = 0.1
 
@@ -67,9 +67,10 @@ class SnapshotStore:
     """Stores the snapshot files of all groups on a node. The Raft log holds only a reference to these files."""
 
     def __init__(self, files: Files | None = None, *, free_bytes: int = FREE_BYTES, bytes_per_second: int = 0) -> None:
-        """Keep them in `files`; without it, in memory. `free_bytes`: what an incoming snapshot must leave free;
-        if you leave it unset, a quarter of the snapshot's size is enough.
-        `bytes_per_second`: how fast snapshots are made; 0: as fast as the disk is.
+        """Store snapshots in `files`, or in memory if that is None.
+
+        `free_bytes` is the space that an incoming snapshot must leave free; if unset, a quarter of the snapshot's size
+        is enough. `bytes_per_second` limits how fast snapshots are created; 0 means no limit.
         """
         self._files: Files = MemoryFiles() if files is None else files
         self.marks = Marks(self._files)
@@ -86,12 +87,12 @@ class SnapshotStore:
         self._expected: dict[str, int] = {}
         """Bytes that are still to come, by directory."""
         self.copied: set[int] = set()
-        """Groups whose state machines are durable: they copy a snapshot, and need its size once more."""
+        """Groups with a durable state machine, which copies a received snapshot and so needs twice the space."""
         self._not_taken: dict[int, str] = {}
         self._copies: dict[int, int] = {}
-        """Bytes that they will need for that, by group."""
+        """Bytes reserved for a durable state machine's copy of a received snapshot, by group."""
         self._arrived: set[int] = set()
-        """Those of them whose snapshot is here, and not copied yet."""
+        """Groups in `_copies` whose snapshot has arrived but is not copied yet."""
         self._names: dict[int, str] = {}
 
     def note_name(self, group: int, name: str) -> None:
@@ -122,7 +123,7 @@ class SnapshotStore:
         directory = f"{group}/tmp-{next(self._numbers)}"
         with self._lock:
             self._busy[directory] += 1
-        self._files.remove(directory)  # of an earlier process
+        self._files.remove(directory)  # left by an earlier process
         return SnapshotWriter(self, self._files, group, directory, is_wanted)
 
     def pace(self, size: int, is_wanted: Callable[[], bool] = lambda: True) -> None:
@@ -175,7 +176,7 @@ class SnapshotStore:
                 del self._held[directory]
 
     def end_writing(self, directory: str) -> None:
-        """Note that nobody writes to a directory any more."""
+        """Unregister a writer of `directory`. The last writer releases the space reserved for the transfer."""
         with self._lock:
             self._busy[directory] -= 1
             if not self._busy[directory]:
@@ -186,10 +187,11 @@ class SnapshotStore:
                     self._copies.pop(int(group), None)
 
     def awaits_copy(self, group: int) -> bool:
-        """Return True if space is reserved for copying a snapshot that has arrived whole."""
+        """Return True if space is reserved for copying a snapshot that has been fully received."""
         if group not in self._arrived:
             return False
-        if not self._lock.acquire(blocking=False):  # called on the event loop; its holder may wait for the disk
+        # runs on the event loop, and the lock's holder may block on the disk
+        if not self._lock.acquire(blocking=False):
             return False
         try:
             return not any(directory.startswith(f"{group}/incoming-") for directory in self._busy)
@@ -225,7 +227,7 @@ class SnapshotStore:
             self._busy[directory] += 1
         try:
             if not self._files.names(directory):
-                with suppress(FileNotFoundError):  # it was whole, and the log did not name it, or it is damaged
+                with suppress(FileNotFoundError):  # reuse a complete copy that is damaged or not recorded in the log
                     self._files.rename(final, directory)
             self._remove_other_arrivals(group)
             partial = Partial(self, self._files, directory, final, manifest)
@@ -242,7 +244,7 @@ class SnapshotStore:
                 self._expected[directory] -= size
 
     def _remove_other_arrivals(self, group: int) -> None:
-        """Remove what is arriving, but for that which somebody writes to."""
+        """Remove the group's partly received snapshots, except those being written."""
         with self._lock:
             arriving = [f"{group}/{name}" for name in self._files.names(str(group)) if name.startswith("incoming-")]
             doomed = [directory for directory in arriving if directory not in self._busy]
@@ -309,12 +311,12 @@ class SnapshotStore:
                 return
             try:
                 unnamed = self._discard(group, directory)
-            except FileNotFoundError:  # it was removed, or is arriving again
+            except FileNotFoundError:  # the directory was removed, or is being received again
                 return
         self._files.remove(unnamed)
 
     def _discard(self, group: int, directory: str) -> str:
-        """Take away the name of a directory, so that no crash leaves half of it there; return where it is now."""
+        """Rename a directory to a temporary path and return that, so a crash cannot leave a half-deleted snapshot."""
         target = f"{group}/tmp-{next(self._numbers)}"
         self._files.remove(target)
         self._files.rename(directory, target)
@@ -340,7 +342,7 @@ class SnapshotStore:
             with self._lock:
                 self._arrived |= {group} & self._copies.keys()
         if self._is_whole(group, snapshot):
-            files.sync(str(group))  # its name may be younger than the last power cut
+            files.sync(str(group))  # the existing snapshot's directory entry may not be durable yet
             files.remove(directory)
             return snapshot
         path = f"{directory}/{MANIFEST_FILE}"
@@ -360,7 +362,7 @@ class SnapshotStore:
         return snapshot
 
     def _is_whole(self, group: int, snapshot: Snapshot) -> bool:
-        """Read all of a snapshot; return False if it is damaged, or not there."""
+        """Read and verify a whole snapshot; return False if it is damaged or missing."""
         try:
             with self.open(group, snapshot) as reader:
                 for _ in chain.from_iterable(map(reader.blocks, reader.manifest.files)):
@@ -371,18 +373,18 @@ class SnapshotStore:
 
 
 def snapshots_in(data_dir: Path | None, bytes_per_second: int = 0) -> SnapshotStore:
-    """Return the snapshots that lie in a data directory, beside the logs; in memory if there is none."""
+    """Return the snapshot store of `data_dir`, or an in-memory store if `data_dir` is None."""
     files = None if data_dir is None else DiskFiles(data_dir / "snapshots")
     return SnapshotStore(files, bytes_per_second=bytes_per_second)
 
 
 def group_directories(store: SnapshotStore) -> list[str]:
-    """Return the names at the top of `store`: each group that has files has its number there. Raises OSError."""
+    """Return the top-level directory names of `store`: the numbers of the groups with files. Raises OSError."""
     return store._files.names("")
 
 
 def _place_of(group: int, named: Snapshot) -> str:
-    """Return where the snapshot that a log names is; empty if it has no files."""
+    """Return the directory of the snapshot `named`, or an empty string if it has no files."""
     try:
         return _place(group, named.metadata, Reference.decode(named.data))
     except ValueError:
@@ -410,13 +412,13 @@ class SnapshotWriter:
         self._group = group
         self._directory = directory
         self._names: set[str] = set()
-        """Those that are taken, in small letters: some file systems take two spellings for one name."""
+        """File names already used, in lower case because some file systems ignore case."""
         self._made: list[File] = []
         self._written = 0
         self.most_bytes = 0
         """Writing more than this raises OSError; 0 means no limit. The host sets it when disk space is low."""
         self.is_wanted = is_wanted
-        """Once it says no, writing raises OSError: a process that is to end does not wait for the thread."""
+        """When this returns False, writing raises OSError, so that shutdown need not wait for the writer thread."""
 
     def open(self, name: str) -> FileWriter:
         """Create a file in the snapshot, and return it open for binary writing. Close the file when you are done.
@@ -544,7 +546,7 @@ class SnapshotReader:
         self._store = store
         self._files = files
         self.directory = directory
-        """Its place in the store."""
+        """The snapshot's directory, relative to the store's root."""
         self._is_open = True
 
     @property
