@@ -1,20 +1,20 @@
 """StateConnection: the connection of a SqliteStateMachine, whose transaction only the host may end.
 
-One transaction holds all requests since the last save, and is committed together with the index of the last one. A
-commit in between would store requests without their index, and a restart would apply them again. A rollback would take
-back requests that were acknowledged. So each request runs in a savepoint, and that is all the application can end:
+One transaction holds all requests since the last save, and is committed together with the index of the last request. An
+earlier commit would store requests without that index, so a restart would apply them again. A rollback would undo
+acknowledged requests. So each request runs in a savepoint, and the application's calls affect only the savepoint:
 
-    commit(), COMMIT, END, BEGIN     keep what the request has done so far
-    rollback(), ROLLBACK             undo what the request has done since then
-    with connection:                 one of the two, as usual
-    executescript()                  as commit(), then statement by statement
+    commit(), COMMIT, END, BEGIN     keep the request's changes so far
+    rollback(), ROLLBACK             undo the request's changes since its start or its last commit
+    with connection:                 commit or roll back, as usual
+    executescript()                  commit, then run the statements one by one
 
-A request finds the connection the same on every node: `last_insert_rowid` and the counts of changes begin anew, its
-pragmas and TEMP tables end with it, deferred constraints are checked when it commits, and other cursors are finished
-before they get in its way. Where that changes what a program of release 0.3 did, a warning says so, once.
+Each request sees the same connection state on every node: `last_insert_rowid` and the change counters are reset, the
+request's pragmas and TEMP tables are undone at its end, deferred constraints are checked when it commits, and other
+cursors are read to the end before they can interfere. Where this differs from release 0.3, a warning is logged once.
 
-If SQLite ends the transaction itself, or a statement fails for a reason that other nodes do not have, nothing more is
-applied or saved, even if the application has caught the error. The next start applies the log from the last save on.
+If SQLite ends the transaction itself, or a statement fails for a reason local to this node, nothing more is applied or
+saved, even if the application catches the error. The next start replays the log from the last save.
 """
 
 from __future__ import annotations
@@ -56,9 +56,10 @@ _PROBE: Final = (
     "INSERT OR IGNORE INTO temp.pyraft_parent VALUES ('')",
     "INSERT OR IGNORE INTO temp.pyraft_child VALUES (1, '')",
 )
-"""SQLite counts the violations of deferred constraints, but sqlite3 cannot ask for the count. When a foreign key is
-changed, SQLite looks its old value up only if the count is not zero (fkLookupParent in fkey.c). A collation sees
-that lookup."""
+"""Creates the tables of a probe that detects violated deferred constraints. SQLite counts these violations, but the
+sqlite3 module cannot read the count. When a foreign key is updated, SQLite looks up its old value only if the count is
+nonzero (fkLookupParent in fkey.c), and a custom collation observes that lookup.
+"""
 _SAME_EVERYWHERE: Final = frozenset(
     {
         sqlite3.SQLITE_ERROR,
@@ -71,8 +72,9 @@ _SAME_EVERYWHERE: Final = frozenset(
         sqlite3.SQLITE_INTERRUPT,
     }
 )
-"""Errors that follow from the request, the tables and the application's own rules (an authorizer, `query_only`, a
-progress handler). The others come from the machine: a full disk, a damaged file."""
+"""Deterministic errors, which depend only on the request, the tables and the application's own rules (an authorizer,
+`query_only`, a progress handler). All other errors are local to a node, such as a full disk or a damaged file.
+"""
 
 _ENDED: Final = (
     "the transaction with the requests since the last save has ended early. SQLite rolls it back after some errors of "
@@ -98,7 +100,10 @@ _execute: Final = sqlite3.Connection.execute
 
 
 def _lasting(name: str, keys: int) -> Any:
-    """Return a method whose effect the next connection gets too. Its first `keys` arguments say what it replaces."""
+    """Wrap the connection method `name` so that its calls are recorded and replayed on a replacement connection.
+
+    A call supersedes a recorded call that has the same first `keys` arguments.
+    """
 
     def call(connection: StateConnection, *arguments: Any, **options: Any) -> Any:
         connection = connection.present()
@@ -112,28 +117,28 @@ def _lasting(name: str, keys: int) -> Any:
 
 
 class StateConnection(sqlite3.Connection):
-    """An ordinary connection, except between `hold` and `save`."""
+    """A SQLite connection that keeps the application from ending the host's transaction between `hold` and `save`."""
 
     warnings: ReplicaWarnings | None = None
-    """None while the database is set up or rebuilt."""
+    """The checker for nondeterministic SQL; None while the database is being set up or rebuilt."""
     _is_held = False
     """The host's transaction is open, and its commit has not begun."""
     _is_saving = False
     _is_applying = False
     _problem = ""
     _next: StateConnection | None = None
-    """The connection to the snapshot that has replaced this state."""
+    """The connection that replaced this one when a snapshot was installed; None if this one is current."""
     _own_thread = 0
-    """The thread that runs a statement of the host, which is no matter for the application's authorizer."""
+    """The id of the thread that runs a host statement, which bypasses the application's authorizer; 0 if none."""
     _has_defined = False
-    """The transaction may have changed a schema. Then each rollback to a savepoint ends all cursors."""
+    """True if the transaction may have changed a schema, so that a rollback to a savepoint aborts all cursors."""
     _comparisons = 0
     _usual_comparisons = 0
-    """Those of the probe while no constraint is violated; 0 if foreign keys are off."""
+    """The number of collation calls that `_probe` causes when no constraint is violated; 0 if foreign keys are off."""
     _was_refused = False
-    """The request knows that what it has done breaks a deferred constraint."""
+    """True if the request's last commit raised an error for a violated deferred constraint."""
     _settings: ConnectionSettings | None = None
-    """As they were before the request, if it may have changed them."""
+    """The connection settings from before the current request; None unless the request may have changed them."""
     _temporary: list[str] | None = None
     """The names of TEMP tables; None if they have to be read again."""
     _changes_before = 0
@@ -141,9 +146,9 @@ class StateConnection(sqlite3.Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.calls: dict[tuple[object, ...], Callable[[StateConnection], object]] = {}
-        """What the application has registered."""
+        """The application's recorded calls (functions, collations, handlers), to replay on a replacement connection."""
         self.cursors: WeakSet[_Cursor] = WeakSet()
-        """Those that may have rows left."""
+        """The cursors that may have unread rows."""
         self._request = 0
         self._warned: set[str] = set()
         super().create_collation("pyraft_probe", self._compare)
@@ -152,23 +157,23 @@ class StateConnection(sqlite3.Connection):
     # -- for the state machine
 
     def hold(self) -> None:
-        """Begin the host's transaction, unless it is open. Raises as `check`."""
+        """Begin the host's transaction, unless it is already open. Raises RuntimeError like `check`."""
         self.check()
         if not self._is_held:
             if not self.in_transaction:
                 _execute(self, "BEGIN IMMEDIATE")
             self._is_held = True
-            # Only `save` deletes this row: it shows a commit that went past this class to the next start.
+            # Only `save` deletes this marker row, so the next start can detect a commit that bypassed this class.
             _execute(self, "REPLACE INTO pyraft_saved VALUES (2, x'')")
             had_probe, self._usual_comparisons, self._has_defined = self._usual_comparisons > 0, 0, False
-            if self.number("foreign_keys"):  # it cannot change within a transaction
+            if self.number("foreign_keys"):  # this pragma cannot change within a transaction
                 if not had_probe:
                     self.finish_cursors()
                     self._has_defined = True
                 for statement in _PROBE:
                     self.query(statement)
                 self._usual_comparisons = self._probe()
-            if self.number("defer_foreign_keys"):  # the next commit would end it
+            if self.number("defer_foreign_keys"):  # turn it off now, since the next commit would reset it
                 self.query("PRAGMA defer_foreign_keys=OFF")
 
     def run_request(
@@ -177,13 +182,15 @@ class StateConnection(sqlite3.Connection):
         request: object,
         refuse: Callable[[Any, sqlite3.IntegrityError], bytes],
     ) -> bytes:
-        """Return what `apply` returns for `request`, or `refuse` if it has left a deferred constraint violated. Raises
-        what they raise, and as `check`.
+        """Run `apply` for `request` in a savepoint, and return its reply.
+
+        If the request leaves a deferred constraint violated, undo it and return the reply of `refuse`. Propagates the
+        exceptions of `apply`, `refuse` and `check`.
         """
         self._is_applying, self._was_refused = True, False
         self._request += 1
         try:
-            _execute(self, "REPLACE INTO pyraft_saved VALUES (0, x'')")  # for last_insert_rowid() and changes()
+            _execute(self, "REPLACE INTO pyraft_saved VALUES (0, x'')")  # reset last_insert_rowid() and changes()
             self._changes_before = super().total_changes
             _execute(self, _BEGIN_REQUEST)
             reply = apply(self, request)
@@ -235,7 +242,9 @@ class StateConnection(sqlite3.Connection):
         return is_violated
 
     def _before_rollback(self) -> None:
-        """Finish the request's cursors in any case: `_has_defined` differs between nodes."""
+        """Buffer the cursors that a rollback may abort. The request's own cursors are always buffered, because
+        `_has_defined` differs between nodes.
+        """
         for cursor in list(self.cursors) if self.cursors else ():
             if self._has_defined or self._is_own_cursor(cursor):
                 cursor.read_ahead()
@@ -245,7 +254,7 @@ class StateConnection(sqlite3.Connection):
             self.query("PRAGMA defer_foreign_keys=OFF")
 
     def finish_cursors(self, *, with_own: bool = False) -> None:
-        """Read the rest of each cursor into memory; those of the present request only if told to."""
+        """Buffer the remaining rows of each open cursor. Skip the current request's cursors unless `with_own`."""
         for cursor in list(self.cursors):
             if with_own or not self._is_own_cursor(cursor):
                 cursor.read_ahead()
@@ -254,7 +263,7 @@ class StateConnection(sqlite3.Connection):
         return self._is_applying and cursor.pyraft_request == self._request
 
     def hand_over(self, to: StateConnection) -> None:
-        """Give `to` all that the application has set. From then on it gets all calls of this connection."""
+        """Copy the application's settings to the connection `to`, and forward all later calls to it."""
         for call in list(self.calls.values()):
             call(to)
         settings = ConnectionSettings.of(self.query)
@@ -270,14 +279,14 @@ class StateConnection(sqlite3.Connection):
         self.row_factory, self.text_factory = other.row_factory, other.text_factory
 
     def present(self) -> StateConnection:
-        """Return the connection to the present state: the application may have kept an earlier one."""
+        """Return the current connection; the application may still hold one that a snapshot has replaced."""
         connection = self
         while connection._next is not None:
             connection = connection._next
         return connection
 
     def save(self, saved: bytes) -> None:
-        """Commit all requests together with `saved`, while other threads may read. Raises as `check`."""
+        """Commit all requests together with `saved`. Other threads may read meanwhile. Raises like `check`."""
         self.check()
         self._is_saving, self._is_held = True, False
         try:
@@ -292,12 +301,12 @@ class StateConnection(sqlite3.Connection):
         self._is_saving = False
 
     def query(self, sql: str, *parameters: object) -> list[Any]:
-        """Return the rows of a statement of the host, whatever the application has set."""
+        """Run a statement for the host and return its rows, ignoring the application's factories and authorizer."""
         factory, thread = self.text_factory, get_ident()
-        if factory is not str:  # the event loop may read meanwhile
+        if factory is not str:  # the event loop may read concurrently, and needs the application's factory
             self.text_factory = lambda text: text.decode() if get_ident() == thread else factory(text)
         self._own_thread = thread
-        try:  # The comment keeps the application from finding it among the statements that are authorized already.
+        try:  # The SQL comment keeps the application from reusing this cached statement, which is already authorized.
             return sqlite3.Cursor(self).execute(f"{sql} -- pyraft", parameters).fetchall()
         finally:
             self._own_thread = 0
@@ -309,7 +318,7 @@ class StateConnection(sqlite3.Connection):
         return int(self.query(f"PRAGMA {pragma}")[0][0])
 
     def shrink(self, pages: int) -> None:
-        """Take so many free pages off the end of the database, after `save`."""
+        """Truncate up to `pages` free pages from the database file. Call this after `save`."""
         if not self.in_transaction:
             with self._as_host():  # `execute` would stop after the first page
                 sqlite3.Cursor(self).executescript(f"PRAGMA incremental_vacuum({pages})")
@@ -323,16 +332,18 @@ class StateConnection(sqlite3.Connection):
             self._own_thread = 0
 
     def check(self) -> None:
-        """Raise RuntimeError, from then on always, if the tables may differ from what the applied requests make."""
+        """Raise RuntimeError if the tables may not match the applied requests. The failure is permanent."""
         forks.check(self)
-        # In this order: `save` lets go of the transaction before it ends it, in another thread.
+        # Test in this order: `save`, in another thread, clears `_is_held` before it ends the transaction.
         if not self._problem and not self.in_transaction and self._is_held:
             self._problem = _ENDED
         if self._problem:
             raise RuntimeError(f"the SQLite state cannot be used until it is opened again: {self._problem}")
 
     def note_error(self, error: Exception, verb: str = "") -> None:
-        """Take note of an error that the application is about to get, and may catch."""
+        """Inspect an error before the application can catch it, and fail the state if the error is local to this node
+        or has ended the transaction.
+        """
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
         if self._is_applying and not self._problem:
             if code == sqlite3.SQLITE_LOCKED:
@@ -344,7 +355,7 @@ class StateConnection(sqlite3.Connection):
                 self._problem = f"after {error!r}, {_ENDED}"
 
     def take_control(self, sql: str) -> bool:
-        """Do what stands for `sql` if it would begin or end the host's transaction; return whether it would."""
+        """Map a BEGIN, COMMIT or ROLLBACK in `sql` onto the request's savepoint; return whether it was intercepted."""
         self.check()
         control = _control(sql) if self._is_held or self._is_saving else None
         if control is not None and self._is_applying:
@@ -360,7 +371,7 @@ class StateConnection(sqlite3.Connection):
         return control is not None
 
     def prepare(self, sql: str) -> str:
-        """Do what has to come before a statement of the application; return its first word."""
+        """Run the checks and bookkeeping that precede an application statement; return the statement's first word."""
         verb, names_temp, asks_rowid, random = _kind(sql)
         if self.warnings is not None:
             if random and self._is_applying:
@@ -373,7 +384,7 @@ class StateConnection(sqlite3.Connection):
             return verb
         if self._is_applying:
             if verb in ("ATTACH", "DETACH"):
-                self._warn(_NOT_ATTACHED)  # the request may catch the error
+                self._warn(_NOT_ATTACHED)  # also log it, since the request may catch the error
                 raise sqlite3.OperationalError(f"a request cannot {verb}: no snapshot would have that database")
             if self._settings is None and (verb == "PRAGMA" or names_temp or self._names_temporary(sql)):
                 self._settings = ConnectionSettings.of(self.query)
@@ -387,13 +398,13 @@ class StateConnection(sqlite3.Connection):
         return verb
 
     def count_before(self) -> int | None:
-        """Return the count of changes for `note_changes`; None if the next statement is free to change rows."""
+        """Return `total_changes` for a later `note_changes`; None if the next statement is allowed to change rows."""
         if self._is_applying or self.warnings is None or not self.warnings.watches_rows:
             return None
         return self.total_changes
 
     def note_changes(self, script: str, count_before: int) -> None:
-        """Take note of statements that have run outside a request."""
+        """Warn if `script`, which ran outside a request, has changed rows."""
         if self.warnings is not None and self.total_changes != count_before:
             for table in _targets(script):
                 self.warnings.note_change(table)
@@ -408,7 +419,7 @@ class StateConnection(sqlite3.Connection):
         return bool(self._temporary) and any(name in sql.lower() for name in self._temporary)
 
     def watch(self, cursor: _Cursor) -> int:
-        """Take note of a cursor that has rows to give; return the number of its request, or 0."""
+        """Track a cursor that has unread rows; return the current request's number, or 0 outside a request."""
         self.cursors.add(cursor)
         return self._request if self._is_applying else 0
 
@@ -421,24 +432,24 @@ class StateConnection(sqlite3.Connection):
     set_progress_handler = _lasting("set_progress_handler", 0)
     set_trace_callback = _lasting("set_trace_callback", 0)
     setlimit = _lasting("setlimit", 1)
-    # These depend on the version and the build of Python.
+    # These methods exist only in some versions and builds of Python.
     if hasattr(sqlite3.Connection, "setconfig"):
         setconfig = _lasting("setconfig", 1)
     if hasattr(sqlite3.Connection, "load_extension"):
         enable_load_extension = _lasting("enable_load_extension", 0)
 
         def load_extension(self, path: str, /, **options: Any) -> None:
-            """As in sqlite3."""
+            """Load an extension as sqlite3 does, and record the call for a replacement connection."""
             sqlite3.Connection.load_extension(self, path, **options)
 
             def load(other: StateConnection) -> None:
-                other.enable_load_extension(True)  # the application has perhaps switched it off since
+                other.enable_load_extension(True)  # the application may have disabled loading since
                 other.load_extension(path, **options)
 
             self.calls["load_extension", path] = load
 
     def set_authorizer(self, authorizer_callback: Any) -> None:
-        """As in sqlite3."""
+        """Set the authorizer as sqlite3 does. The host's own statements bypass it."""
         own = self.present()
 
         def authorize(*arguments: Any) -> Any:
@@ -449,47 +460,47 @@ class StateConnection(sqlite3.Connection):
 
     @property
     def total_changes(self) -> int:
-        """As in sqlite3; within a request, since its start."""
+        """The number of changed rows, as in sqlite3. Within a request, it counts from the request's start."""
         return super().total_changes - self._changes_before if self._next is None else self._next.total_changes
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
-        """As in sqlite3."""
+        """Return a cursor on the current connection whose statements cannot end the host's transaction."""
         return sqlite3.Connection.cursor(self.present(), _guarded(factory) if isinstance(factory, type) else factory)
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
-        """As in sqlite3."""
+        """Execute a statement as sqlite3 does, but protect the host's transaction."""
         return sqlite3.Connection.cursor(self.present(), _Cursor).execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Any, /) -> sqlite3.Cursor:
-        """As in sqlite3."""
+        """Execute a statement for each set of parameters as sqlite3 does, but protect the host's transaction."""
         cursor = sqlite3.Connection.cursor(self.present(), _Cursor)
         cursor.executemany(sql, parameters)
         return cursor
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
-        """As in sqlite3."""
+        """Execute a script as sqlite3 does, but protect the host's transaction."""
         cursor = sqlite3.Connection.cursor(self.present(), _Cursor)
         cursor.executescript(script)
         return cursor
 
     def close(self) -> None:
-        """As in sqlite3. In a forked child it does nothing."""
+        """Roll back and close the connection. In a forked child process, do nothing."""
         if not forks.is_inherited(self):
-            # While a cursor is unfinished, as in the traceback of a failed request, closing would keep the lock.
+            # Roll back first: an unfinished cursor, such as one in a failed request's traceback, would keep the lock.
             with suppress(sqlite3.Error):
                 super().rollback()
-            for cursor in list(self.cursors):  # or the files would stay open
+            for cursor in list(self.cursors):  # an open cursor would keep the files open
                 with suppress(sqlite3.Error):
                     sqlite3.Cursor.close(cursor)
             super().close()
 
     def commit(self) -> None:
-        """Keep what the present request has done; the host commits it."""
+        """Keep the current request's changes so far. The host commits them to the database later."""
         if not self.present().take_control("COMMIT"):
             sqlite3.Connection.commit(self.present())
 
     def rollback(self) -> None:
-        """Undo what the present request has done since it began, or since its last `commit`."""
+        """Undo the current request's changes since it began, or since its last `commit`."""
         if not self.present().take_control("ROLLBACK"):
             sqlite3.Connection.rollback(self.present())
 
@@ -510,7 +521,7 @@ class StateConnection(sqlite3.Connection):
 
 
 def _noting(method: Callable[..., Any], ahead: Callable[..., Any]) -> Any:
-    """Return a method of a cursor that tells the connection of its errors. `ahead` takes rows that were read ahead."""
+    """Wrap a cursor's fetch method to report errors to the connection. If the rows are buffered, call `ahead`."""
 
     @wraps(method)
     def call(cursor: Any, *arguments: Any, **options: Any) -> Any:
@@ -538,20 +549,20 @@ def _next_rows(cursor: Any, size: int | None = None) -> list[Any]:
 
 
 class _Failed:
-    """In place of a row that could not be read ahead."""
+    """A placeholder for a row whose read-ahead raised an error."""
 
     def __init__(self, error: Exception) -> None:
         self.error = error
 
 
 class _Cursor(sqlite3.Cursor):
-    """A cursor that asks its connection before each statement. The application may derive from it."""
+    """A cursor that lets its StateConnection check each statement first. The application may subclass it."""
 
     connection: StateConnection
     pyraft_request = 0
-    """The number of the request that has run its statement; 0 for a reader."""
+    """The number of the request that ran the cursor's statement; 0 if it ran outside a request."""
     pyraft_rows: deque[Any] | None = None
-    """The rest of its rows, if they were read ahead."""
+    """The remaining rows if they were buffered by `read_ahead`; otherwise None."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         connection, verb = self._pyraft_begin(), ""
@@ -567,7 +578,7 @@ class _Cursor(sqlite3.Cursor):
         if self.description is not None:
             self.pyraft_request = connection.watch(self)
             if verb != "SELECT" and (verb != "WITH" or "returning" in sql.lower()):
-                self.read_ahead()  # no savepoint can end beside an unfinished write
+                self.read_ahead()  # a savepoint cannot be released while a write is unfinished
         if count is not None:
             connection.note_changes(sql, count)
         return self
@@ -589,7 +600,7 @@ class _Cursor(sqlite3.Cursor):
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         connection = self._pyraft_begin()
         if not connection.take_control("COMMIT"):
-            connection.prepare("CREATE")  # it may
+            connection.prepare("CREATE")  # the script may change the schema
             count = connection.count_before()
             super().executescript(script)
             if count is not None:
@@ -600,7 +611,7 @@ class _Cursor(sqlite3.Cursor):
         return self
 
     def _pyraft_begin(self) -> StateConnection:
-        """Get ready for a statement, and return the connection: another one after a snapshot was installed."""
+        """Reset the cursor for a new statement, and return the current connection, which a snapshot may replace."""
         connection = self.connection.present()
         if connection is not self.connection:
             factory, size = self.row_factory, self.arraysize
@@ -611,7 +622,7 @@ class _Cursor(sqlite3.Cursor):
         return connection
 
     def read_ahead(self) -> None:
-        """Finish the statement, and keep its rows for whoever reads them."""
+        """Run the statement to its end, and buffer its remaining rows for later fetches."""
         self.connection.cursors.discard(self)
         if self.pyraft_rows is None:
             rows: deque[Any] = deque()
@@ -651,14 +662,14 @@ def _kind(sql: str) -> tuple[str, bool, bool, tuple[str, ...]]:
 
 @lru_cache(maxsize=64)
 def _guarded(kind: type) -> type:
-    """Return the application's class of cursors with _Cursor between it and sqlite3's."""
+    """Return a subclass of the application's cursor class that has _Cursor ahead of sqlite3.Cursor in its MRO."""
     if issubclass(kind, _Cursor):
         return kind
     return _Cursor if kind is sqlite3.Cursor else type(kind.__name__, (kind, _Cursor), {})
 
 
 def _control(sql: str) -> tuple[str, ...] | None:
-    """Return the statements that stand for `sql` within a request; None if it neither begins nor ends a transaction."""
+    """Return the savepoint statements that replace `sql` in a request; None if `sql` is not transaction control."""
     found = _CONTROL.match(sql)
     if found is None:
         return None
@@ -672,7 +683,7 @@ def _targets(script: str) -> tuple[str, ...]:
 
 
 def _statements(script: str) -> Iterator[str]:
-    """Yield the statements of a script. A semicolon may also stand in a string, a comment or a trigger."""
+    """Split a script into statements, ignoring semicolons inside strings, comments and triggers."""
     begin = 0
     for token in _TOKEN.finditer(script):
         if token[0] == ";" and sqlite3.complete_statement(script[begin : token.end()]):

@@ -1,18 +1,16 @@
-"""RocksStateMachine: a state machine that keeps its state in a RocksDB, by way of the package rocksdict (the extra
-`rocksdb`).
+"""RocksStateMachine: a state machine that keeps its state in RocksDB, using rocksdict (the `rocksdb` extra).
 
-apply     changes pairs; reads see that at once
-save      writes the changes in one batch, in another thread, with what the host has to know; a power failure may undo
-          that
-capture   a checkpoint, which copies nothing: its files are those of the database. Another thread makes it, and what is
-          saved meanwhile waits in memory (`Pairs`)
-sync      in another thread: what was saved reaches the disk
-reclaim   after many deletions: they are written to a table, which RocksDB then compacts in its own threads
+apply     changes key-value pairs; reads see the changes at once
+save      writes the changes and the host's metadata in one batch, in another thread; a power failure may undo the write
+capture   requests a checkpoint, which shares the database's files instead of copying them. Another thread creates it,
+          and saves wait in memory until then (`Pairs`)
+sync      in another thread: fsyncs the saved changes
+reclaim   after many deletions: flushes them to an SST file, which RocksDB then compacts in its own threads
 
-DIRECTORY/state-N/     the highest N counts: a snapshot of the leader becomes the next one, by a renaming
+DIRECTORY/state-N/     the highest N is current; a snapshot from the leader is renamed to the next N
 
-A database is only read until the first save. To open it for writing deletes its write-ahead log, with whatever follows
-a damaged record, and a start that is refused must leave that.
+A database stays read-only until the first save. Opening it for writing deletes its write-ahead log, including any data
+after a damaged record, and a refused startup must preserve that data.
 """
 
 from __future__ import annotations
@@ -44,16 +42,16 @@ except ModuleNotFoundError as missing:
 
 _NAME: Final = re.compile(r"state-([0-9]+)")
 _OWN: Final = re.compile(r"state-[0-9]+|snapshot-[0-9]+(\.tmp)?|arriving")
-"""The names of all directories that are made here. Whatever else lies beside them is somebody else's."""
+"""Matches every directory name that this module creates. Other entries are left alone."""
 _SAVED: Final = b"h"
-"""The key of what the host has to know."""
+"""The key under which the host's metadata is stored."""
 _PAIR: Final = b"p"
-"""Stands before the keys of the state machine."""
+"""The prefix of all the state machine's own keys."""
 _MEMTABLE_BYTES: Final = 16 << 20
 _BATCH_BYTES: Final = 1 << 20
 _SPARE_BYTES: Final = 2 << 20
 _SPARE_SHARE: Final = 8
-"""Deleted pairs may take _SPARE_BYTES, or this part of the tables, before a compaction is brought about."""
+"""Trigger a compaction once deleted pairs exceed both _SPARE_BYTES and 1/_SPARE_SHARE of the SST files' size."""
 
 
 class RocksStateMachine(ABC):
@@ -88,11 +86,11 @@ class RocksStateMachine(ABC):
         except BaseException:
             self._place.close()
             raise
-        """For reading, on the event loop. What it shows is applied, and may not be on the disk yet."""
+        """The key-value data, for reads on the event loop. It shows applied requests, which may not be on disk yet."""
         sync_directory(directory)
 
     def _open(self) -> Pairs:
-        """Open the state that counts; then remove what is left over."""
+        """Open the current state, then delete leftover directories."""
         names = [path.name for path in self._directory.iterdir()]
         pairs = Pairs(self._place.find_state(_NAME))
         for name in names:
@@ -168,7 +166,7 @@ class RocksStateMachine(ABC):
         self._replace(reader, [], items)
 
     def _replace(self, reader: SnapshotReader, names: list[str], items: Iterable[tuple[bytes, bytes]]) -> None:
-        """Make the next database, of the files `names` and of `items`."""
+        """Replace the database with a new one, built from the snapshot files `names` and the pairs in `items`."""
 
         def make(arriving: Path) -> None:
             arriving.mkdir(mode=0o700)
@@ -207,13 +205,15 @@ class Pairs:
     """
 
     def __init__(self, path: Path) -> None:
-        """Open the database at `path`, or make one. Use `RocksStateMachine.pairs`."""
+        """Open or create the database at `path`. Applications use `RocksStateMachine.pairs` instead."""
         self.path = path
         self.next: Pairs | None = None
-        """The snapshot that has replaced this state. It gets the calls: the application may have kept this object."""
+        """The Pairs that replaced this one at a snapshot install, or None. Calls are forwarded to it, since the
+        application may have kept this object.
+        """
         forks.own(self)
         is_new = not (path / "CURRENT").exists()
-        if is_new and has_records(path):  # RocksDB would begin a new database, and delete them
+        if is_new and has_records(path):  # RocksDB would create a new database, and delete the existing files
             raise state_error(path / "CURRENT", "is missing, but other files of the state are there")
         self._is_writable = is_new
         self._database = _open(path, self._is_writable)
@@ -221,11 +221,11 @@ class Pairs:
         self._files = RocksFiles(path, self._tables, state_error)
         self._is_applying = False
         self._problem = ""
-        """The reason why the pairs may differ from what the applied requests make."""
+        """Why the data may not match the applied requests; empty if there is no such problem."""
         self._changes: dict[bytes, bytes | None] = {}
-        """Pairs that the database may not have yet; None for deleted ones. `save` puts a new dict here."""
+        """Changes that the database may not have yet; a value of None is a deletion. `save` replaces this dict."""
         self._unsaved: dict[bytes, bytes | None] = {}
-        """The part of it that belongs to the next batch."""
+        """The part of `_changes` that goes into the next write batch."""
         self._saved: bytes | None = None
         """The last argument of `save`; None if there was none."""
         self._steps: deque[dict[bytes, bytes | None] | _Capture] = deque()
@@ -233,7 +233,7 @@ class Pairs:
         """The size of the pairs that were deleted since the last flush."""
         self._has_flushed = False
         self._working = threading.Lock()
-        """Held by whoever does the steps."""
+        """Held by the thread that processes the `_steps` queue."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or `None` if the key does not exist."""
@@ -241,7 +241,8 @@ class Pairs:
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`. Call this only from `apply_request`."""
-        # Any other type would be read back as it is until the next commit, which each node makes at another time.
+        # Convert to bytes: another type would be read back unconverted until the next commit, whose timing differs
+        # between nodes.
         self._present()._change(key, value if type(value) is bytes or value is None else bytes(memoryview(value)))
 
     def delete(self, key: bytes) -> None:
@@ -335,10 +336,10 @@ class Pairs:
     def sync(self) -> None:
         """Sync the changes of all earlier `save` calls to disk. Any thread may call this method."""
         with self._working:
-            self._writable()  # which writes what an earlier process has left once more: its sync may have failed
+            self._writable()  # opening for writing rewrites an earlier process's data, whose sync may have failed
             self._work()
             self._files.sync()
-            self.check_files()  # the log is shortened next
+            self.check_files()  # the host compacts the Raft log next
 
     def reclaim_space(self) -> bool:
         """Start freeing the disk space of deleted keys if there are many, and return whether more work remains.
@@ -349,7 +350,7 @@ class Pairs:
         if not self._working.acquire(blocking=False):
             return True
         try:
-            if self._has_flushed:  # a write finds the next write-ahead log, and a sync closes the last one
+            if self._has_flushed:  # the write discovers the new write-ahead log file, and the sync closes the old one
                 self._write({_SAVED: self._database.get(_SAVED)})
                 self._files.sync()
             tables = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
@@ -389,7 +390,7 @@ class Pairs:
         """
         with self._working:
             try:
-                with suppress(DataDirectoryError):  # there is nothing to write to; the log has it
+                with suppress(DataDirectoryError):  # the files are gone, but the Raft log still has the changes
                     self._work()
             finally:
                 was_there = self._files.close(self._database)
@@ -408,7 +409,7 @@ class Pairs:
         return [] if self._is_reopening else [table["name"] for table in self._database.live_files()]
 
     def _writable(self) -> Rdict:
-        """Return the database, to write to it. Those who still read it as it was opened first find the same."""
+        """Return the database, reopened for writing if necessary. Readers of the read-only handle see the same data."""
         self.check_files()
         if not self._is_writable:
             self._is_reopening = True
@@ -448,13 +449,15 @@ class Pairs:
             return changes[key]
         try:
             value: bytes | None = self._database.get(key)
-        except Exception as error:  # the binding has no other kind
+        except Exception as error:  # rocksdict raises only plain Exception
             self._note_error(error)
             raise
         return value
 
     def _stored(self, first: bytes, last: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield what the database has. Raises what the binding raises; its own `items` ends where it cannot read on."""
+        """Yield the stored pairs in [first, last). Read errors are raised, whereas rocksdict's `items` stops
+        silently.
+        """
         forks.check(self)
         place = self._database.iter()
         place.seek(first)
@@ -469,7 +472,7 @@ class Pairs:
 
 
 class _Capture:
-    """The state as it was saved at one moment."""
+    """A frozen view of the state as of one save."""
 
     def __init__(self, pairs: Pairs, path: Path) -> None:
         self._pairs = pairs
@@ -479,23 +482,23 @@ class _Capture:
         self.is_made = False
 
     def make(self, database: Callable[[], Rdict]) -> None:
-        """Make the checkpoint, unless nobody needs it any more; `write` says what went wrong."""
+        """Create the checkpoint, unless the capture was closed. An error is stored, and `write` raises it."""
         if self.is_needed:
             try:
                 Checkpoint(database()).create_checkpoint(str(self._path))
-            except Exception as error:  # the binding has no other kind
+            except Exception as error:  # rocksdict raises only plain Exception
                 self._problem = error
         self.is_made = True
 
     def write(self, writer: SnapshotWriter) -> None:
-        """As in Capture."""
+        """Move the checkpoint's files into the snapshot."""
         with self._checkpoint():
             for path in sorted(self._path.iterdir()):
                 writer.move(path.name, path)
 
     @contextmanager
     def reading(self) -> Iterator[Pairs]:
-        """Read the captured pairs, in place of `write`: for a snapshot in a format of your own."""
+        """Yield the captured pairs. Use this instead of `write` for a custom snapshot format."""
         with self._checkpoint(), closing(Pairs(self._path)) as pairs:
             yield pairs
 
@@ -508,10 +511,10 @@ class _Capture:
             yield
         finally:
             shutil.rmtree(self._path, ignore_errors=True)
-            shutil.rmtree(f"{self._path}.tmp", ignore_errors=True)  # where RocksDB builds it
+            shutil.rmtree(f"{self._path}.tmp", ignore_errors=True)  # RocksDB builds the checkpoint in this directory
 
     def close(self) -> None:
-        """As in Capture."""
+        """Release the capture, so that a checkpoint that is still queued is skipped."""
         self.is_needed = False
 
 
@@ -521,7 +524,7 @@ def _close_and_remove(pairs: Pairs) -> None:
 
 
 def _fill(pairs: Pairs, items: Iterable[tuple[bytes, bytes]]) -> None:
-    """Put `items` into a database that is no state yet, batch by batch: together they may not fit into memory."""
+    """Write `items` to a database that is still being built, in batches, since they may not all fit in memory."""
     size = 0
     for key, value in items:
         pairs.put(key, value)
@@ -544,14 +547,16 @@ def _open(path: Path, is_writable: bool) -> Rdict:
     options.set_paranoid_checks(True)
     options.set_compression_type(DBCompressionType.none())
     options.set_write_buffer_size(_MEMTABLE_BYTES)
-    options.set_target_file_size_base(_MEMTABLE_BYTES)  # a compaction needs space for all that it writes
+    # keep files small: a compaction needs free space for its whole output
+    options.set_target_file_size_base(_MEMTABLE_BYTES)
     options.set_max_bytes_for_level_base(4 * _MEMTABLE_BYTES)
     options.set_max_compaction_bytes(4 * _MEMTABLE_BYTES)
-    options.add_compact_on_deletion_collector_factory(1024, 512, 0.25)  # half of 1024 keys in a row, or a quarter
+    # compact a file if half of 1024 consecutive keys, or a quarter of all its keys, are deletions
+    options.add_compact_on_deletion_collector_factory(1024, 512, 0.25)
     options.set_keep_log_file_num(2)
     try:
         return Rdict(str(path), options, access_type=AccessType.read_write() if is_writable else AccessType.read_only())
-    except Exception as error:  # the binding has no other kind
+    except Exception as error:  # rocksdict raises only plain Exception
         if str(error).startswith("Corruption"):
             raise state_error(path, f"is damaged: {error}") from error
         raise

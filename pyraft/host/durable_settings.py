@@ -1,7 +1,7 @@
-"""ConnectionSettings: what a connection of SQLite has beside its database, and no snapshot or restart would keep.
+"""ConnectionSettings: the state of a SQLite connection that is not in the database, so a snapshot or restart loses it.
 
-A copy serves twice: the connection to an installed snapshot gets that of the connection before it, and what a request
-has changed is put back at its end.
+A copy of the settings has two uses: to transfer them to the new connection after a snapshot is installed, and to undo a
+request's changes to them when the request ends.
 
 The settings are pragmas, functions, collations, the authorizer, handlers, limits, extensions, `row_factory`,
 `text_factory`, TEMP tables and attached databases.
@@ -49,19 +49,20 @@ class ConnectionSettings:
 
     @staticmethod
     def of(query: Query) -> ConnectionSettings:
-        """Return those of a connection."""
-        listed = query("PRAGMA database_list")  # after `deserialize`, one in memory has a name that is no path
+        """Read the current settings of the connection that `query` runs on."""
+        # after `deserialize`, an in-memory database has a file name that is not a path
+        listed = query("PRAGMA database_list")
         attached = {name: file if isabs(file) else "" for number, name, file in listed if number > 1}
         temporary = [_Temporary(kind, name, sql, _rows(query, kind, name, sql)) for kind, name, sql in query(_OBJECTS)]
         return ConnectionSettings(_pragmas(query), attached, temporary)
 
     def in_memory(self, query: Query) -> list[str]:
-        """Return the attached databases that have content, and no file."""
+        """Return the names of the attached in-memory databases that are not empty."""
         names = [name for name, file in self.attached.items() if not file]
         return [name for name in names if query(f"PRAGMA {_quoted(name)}.page_count")[0][0]]
 
     def put(self, query: Query) -> list[str]:
-        """Give them to a connection; return what was different there, for people."""
+        """Apply these settings to a connection; return human-readable descriptions of what had to be changed."""
         changed = []
         for name, value in _pragmas(query).items():
             if value != (wanted := self.pragmas[name]):
@@ -97,7 +98,7 @@ def _columns(query: Query, table: str) -> list[str]:
 
 
 def _rows(query: Query, kind: str, name: str, sql: str) -> list[Any]:
-    if kind != "table" or sql.startswith(_VIRTUAL):  # that has ordinary tables for its rows
+    if kind != "table" or sql.startswith(_VIRTUAL):  # a virtual table keeps its rows in ordinary tables
         return []
     return query(f"SELECT {', '.join(_columns(query, name))} FROM temp.{_quoted(name)}")
 
@@ -105,7 +106,7 @@ def _rows(query: Query, kind: str, name: str, sql: str) -> list[Any]:
 def _create(query: Query, one: _Temporary) -> None:
     if one.sql.startswith(_VIRTUAL):
         query(f"{_VIRTUAL}temp.{one.sql.removeprefix(_VIRTUAL)}")
-    elif one.kind == "table" and _columns(query, one.name):  # a virtual table has made it
+    elif one.kind == "table" and _columns(query, one.name):  # a virtual table has already created this table
         query(f"DELETE FROM temp.{_quoted(one.name)}")
     else:
         query(_CREATE.sub("CREATE TEMP ", one.sql))

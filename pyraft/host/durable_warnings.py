@@ -48,14 +48,14 @@ _OUTSIDE: Final = (
 
 
 class ReplicaWarnings:
-    """Logs each of the three warnings once for a state machine, whichever connection it has."""
+    """Logs each of three replica-divergence warnings once per state machine, even if its connection is replaced."""
 
     def __init__(self, *, watches_rows: bool) -> None:
         self.watches_rows = watches_rows
-        """Rows that are changed outside a request are still to be reported."""
+        """True while row changes outside a request should still be reported."""
         self.is_schema_known = False
         self.schema_version = -1
-        """SQLite's count of changes to the schema, at the last check."""
+        """SQLite's schema version at the last check; -1 before the first check."""
         self._tables: dict[str, str] = {}
         """The definitions of the database's ordinary tables, by their names in lower case."""
         self._logged: set[str] = set()
@@ -82,13 +82,13 @@ class ReplicaWarnings:
                 self._log(_DEFAULT, column, table, default)
 
     def note_random(self, functions: tuple[str, ...], is_replaced: IsReplaced) -> None:
-        """Take note that a request calls these `random_functions`."""
+        """Warn that a request calls the random SQL `functions`, unless the application has replaced them."""
         for name in functions:
             if not is_replaced(name):
                 self._log(_DRAWN, name)
 
     def note_change(self, table: str) -> None:
-        """Take note that rows were changed outside a request. TEMP and attached tables do not count."""
+        """Warn that rows of `table` were changed outside a request. TEMP and attached tables are ignored."""
         if table in self._tables:
             self.watches_rows = False
             self._log(_OUTSIDE, table)
@@ -107,13 +107,13 @@ def random_functions(sql: str) -> tuple[str, ...]:
 
 
 def target_of(sql: str) -> str:
-    """Return the table whose rows a statement changes, in lower case; empty if it names none of the main database."""
+    """Return the lower-case name of the main-database table whose rows a statement changes; empty if there is none."""
     found = _TARGET.match(_QUOTED.sub(lambda quoted: quoted["name"] or " ", sql.lower()))
     return "" if found is None else found["table"].strip('"`[]')
 
 
 def _code_of(sql: str) -> str:
-    """Return SQL in lower case and without comments. All that is quoted becomes an empty string, except 'now'."""
+    """Return `sql` in lower case, without comments, and with quoted strings and names emptied, except 'now'."""
 
     def blank(quoted: re.Match[str]) -> str:
         if quoted[0] == "'now'":

@@ -133,16 +133,18 @@ class LogError(Exception):
 
 
 def log_error(store: object, problem: str) -> LogError:
-    """Return the error for a log store that has failed.
+    """Build the LogError for a log store that has failed.
 
-    Only a failure reads `place`, so a user's store may have any value there, or none. Compiled code would check its
-    type, and lose the failure.
+    `place` is read only on failure, so a user's store may lack it or give it any type. `store` is therefore untyped:
+    compiled code would check the attribute's type, and that error would hide the real failure.
     """
     return LogError(getattr(store, "place", type(store).__name__), problem)
 
 
 class ApplyError(Exception):
-    """Carries `error`, which the state machine of `group` has raised, out of a turn. The text says at which entries."""
+    """Wraps an `error` from the state machine of `group`, to pass it out of the driver's turn. The message names the
+    log entries.
+    """
 
     def __init__(self, text: str, group: int, error: Exception) -> None:
         super().__init__(text)
