@@ -1,4 +1,7 @@
-"""The command `pyraft`. Alone, it says what is installed; it has the subcommands of `pyraft.host` and COMMANDS."""
+"""The `pyraft` command. Without arguments, it describes the installation.
+
+Its subcommands come from `pyraft.host` and the modules in `COMMANDS`.
+"""
 
 import importlib
 import sys
@@ -14,15 +17,15 @@ from pyraft.user_input import argument, typed_choice, typed_text
 __all__ = ["COMMANDS", "cli", "main"]
 
 COMMANDS: Final[tuple[str, ...]] = ("pyraft.admin.commands", "pyraft.admin.secret_commands")
-"""Modules with a function `add_commands(subparsers)`. They must load without any extra."""
+"""Modules that add subcommands through `add_commands(subparsers)`. They must be importable without any extra."""
 
 _LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 
 
 def main(arguments: Sequence[str] = ()) -> int:
-    """Run a subcommand, or print the version, the build and the place; return the exit code."""
+    """Run a subcommand, or print the version, build type and install directory. Return the exit code."""
     if arguments and list(arguments) != ["--version"]:
-        offline = importlib.import_module("pyraft.host.__main__")  # needs POSIX
+        offline = importlib.import_module("pyraft.host.__main__")  # imported late because it needs POSIX
         others = [importlib.import_module(name).add_commands for name in COMMANDS]
         code: int = offline.main(list(arguments), [*others, add_commands])
         return code
@@ -73,7 +76,7 @@ def _why_interpreted(folder: Path) -> str:
 
 
 def cli() -> int:
-    """Be the installed command."""
+    """Run the `pyraft` command and return its exit code. This is the console script's entry point."""
     return run_command("pyraft", main)
 
 

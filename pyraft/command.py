@@ -1,4 +1,4 @@
-"""What the commands `pyraft`, `rafttest`, `raftexample` and `shardkv` share: how they start, and what they need."""
+"""Startup code and dependency checks shared by the commands `pyraft`, `rafttest`, `raftexample` and `shardkv`."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ _POSIX_MODULES: Final = ("fcntl", "resource")
 
 
 def what_is_missing(error: ModuleNotFoundError, extra: str = "") -> str:
-    """Return the end of a sentence, "needs ...", for an import that failed for want of an extra or of POSIX.
+    """Return a phrase "needs ..." that explains an import error caused by a missing extra or a non-POSIX system.
 
-    `extra`: the one to name, where several have the module. Raises `error` if it has another cause.
+    `extra` is the extra to suggest if several provide the module. Re-raises `error` if it has any other cause.
     """
     module = (error.name or "").partition(".")[0]
     if module in EXTRAS:
@@ -60,7 +60,7 @@ def import_root(package: str) -> Path:
 
 
 def command_line(package: str) -> str:
-    """Return what a user types to run the command of `package`: the installed script, if that is what runs."""
+    """Return the shell command that runs `package`: the installed script if that is running, else `python -m`."""
     script = Path(sys.argv[0])
     if script.name == package.rpartition(".")[2]:
         return shlex.quote(str(script))

@@ -1,6 +1,6 @@
-"""Modules that a release had at another import path. Each old path is a second name of the same module.
+"""Keep the import paths of earlier releases working, as aliases of the modules that have moved.
 
-Programs import these paths, and pickles name them.
+Existing programs import the old paths, and existing pickles refer to them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import Any, Final
 
 _MOVES: Final = {
-    # (from, to): the modules, with all paths below `pyraft`. A package comes before its modules.
+    # (old package, new package): module names. Paths are relative to `pyraft`. List a package before its modules.
     ("", "core"): """
         anomalies arguments async_writes bootstrap confchange config core_state deprecated describe driven_node duties
         errors guard lease log log_reader log_write logger memory_storage node_like quorum quota rawnode read_queue
@@ -53,7 +53,7 @@ _MOVES: Final = {
 }
 
 _RENAMES: Final = {
-    # from: to, for modules whose own name has changed too. A package comes before its modules.
+    # old path: new path, for modules that were also renamed. List a package before its modules.
     "serve_command": "__main__",
     "service.declarations": "service.statemachine.class_checks",
     "service.displaced": "service.cluster.displaced_members",
@@ -113,7 +113,7 @@ NEW_PATHS: Final = {
     **{_path(old, name): _path(new, name) for (old, new), names in _MOVES.items() for name in names.split()},
     "pyraft.host.moved": "pyraft.moved",
 }
-"""Today's path of each module, by its old one."""
+"""Maps each moved module's old import path to its current path."""
 
 
 class OldPathImporter:
@@ -127,7 +127,7 @@ class OldPathImporter:
         self._new_path = new_path
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        """Return a spec for an old path, and leave any other path to the other importers."""
+        """Return a module spec for an old path, or None to let the other importers handle the name."""
         new = self._new_path(name)
         return None if new is None else ModuleSpec(name, self, loader_state=new)  # type: ignore[arg-type]
 
@@ -135,7 +135,7 @@ class OldPathImporter:
         """Let Python create an empty module."""
 
     def exec_module(self, module: Any) -> None:
-        """Replace the empty module by the moved one. An import returns what is in `sys.modules` afterwards."""
+        """Replace the empty module in `sys.modules` with the moved module, which the import then returns."""
         sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
 
 
@@ -143,13 +143,13 @@ _IMPORTER: Final = OldPathImporter(NEW_PATHS.get)
 
 
 def keep_old_paths() -> None:
-    """Make the old paths importable. Call it at the end of each package that has lost modules."""
+    """Make the old paths importable. Call this at the end of each package from which modules were moved."""
     if _IMPORTER not in sys.meta_path:
-        sys.meta_path.append(_IMPORTER)  # last, so that it is asked only for a module that has no file
+        sys.meta_path.append(_IMPORTER)  # last, so it is consulted only if no file has that path
     for old, new in NEW_PATHS.items():
         parent, _, name = old.rpartition(".")
-        # Programs use a loaded module as an attribute, without importing it. Below a package that has moved, Python
-        # would also find the file itself, and load it a second time.
+        # Alias loaded modules right away, since programs may access them as attributes without an import. Inside a
+        # moved package, Python would also find the file under its old path and load it a second time.
         if new in sys.modules and parent in sys.modules:
             sys.modules[old] = sys.modules[new]
             setattr(sys.modules[parent], name, sys.modules[new])

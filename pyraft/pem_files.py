@@ -1,10 +1,10 @@
-"""Certificates and keys from users' files, for `ssl` and for other libraries that take PEM.
+"""Load certificates and keys from users' files, for `ssl` and other libraries that take PEM.
 
-The files are read as `pyraft.user_input` reads text, and may be indented or joined without a line end. A certificate
-may also be in DER form. A file that cannot be opened raises the OSError that says so; all else raises `ssl.SSLError`,
-whose text names the file and the cause. Nothing asks for a passphrase.
+Files are decoded by `pyraft.user_input`. PEM blocks may be indented, or concatenated without a newline. A certificate
+may also be in DER form. A file that cannot be opened raises OSError. Any other problem raises `ssl.SSLError` with the
+file name and the cause. The user is never prompted for a passphrase.
 
-`Reloading` and `renewing_context` take up files that are replaced while the process runs.
+`Reloading` and `renewing_context` pick up files that are replaced while the process runs.
 """
 
 from __future__ import annotations
@@ -46,18 +46,21 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _said: Final[dict[tuple[str, ...], str]] = {}
-"""What was logged last about each set of files. A node reads the same ones for several ports and directions."""
+"""The last message logged for each set of files, to avoid repeats: a node loads the same files for several contexts."""
 
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?>(?:[^-]++|-(?!----))*))-----END \1-----")
 _VALIDITY: Final = re.compile(rb"(?:\x17\x0d\d{12}|\x18\x0f\d{14})Z(?:\x18\x0f(\d{14})|\x17\x0d(\d{12}))Z")
-"""The two times of a certificate in DER, with two or four digits a year (RFC 5280 §4.1.2.5). `ssl` shows a peer's."""
+"""Matches the validity period in a DER certificate, with two- or four-digit years (RFC 5280 §4.1.2.5).
+
+`ssl` exposes these dates only for a peer's certificate.
+"""
 _DER_STARTS: Final = (b"\x30\x81", b"\x30\x82")
 
 
 def client_context(authority: StrPath | None = None) -> ssl.SSLContext:
-    """Return the context of a client that checks host names, and trusts `authority`, or else those of the system.
+    """Return a TLS client context that checks host names and trusts the CA file `authority`, or the system CAs.
 
-    It accepts the same certificates on every version of Python, which `ssl.create_default_context` does not.
+    Unlike `ssl.create_default_context`, it accepts the same certificates on every version of Python.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -70,8 +73,9 @@ def client_context(authority: StrPath | None = None) -> ssl.SSLContext:
 
 
 def load_authority(context: ssl.SSLContext, authority: StrPath) -> None:
-    """Trust the certificates in a file. An intermediate authority is trusted without its root, and without the other
-    authorities of that root.
+    """Make `context` trust the CA certificates in a file.
+
+    An intermediate CA can be trusted on its own, without trusting its root or that root's other intermediates.
     """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     with _clean_file(authority, "CERTIFICATE") as file:
@@ -82,7 +86,7 @@ def load_authority(context: ssl.SSLContext, authority: StrPath) -> None:
 
 
 def load_certificate(context: ssl.SSLContext, certificate: StrPath, key: StrPath) -> None:
-    """Show this certificate to others. The two may be one file."""
+    """Load the certificate that `context` presents to peers, and its key. Both may be in the same file."""
     with _clean_file(certificate, "CERTIFICATE") as chain_file, _clean_file(key, "PRIVATE KEY") as key_file:
         try:
             context.load_cert_chain(chain_file, key_file, password=b"")
@@ -93,7 +97,7 @@ def load_certificate(context: ssl.SSLContext, certificate: StrPath, key: StrPath
 
 
 def _warn_if_expired(name: str, pem: str) -> None:
-    """Only the other side would notice, and it just hangs up."""
+    """Log a warning if our own certificate has expired. Otherwise only the peer would notice, and it just hangs up."""
     body = next(body for label, body in _BLOCK.findall(pem) if label.endswith("CERTIFICATE"))
     if (found := _VALIDITY.search(base64.b64decode(body))) is not None:
         end = (found[1] or (b"20" if found[2] < b"50" else b"19") + found[2]).decode()
@@ -104,21 +108,22 @@ def _warn_if_expired(name: str, pem: str) -> None:
 
 
 def certificate_names(certificate: Mapping[str, Any] | None) -> set[str]:
-    """Return the DNS names and IP addresses among the subjectAltNames of what `getpeercert` has returned."""
+    """Return the DNS names and IP addresses in the subjectAltName of a `getpeercert` result."""
     names = (certificate or {}).get("subjectAltName", ())
     addresses = {str(ipaddress.ip_address(name.strip())) for kind, name in names if kind == "IP Address"}
     return addresses | {name.lower() for kind, name in names if kind == "DNS"}
 
 
 def names_a_node(names: set[str], node_name: str) -> bool:
-    """Return True if one of `names` is a node's, by the pattern of `TlsFiles.node_name`."""
+    """Return True if any of `names` matches `node_name`, the pattern for node names in `TlsFiles.node_name`."""
     pattern = r"\d+".join(map(re.escape, node_name.lower().split("{id}")))
     return bool(node_name) and any(re.fullmatch(pattern, name) for name in names)
 
 
 def why_not_trusted(certificate: Mapping[str, Any] | None, host: str, node_name: str) -> str:
-    """Return why the server that was asked for at `host` may be any holder of a certificate of the authority, such as a
-    worker; empty if its certificate is a node's, or is for that host.
+    """Return why the server's certificate is not trusted, or "" if it was issued for `host` or for a node.
+
+    A signature of the CA is not enough, because others, such as workers, also hold certificates from that CA.
     """
     names, host = certificate_names(certificate), host.lower().rstrip(".")
     try:
@@ -132,7 +137,7 @@ def why_not_trusted(certificate: Mapping[str, Any] | None, host: str, node_name:
 
 
 def read_pem(path: StrPath, kind: str) -> bytes:
-    """Return the blocks of a file in the strict form of PEM. One must be of `kind`: CERTIFICATE or PRIVATE KEY."""
+    """Return a file's blocks as strict PEM. At least one must be of `kind`: CERTIFICATE or PRIVATE KEY."""
     with Path(path).open("rb") as source:
         return _clean(read_limited(source), path, kind)
 
@@ -149,7 +154,7 @@ def split_pem(text: str, name: str) -> tuple[bytes, bytes, bytes]:
 
 
 def load_pem(context: ssl.SSLContext, certificate: bytes, key: bytes, authority: bytes) -> None:
-    """As `load_authority` and `load_certificate`, from strict PEM in memory. Nothing is written to a disk."""
+    """Load a certificate, its key and the trusted CAs from strict PEM in memory, without writing to disk."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.load_verify_locations(cadata=authority.decode("latin-1"))
     with _unnamed_file(certificate) as chain_file, _unnamed_file(key) as key_file:
@@ -157,10 +162,10 @@ def load_pem(context: ssl.SSLContext, certificate: bytes, key: bytes, authority:
 
 
 class Reloading(Generic[T]):
-    """What `read()` makes of the files at `paths`, made again when one of them has changed.
+    """Caches the result of `read()`, and calls it again when any of the files at `paths` changes.
 
-    The first call of `read` raises as it does. If a later one raises OSError or ValueError, as for a half-written file
-    or a certificate whose key has not arrived yet, the old value stays in use, and one warning is logged.
+    Errors from the first call of `read` propagate. If a later call raises OSError or ValueError, the old value stays in
+    use and one warning is logged. That happens for a half-written file, or a certificate whose key has not arrived yet.
     """
 
     def __init__(self, read: Callable[[], T], *paths: StrPath) -> None:
@@ -170,11 +175,11 @@ class Reloading(Generic[T]):
         self._value = read()
 
     def current(self) -> T:
-        """Return the value. Costs one `stat` for each file."""
+        """Return the value, reloading it first if a file has changed. Costs one `stat` per file."""
         if None in self._stamps:
             return self._value
         try:
-            stamps = self._stamp()  # before reading: a change in between is then seen the next time
+            stamps = self._stamp()  # stat first, so the next call sees a change made during the read
             if stamps != self._stamps:
                 self._value, self._stamps = self._read(), stamps
                 self._say(logging.INFO, f"using the new {', '.join(self._paths)}", str(stamps))
@@ -184,7 +189,7 @@ class Reloading(Generic[T]):
         return self._value
 
     def _stamp(self) -> list[tuple[int, ...] | None]:
-        """Return what changes with each file; None for a pipe, which can be read only once."""
+        """Return each file's inode, size and change times, or None for a pipe, which can be read only once."""
         return [
             (one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns) if stat.S_ISREG(one.st_mode) else None
             for one in map(os.stat, self._paths)
@@ -197,7 +202,10 @@ class Reloading(Generic[T]):
 
 
 class _RenewingContext(ssl.SSLContext):
-    """Has no settings of its own: asyncio, uvloop and sockets ask it only to wrap a connection."""
+    """An SSL context that delegates each new connection to the most recently loaded context.
+
+    It needs no settings of its own, because asyncio, uvloop and sockets only ask it to wrap a connection.
+    """
 
     contexts: Reloading[ssl.SSLContext]
 
@@ -209,8 +217,10 @@ class _RenewingContext(ssl.SSLContext):
 
 
 def renewing_context(make: Callable[[], ssl.SSLContext], *paths: StrPath) -> ssl.SSLContext:
-    """Return a context that gives each new connection what `make()` makes of the present files at `paths`, as
-    `Reloading` does. Connections that are open stay. Make all settings in `make`: those of the result have no effect.
+    """Return an SSL context that is rebuilt with `make()` when the files at `paths` change (see `Reloading`).
+
+    New connections use the latest context, and open connections are unaffected. Configure the context inside `make`,
+    because settings on the returned object have no effect.
     """
     contexts = Reloading(make, *paths)
     first = contexts.current()
@@ -223,7 +233,7 @@ def renewing_context(make: Callable[[], ssl.SSLContext], *paths: StrPath) -> ssl
 def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
     try:
         text = decode_text(data)
-    except InputError:  # the blocks are ASCII, whatever the comments around them are
+    except InputError:  # PEM blocks are ASCII, so the encoding of the text around them does not matter
         text = data.decode("latin-1")
     text = "\n".join(line for line in text.split("\n") if not line.lstrip().startswith("#"))
     blocks: list[tuple[str, str]] = _BLOCK.findall(text)
@@ -241,7 +251,7 @@ def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
                 continue
             way_out = f"openssl pkey -in {os.fspath(path)} -out plain.key"
             raise _refusal(path, f"the key is encrypted with a passphrase; make one without: {way_out}")
-        letters = "".join(body.replace("\\r", "").replace("\\n", "").split())  # as copied from JSON
+        letters = "".join(body.replace("\\r", "").replace("\\n", "").split())  # drop escapes copied from JSON
         rows = (letters[at : at + 64] for at in range(0, len(letters), 64))
         lines += [f"-----BEGIN {label}-----", *rows, f"-----END {label}-----"]
     return "".join(f"{line}\n" for line in lines).encode()
@@ -249,7 +259,10 @@ def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
 
 @contextmanager
 def _clean_file(path: StrPath, kind: str) -> Iterator[StrPath]:
-    """Yield a file with the strict form, because `ssl` takes keys only from files. On Linux no copy reaches a disk."""
+    """Yield the path of a file with the content as strict PEM, because `ssl` loads keys only from files.
+
+    On Linux, no copy is written to disk.
+    """
     with Path(path).open("rb") as source:
         data = read_limited(source)
     clean = _clean(data, path, kind)
@@ -259,7 +272,7 @@ def _clean_file(path: StrPath, kind: str) -> Iterator[StrPath]:
         with _unnamed_file(clean) as file:
             yield file
     else:
-        with tempfile.TemporaryDirectory() as folder:  # only its owner may enter it
+        with tempfile.TemporaryDirectory() as folder:  # accessible only to its owner
             Path(folder, "pem").write_bytes(clean)
             yield Path(folder, "pem")
 
@@ -270,8 +283,10 @@ def _has_memory_files() -> bool:
 
 @contextmanager
 def _unnamed_file(data: bytes) -> Iterator[str]:
-    """Yield a path from which `data` can be read once. A pipe is the second choice: it holds little, and a fork in
-    another thread could keep its writing end open.
+    """Yield a path from which `data` can be read once, without writing to disk.
+
+    A memfd is preferred to a pipe: a pipe holds little data, and a fork in another thread could keep its write end
+    open.
     """
     if sys.platform == "linux" and _has_memory_files():
         with open(os.memfd_create("pem"), "wb") as file:

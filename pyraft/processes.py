@@ -91,17 +91,17 @@ def free_ports(count: int) -> list[int]:
 class _PortPool:
     """The blocks of ports that one process has claimed.
 
-    A claim is a bound UDP socket, because only one process can bind it, and it ends with that process.
+    A block is claimed by binding a UDP socket, which only one process can do and which is released when it exits.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._claims: deque[int] = deque()
-        """File descriptors, the oldest first. Socket objects would warn at exit that they are still open."""
+        """The claim sockets as file descriptors, oldest first. Socket objects would warn at exit that they are open."""
         self._unused = range(0)
 
     def take(self, count: int) -> list[int]:
-        """Return the next `count` ports. Raises OSError if new blocks are needed, and the ones drawn are taken."""
+        """Return the next `count` ports. Raises OSError if it needs new blocks and its random pick is taken."""
         with self._lock:
             if len(self._unused) < count:
                 self._unused = self._claim_blocks(math.ceil(count / _BLOCK_SIZE))
@@ -126,7 +126,7 @@ class _PortPool:
 
 @cache
 def _pool_of(pid: int) -> _PortPool:
-    """A forked child gets a pool of its own, or it would hand out the same ports as its parent."""
+    """Return the port pool of a process. A forked child needs its own, or it would hand out its parent's ports."""
     return _PortPool()
 
 
@@ -157,22 +157,22 @@ def check_one_cluster(directory: Path, count: int) -> None:
 
 @dataclass
 class Child:
-    """One node: how it is started, and its process while there is one."""
+    """The settings for starting one node, and its process while it runs."""
 
     command: Sequence[str] = ()
     log: Path | None = None
-    """Its output is appended to this file. None: its standard error is printed, with its id before each line."""
+    """The file to which the node's output is appended. None prints its stderr, prefixed with the node id."""
     cwd: Path | None = None
     environment: Mapping[str, str] = field(default_factory=dict)
-    """Variables besides those of this process."""
+    """Environment variables to set in addition to those inherited from this process."""
     process: Process | None = field(default=None, init=False)
     paused: bool = field(default=False, init=False)
     may_end: bool = field(default=False, init=False)
-    """It is expected to end by itself."""
+    """True if the process is expected to exit by itself, so that `Supervisor.check` ignores its exit."""
     reserved: list[socket.socket] = field(default_factory=list, init=False)
 
     def reserve_port(self) -> int:
-        """Return a free port. On Linux it stays this node's own while the node is down, until it is forgotten."""
+        """Return a free port. On Linux it stays reserved until `Supervisor.forget`, even while the node is down."""
         # A process may listen at a port that another socket is merely bound to, if both set SO_REUSEADDR.
         reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         self.reserved.append(reservation)
@@ -193,7 +193,7 @@ class Supervisor(Generic[C]):
     def __init__(
         self, nodes: Mapping[int, C], start_process: Callable[[Sequence[str], Path], Process] | None = None
     ) -> None:
-        """`start_process`, given a command line and the file of its output, stands in for `subprocess`."""
+        """If given, `start_process(command, log_path)` is used instead of `subprocess` for nodes with a log file."""
         self.nodes = dict(nodes)
         self._start_process = start_process
         self._printers: list[threading.Thread] = []
@@ -218,7 +218,7 @@ class Supervisor(Generic[C]):
         command = command or self.command(id)
         env = {**os.environ, **node.environment}
         node.paused = node.may_end = False
-        if node.log is None:  # it belongs to this terminal, and ends with it
+        if node.log is None:  # the node shares this terminal's session and ends with it
             node.process = process = subprocess.Popen(command, cwd=node.cwd, env=env, stderr=subprocess.PIPE)
             printer = threading.Thread(target=_print_output, args=(id, process), name=f"node {id}", daemon=True)
             printer.start()
@@ -230,7 +230,7 @@ class Supervisor(Generic[C]):
             if self._start_process is not None:
                 node.process = self._start_process(command, node.log)
                 return
-            node.process = subprocess.Popen(  # in a new session: Ctrl-C is this process's to deal with
+            node.process = subprocess.Popen(  # in a new session, so that Ctrl-C reaches only the supervisor
                 command, cwd=node.cwd, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
 
@@ -332,7 +332,7 @@ class Supervisor(Generic[C]):
         """Kill all node processes, release their ports, and remove the nodes from the supervisor."""
         for id in list(self.nodes):
             self.forget(id)
-        self.stop_all()  # waits for their last lines
+        self.stop_all()  # waits until the nodes' remaining output is printed
 
     async def run(self, meanwhile: Callable[[], Awaitable[None]]) -> int:
         """Start all nodes, run `await meanwhile()` in a task, and wait until all node processes have exited.
@@ -361,7 +361,7 @@ def _print_output(id: int, process: subprocess.Popen[bytes]) -> None:
     """Print the standard error of a node until it ends."""
 
     def say(line: str) -> None:
-        with suppress(OSError):  # nobody reads our output; the node must not block on its own
+        with suppress(OSError):  # if our stdout is closed, keep draining the pipe so the node does not block
             print(f"{line}\n", end="", flush=True)  # one write, so that the lines of two threads do not mix
 
     assert process.stderr is not None

@@ -1,15 +1,15 @@
-"""Files and values as people save and type them, and their text on its way to a log or a terminal.
+"""Read files and values that users provide, and escape text for logs and terminals.
 
     read_text, read_lines, decode_text      UTF-8, UTF-16 and UTF-32, with or without a byte order mark; any line ends
-    parse_json, parse_toml                  with a limit to the nesting
-    typed_text, typed_list, typed_choice    without the spaces, quotes and line ends around a value
-    typed_members                           a list of ID=ADDRESS
-    typed_path, as_path                     the same, and `~`
-    argument                                any of these as the `type` of an argparse option
-    printable, quoted, for_terminal         without control characters
-    escape_record, escape_logs              the same for all that is logged
+    parse_json, parse_toml                  parse with a nesting limit
+    typed_text, typed_list, typed_choice    strip the spaces, quotes and line ends around a value
+    typed_members                           parse a list of ID=ADDRESS
+    typed_path, as_path                     strip a path likewise, and expand `~`
+    argument                                use any of these as the `type` of an argparse option
+    printable, quoted, for_terminal         escape control characters
+    escape_record, escape_logs              escape control characters in log records
 
-All that is refused raises InputError. The commands read all their input through this module; the core does not use it.
+Invalid input raises InputError. The commands read all their input through this module; the core does not use it.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ MAX_DEPTH: Final = 100
 _log: Final = logging.getLogger(__name__)
 
 _BLOCK_BYTES: Final = 1 << 20
-_MARKS: Final = (  # that of UTF-32-LE begins with that of UTF-16-LE
+_MARKS: Final = (  # UTF-32-LE comes first, because its BOM starts with the BOM of UTF-16-LE
     (codecs.BOM_UTF32_LE, "UTF-32-LE"),
     (codecs.BOM_UTF32_BE, "UTF-32-BE"),
     (codecs.BOM_UTF16_LE, "UTF-16-LE"),
@@ -88,14 +88,15 @@ class InputError(ValueError):
 
 
 def read_text(path: StrPath, limit: int = MAX_TEXT_BYTES) -> str:
-    """Return the text of a file, as `decode_text` does. Raises InputError, also if the file cannot be opened or has
-    more than `limit` bytes.
+    """Return the text of a file, decoded as by `decode_text`.
+
+    Raises InputError if the file cannot be opened or decoded, or has more than `limit` bytes.
     """
     return "".join(_decode(_limited(path, limit), os.fspath(path)))
 
 
 def read_lines(path: StrPath) -> Iterator[str]:
-    """Yield the lines of a file of any size, without their ends; blank ones too. Raises InputError as `read_text`."""
+    """Yield all lines of a file of any size, without line ends. Raises InputError if it cannot be read or decoded."""
     begun: list[str] = []
     for text in _decode(_blocks(path), os.fspath(path)):
         *whole, rest = text.split("\n")
@@ -109,9 +110,9 @@ def read_lines(path: StrPath) -> Iterator[str]:
 
 
 def decode_text(data: bytes, place: str = "") -> str:
-    """Return the text of a file's bytes, without byte order marks and with LF at the ends of its lines.
+    """Decode a file's bytes, removing byte order marks and converting line ends to LF.
 
-    Raises InputError for any encoding but UTF-8, UTF-16 and UTF-32: which other one it is cannot be known.
+    Raises InputError unless the encoding is UTF-8, UTF-16 or UTF-32, because other encodings cannot be detected.
     """
     return "".join(_decode(iter([data]), place))
 
@@ -135,7 +136,7 @@ def _blocks(path: StrPath) -> Iterator[bytes]:
 
 
 def _encoding(start: bytes) -> str:
-    """Tell the encoding by its mark, or else by where the zeros of the first two characters are."""
+    """Detect the encoding from the byte order mark, or else from the positions of zeros in the first four bytes."""
     for mark, name in _MARKS:
         if start.startswith(mark):
             return name
@@ -155,13 +156,13 @@ def _decode(blocks: Iterator[bytes], place: str) -> Iterator[str]:
             line += error.object[: error.start].decode(encoding).count("\n")
             cause = f"not {encoding}: byte 0x{error.object[error.start]:02x}; save the file as UTF-8"
             raise InputError(cause, place, line) from None
-        if is_cr_only is None:  # elsewhere, a CR within a line is a part of that line
+        if is_cr_only is None:  # a lone CR ends a line only in files without LF
             is_cr_only = "\r" in text[:-1] and "\n" not in text
         text, held = (text[:-1], "\r") if block and text.endswith("\r") else (text, "")
         text = text.replace("\r\n", "\n")
         if is_cr_only or not block:
             text = text.replace("\r", "\n")
-        if _MARK in text:  # files that were joined have one at the start of each part
+        if _MARK in text:  # concatenated files have a BOM at the start of each part
             text = re.sub(f"\n{_MARK}+", "\n", before + text)[1:]
         before = text[-1:] or before
         line += text.count("\n")
@@ -169,9 +170,9 @@ def _decode(blocks: Iterator[bytes], place: str) -> Iterator[str]:
 
 
 def parse_json(text: str | bytes, place: str = "", line: int = 0) -> Any:
-    """Return the value of a JSON text. `line` is where the text stands in `place`, if it is not the whole file.
+    """Parse JSON text. `place` names the file, and `line` is the text's first line if it is only part of the file.
 
-    Raises InputError, also for values that are nested so deeply that printing or comparing them could fail.
+    Raises InputError for invalid JSON, and for values nested so deeply that printing or comparing them could fail.
     """
     text = decode_text(text, place) if isinstance(text, bytes) else text.removeprefix(_MARK)
     try:
@@ -189,8 +190,8 @@ def parse_json(text: str | bytes, place: str = "", line: int = 0) -> Any:
 
 
 def parse_toml(text: str, place: str = "") -> dict[str, Any]:
-    """Return the table of a TOML text. Raises InputError as `parse_json`."""
-    if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time and memory for it
+    """Parse TOML text into a dict. Raises InputError if it is invalid or nested too deeply."""
+    if _LONG_DOTTED_KEY.search(text):  # tomllib needs quadratic time and memory for long dotted keys
         raise InputError(_TOO_DEEP, place)
     try:
         table = tomllib.loads(text)
@@ -222,7 +223,7 @@ def typed_text(text: str) -> str:
 
 
 def typed_list(text: str) -> list[str]:
-    """Return the items between commas or line ends, each as `typed_text` does. Empty ones are left out."""
+    """Split `text` at commas and line ends, strip each item with `typed_text`, and drop empty items."""
     return [item for part in re.split(r"[,\r\n]", typed_text(text)) if (item := typed_text(part))]
 
 
@@ -240,7 +241,7 @@ def typed_members(text: str) -> dict[int, str]:
 
 
 def typed_choice(text: str, names: Iterable[str]) -> str:
-    """Return the one of `names` that `text` is, in any letter case. Raises InputError."""
+    """Return the item of `names` that matches `text`, ignoring case. Raises InputError unless the match is unique."""
     names, text = list(names), typed_text(text)
     found = [name for name in names if name == text] or [name for name in names if name.casefold() == text.casefold()]
     if len(found) != 1:
@@ -249,10 +250,10 @@ def typed_choice(text: str, names: Iterable[str]) -> str:
 
 
 def typed_path(text: str) -> Path:
-    """Return the path that was meant: as `typed_text` does, with the home directory for `~`. Raises InputError.
+    """Return `text` as a path, stripped by `typed_text` and with `~` expanded. Raises InputError.
 
-    If the text, taken letter by letter, names a file or a directory with something in it, that is returned, and a
-    warning is logged: a node that was started with `~/raft` before `~` was expanded must find its data again.
+    If the literal text names a file or a non-empty directory, return that path instead and log a warning. A node that
+    an earlier release started with an unexpanded `~/raft` must find its data again.
     """
     cleaned = typed_text(text)
     if "\0" in text:
@@ -270,14 +271,14 @@ def typed_path(text: str) -> Path:
 def _holds_data(path: Path) -> bool:
     try:
         return any(path.iterdir())
-    except OSError:  # a file, or a directory that may not be listed: better a refusal of it than an empty start
+    except OSError:  # a file or an unlistable directory: failing on it later is safer than starting empty
         return os.path.lexists(path)
 
 
 def as_path(value: StrPath, name: str = "path") -> Path:
-    """Return the path for the argument `name` of a library call: a str as `typed_path` reads it, a Path as it is.
+    """Convert the library argument `name` to a Path. A str goes through `typed_path`, and a Path is used unchanged.
 
-    Raises TypeError, InputError.
+    Raises TypeError for any other type, and InputError for an invalid str.
     """
     if isinstance(value, os.PathLike):
         return Path(value)
@@ -290,7 +291,7 @@ def as_path(value: StrPath, name: str = "path") -> Path:
 
 
 def argument(read: Callable[..., T], *more: object) -> Callable[[str], T]:
-    """Return `read(text, *more)` as a `type` for argparse, which would drop the message of a ValueError."""
+    """Wrap `read(text, *more)` as an argparse `type`, preserving the ValueError message that argparse would drop."""
 
     def convert(text: str) -> T:
         try:
@@ -302,8 +303,9 @@ def argument(read: Callable[..., T], *more: object) -> Callable[[str], T]:
 
 
 def printable(text: str | bytes, limit: int | None = None) -> str:
-    """Return text for one line of a log or a terminal, with escapes for line ends, control characters and bytes that
-    are not UTF-8. Letters of all scripts stay. More than `limit` characters are cut, and end in `...`.
+    """Make text safe for one line of a log or terminal, by escaping line ends, control characters and invalid UTF-8.
+
+    Letters of all scripts are kept. Text longer than `limit` characters is truncated and ends in `...`.
     """
     if isinstance(text, bytes):
         text = text.decode(errors="backslashreplace")
@@ -315,13 +317,14 @@ def printable(text: str | bytes, limit: int | None = None) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """Return a text of several lines with each as `printable` has it."""
+    """Apply `printable` to each line of `text`, keeping the line breaks."""
     return "\n".join(map(printable, text.split("\n")))
 
 
 def for_terminal(data: bytes, stream: IO[Any]) -> bytes:
-    """Return a value to write to `stream`: unchanged for a file or a pipe, and for a terminal with escapes for all
-    control characters but line ends and tabs.
+    """Prepare `data` for writing to `stream`.
+
+    For a terminal, escape all control characters except newlines and tabs. For a file or pipe, return `data` unchanged.
     """
     if not stream.isatty():
         return data
@@ -329,12 +332,13 @@ def for_terminal(data: bytes, stream: IO[Any]) -> bytes:
 
 
 def escape_record(record: logging.LogRecord) -> bool:
-    """A filter for a logger or a handler. It lets every record pass, with its message as one printable line, and with
-    escapes in the messages of its traceback.
+    """Escape a log record's message into one printable line, and escape the messages in its traceback.
+
+    Use this as a filter for a logger or handler. It never drops a record.
     """
     try:
         message = record.getMessage()
-    except (TypeError, ValueError):  # the handler reports a wrong call, and does not raise
+    except (TypeError, ValueError):  # bad format arguments: leave them to the handler, which reports them
         return True
     if not message.isprintable():
         record.msg, record.args = printable(message), ()
@@ -352,12 +356,12 @@ def escape_record(record: logging.LogRecord) -> bool:
 
 
 def escape_logs(package: str) -> None:
-    """Give `escape_record` to each logger that the modules of `package` have made; loggers do not inherit filters."""
+    """Add the `escape_record` filter to every existing logger of `package`, since loggers do not inherit filters."""
     for name, logger in list(logging.root.manager.loggerDict.items()):
         if f"{name}.".startswith(f"{package}.") and isinstance(logger, logging.Logger):
             logger.addFilter(escape_record)
 
 
 def quoted(text: str, limit: int | None = 80) -> str:
-    """Return a value for a message: its `repr`, of the first `limit` characters."""
+    """Return the `repr` of `text` for use in a message, truncated to the first `limit` characters."""
     return repr(text) if limit is None or len(text) <= limit else f"{text[:limit]!r}..."

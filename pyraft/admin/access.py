@@ -1,9 +1,8 @@
-"""Access: lets a request pass, or refuses it, before anything is done for it.
+"""Access control for HTTP requests, checked before a request is handled.
 
-With tokens, the role of the request's token decides. Without them the port is open to all programs that reach it, which
-are those of this machine; but a web page in a browser here is not one of them. So a request that a page of another
-site has caused is refused, and one that was sent to a name which is not this node's: the name of another site can be
-made to point here.
+With tokens, the role of the request's token decides. Without tokens, every program that can reach the port, normally
+only those on this machine, has access. Web pages in a local browser must not. So cross-site requests are refused, as
+are requests for a host name that is not this node's, since another site can point its name here (DNS rebinding).
 """
 
 from __future__ import annotations
@@ -39,8 +38,9 @@ class Access:
     def __init__(
         self, tokens: Tokens | TokenFile | None, client_url: str, *, is_public: bool, option: str = "--client-url"
     ) -> None:
-        """Take requests under any name if `is_public`: the port is open to a network on purpose. `option`: the setting
-        that `client_url` comes from, for messages; empty if there is none.
+        """Set up the checks. `is_public` says that the port is exposed on purpose, so any host name is accepted.
+
+        `option` names the setting that `client_url` comes from, for error messages. It is empty if there is none.
         """
         self._option = option
         self._tokens = tokens
@@ -77,7 +77,7 @@ class Access:
         return caller
 
     def _check_name(self, headers: Mapping[str, str]) -> None:
-        """Refuse a browser that was led here by the name of another site: it says that name, which has a dot."""
+        """Guard against DNS rebinding: refuse a request whose `Host` is a dotted name other than this node's."""
         name = _site(headers.get("Host", ""))
         if name and name not in self._names:
             way_out = f"give it that name by {self._option}" if self._option else "give the port a token"
@@ -86,10 +86,10 @@ class Access:
 
 
 def check_origin(headers: Mapping[str, str], own: str = "", option: str = "") -> None:
-    """Refuse pages of other sites: a browser says where a page is from that changes something.
+    """Refuse cross-site requests, using the `Origin` header that browsers send with state-changing requests.
 
-    A proxy may replace `Host`. Then `own`, the site of the URL for clients, counts, or the browser's `Sec-Fetch-Site`,
-    which no page can set.
+    A proxy may rewrite `Host`. So a request also passes if its origin is `own`, the site of the client URL, or if
+    `Sec-Fetch-Site`, which a page cannot set, says `same-origin`.
     """
     origin = headers.get("Origin")
     if origin is None or headers.get("Sec-Fetch-Site") == "same-origin":
@@ -105,7 +105,7 @@ def check_origin(headers: Mapping[str, str], own: str = "", option: str = "") ->
 
 @lru_cache(maxsize=256)
 def _site(host: str) -> str:
-    """Return the name in a Host header if it is one that others could have; empty for addresses and local names."""
+    """Return the dotted DNS name in a Host header, which another site could own. Empty for IPs and undotted names."""
     try:
         name = (urlsplit(f"//{host}").hostname or "").lower()
     except ValueError:

@@ -9,7 +9,7 @@ from pyraft.user_input import quoted, typed_text
 
 
 def split(address: str) -> tuple[str, str, int]:
-    """Return the scheme (empty if there is none), host and port of `host:port`, or of such a URL. Raises ValueError."""
+    """Split `host:port` or an HTTP(S) URL into scheme (empty if absent), host and port. Raises ValueError."""
     if not isinstance(address, str):
         raise TypeError(f"expected the address of an admin port as a str, HOST:PORT, got {address!r}")
     text = typed_text(address)
@@ -30,7 +30,7 @@ def join_address(host: str, port: int) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Return True if only this machine reaches `host`, an address or a name."""
+    """Return True if `host` is a loopback address or `localhost`."""
     try:
         return ipaddress.ip_address(host.strip("[]")).is_loopback
     except ValueError:
