@@ -1,4 +1,4 @@
-"""The process that a host runs in: its event loop, and its garbage collector. The library itself sets up neither."""
+"""Opt-in helpers that set up the process's event loop and garbage collector. The library itself sets up neither."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import importlib.util
 from typing import Final, cast
 
 _YOUNG_OBJECTS: Final = 50_000
-"""Requests under way hold fewer objects than this, so most are freed before the collector looks at them."""
+"""The collector's first threshold. Requests in flight hold fewer objects, so most are freed before a collection."""
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

@@ -1,14 +1,14 @@
 """Group: the methods of one group on this node.
 
-    propose         apply a request on all members, and return the reply of this one
-    read            wait until the state here contains all writes that were acknowledged before the call
+    propose         apply a request on all members, and return this member's reply
+    read            wait until the local state contains all writes that were acknowledged before the call
     change          add members, remove them, or change their roles
     transfer        make another voter the leader
     campaign        begin an election now
-    upgrade         put a newer version of the state machine into force
+    upgrade         activate a newer version of the state machine
     snapshot        write the state to disk now
 
-You can call them on any member. Each call ends with a result, or with an error that says what is known.
+You can call them on any member. Each call returns a result, or raises an error that says what is known of the outcome.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Group:
         versioned: HasVersions | None = None,
         hears: Callable[[int], bool] = lambda _: True,
     ) -> None:
-        """Use `Host.open_group`."""
+        """Do not call this directly; use `Host.open_group`."""
         forks.own(self)
         self.driver = driver
         self.options = options
@@ -89,7 +89,7 @@ class Group:
         self._versioned = versioned
         self._hears = hears
 
-    # -- insight
+    # -- status
 
     @property
     def closed(self) -> str:
@@ -200,7 +200,7 @@ class Group:
         if id not in (0, driver.id):
             if id not in reachable:
                 return "it is not connected"
-            id = int(id)  # it is equal to an id, but compiled code takes no 2.0 for it
+            id = int(id)  # `id` equals a member's id but may be a float, which compiled code rejects
             if not self._hears(id) or (driver.replica.network.announced(HOST, id) and not driver.replica.announced(id)):
                 return "it has not opened the group"
             return "it has not applied what the leader has committed" if driver.replica.is_behind(id) else ""
@@ -247,11 +247,11 @@ class Group:
         if type(data) is not bytes or len(data) > self._requests.max_bytes or self._life.refusal or not forward:
             self._check(data, forward)
         pending = self._requests.submit(data, _COMMAND, term, client)
-        try:  # as `_request`, without the cost of a second coroutine
+        try:  # inlines `_request`, to save a second coroutine
             return await pending.done
         except BaseException:
             self._requests.outbox.forget(pending)
-            del pending  # Its future has the error, whose traceback has this frame: that would be a cycle.
+            del pending  # Break the reference cycle: future -> error -> traceback -> this frame.
             raise
 
     async def propose_all(self, requests: Sequence[bytes], *, term: int = 0) -> list[bytes]:
@@ -304,7 +304,7 @@ class Group:
         try:
             raise failures[0]
         finally:
-            del series, failures, unclear  # They have the error, as in `propose`.
+            del series, failures, unclear  # Break the reference cycle through the error's traceback.
 
     def submit(self, data: bytes) -> None:
         """Propose a request without waiting for its outcome.
@@ -386,7 +386,7 @@ class Group:
                 await self.driver.applier.wait_readable()
         else:
             await self._requests.read(bool(quorum))
-            while self._requests.reads.is_state_torn:  # That has happened since this reader was let in.
+            while self._requests.reads.is_state_torn:  # The state became inconsistent after this read was confirmed.
                 await self.driver.applier.wait_until_whole()
         self._requests.reads.has_served = True
 
@@ -434,18 +434,18 @@ class Group:
         self._requests.outbox.forget(pending)
 
     def _registration(self) -> bytes:
-        """Return how many client sessions the group keeps, and a number that no other process has used."""
+        """Encode a session registration: the group's session limit, and a nonce unique to this process."""
         return self.options.max_client_sessions.to_bytes(4) + self._requests.nonce.to_bytes(8)
 
     async def _request(self, data: bytes, kind: Kind) -> bytes:
-        """Propose a request of the host's own."""
+        """Propose an internal request of the given `kind`, and return its reply."""
         self._check(data, True, kind)
         pending = self._requests.submit(data, kind)
         try:
             return await pending.done
         finally:
             self._requests.outbox.forget(pending)
-            del pending  # As in `propose`.
+            del pending  # Break the reference cycle through an error's traceback.
 
     # -- versions
 
@@ -640,9 +640,10 @@ class Group:
         return members
 
     async def _confirm(self) -> None:
-        """Return once the group can elect a leader without those who left. Raises NotServedError.
+        """Wait until the group can elect a leader without the removed members. Raises NotServedError.
 
-        Commits a no-op (no goal has the number 0), so that a quorum learns that the change was committed.
+        This commits a no-op (END_GOAL for the unused goal number 0), so that a quorum learns that the change is
+        committed.
         """
         try:
             await self._request((0).to_bytes(8), Kind.END_GOAL)
@@ -651,7 +652,7 @@ class Group:
             raise NotServedError(reason, may_still_happen=True) from error.__cause__
 
     async def _reach(self, wish: Wish, number: int, seconds: float) -> None:
-        """Return once `wish`, for which goal `number` was set, holds. Raises as `change`."""
+        """Wait until the membership change `wish`, logged as goal `number`, is complete. Raises like `change`."""
 
         def is_done() -> bool:
             nonlocal number
@@ -661,19 +662,19 @@ class Group:
             if self.is_removed:
                 raise NotServedError(f"{REMOVED}, and does not hear how the change ends", may_still_happen=True)
             if wish.is_in(members.goal):
-                number = members.goal_number  # perhaps that of a later change, which leads here as well
+                number = members.goal_number  # may belong to a later change that includes this one
                 return False
             reason = members.end_of(number)
             if reason == ENDED_UNSEEN:
                 raise NotServedError(f"the change may have been made: {reason}", may_still_happen=True)
             if reason:
                 raise ChangeRefusedError(reason)
-            return True  # it held, and something else has followed
+            return True  # the change completed, and another one has followed
 
         await self.driver.membership.wait_for(is_done, seconds)
 
     async def _set_goal(self, wish: Wish, version: int | None, patience: int, force: bool) -> int:
-        """Put what `wish` leads to into the log; return the number of the goal."""
+        """Propose the target membership (the goal) that results from `wish`; return the goal's number."""
         while True:
             await self.read()
             members = self.members
@@ -681,7 +682,7 @@ class Group:
                 raise MembersChangedError(f"expected version {members.version} of the members, got {version}")
             goal = replace(wish.goal_after(members), patience=patience)
             if members.goal is not None and wish.priorities and not (wish.add or wish.learners or wish.remove):
-                goal = replace(goal, patience=members.goal.patience)  # that change goes on as it was asked for
+                goal = replace(goal, patience=members.goal.patience)  # keep the pending change's catch-up timeout
             members.check(goal)
             if goal.priorities is not None and not members.has_priorities:
                 self._check_priorities_known()
@@ -695,10 +696,10 @@ class Group:
             if self.members.version == members.version:
                 raise ChangeRefusedError(refusal)
             if version is not None:
-                raise MembersChangedError(refusal)  # without a version, look at the new members
+                raise MembersChangedError(refusal)  # without a `version`, the loop retries with the new membership
 
     def _check_priorities_known(self) -> None:
-        """Raise ChangeRefusedError unless all members, and those who are being added, can apply priorities."""
+        """Raise ChangeRefusedError unless all current and joining members support leader priorities."""
         if old := [id for id in self.announcements() if not self.driver.replica.host_announces(id, PRIORITIES)]:
             raise ChangeRefusedError(
                 f"node {list_ids(old)} has not announced that it knows leader priorities: start it with this release, "
@@ -706,7 +707,7 @@ class Group:
             )
 
     def _check_addresses(self, wish: Wish, members: Members) -> None:
-        """Raise ChangeRefusedError if a new member is said to be where another one is, or will be."""
+        """Raise ChangeRefusedError if a new member has the address of another current or joining member."""
         said = {
             id: address for id, address in {**wish.add, **wish.learners}.items() if id not in members.ids and address
         }
@@ -719,10 +720,10 @@ class Group:
                     raise ChangeRefusedError(f"member {other} is at {address} already")
 
     def _check_quorum(self, members: Members, goal: Goal) -> None:
-        """Raise ChangeRefusedError if a voter would leave, and those left that can be reached would be no quorum."""
+        """Raise ChangeRefusedError if the change removes a voter and leaves no reachable quorum."""
         if members.voters <= goal.voters:
             return
-        if members.goal is not None and members.goal.voters == goal.voters:  # An earlier change has chosen them.
+        if members.goal is not None and members.goal.voters == goal.voters:  # An earlier change chose these voters.
             return
         able = goal.voters & (self._reachable() | (goal.voters - members.ids))
         if 2 * len(able) <= len(goal.voters):
@@ -731,7 +732,7 @@ class Group:
                 "is no quorum; start the others, or force it"
             )
 
-    # -- leadership, snapshots, the end
+    # -- leadership, snapshots, closing
 
     async def transfer(self, to: int = 0, *, seconds: float = 2.0) -> int:
         """Transfer the leadership to another voter. If that voter is still catching up, wait for it first.
@@ -843,7 +844,7 @@ class Group:
                 pieces = pack(reader, About(self._cluster, self.name))
                 while piece := await self._life.scope.workers.run(lambda: next(pieces, b"")):
                     yield piece
-        except (OSError, RuntimeError):  # a closed host has no threads
+        except (OSError, RuntimeError):  # RuntimeError: a closed host has no worker threads
             self._check_open()
             raise
 
@@ -859,11 +860,14 @@ class Group:
         await self._life.wait_closed()
 
     def abandon(self) -> None:
-        """Begin to close the group, and do not wait."""
+        """Start closing the group without waiting for it."""
         self._life.close(f"group {self.name} is closed here")
 
     def _check(self, data: bytes, forward: bool = True, kind: Kind = Kind.COMMAND) -> None:
-        """Refuse a request that could not be encoded later, when it would be the host's failure, or is not served."""
+        """Validate a request's type and size, and check that the group is serving.
+
+        An encoding error later on would fail the whole host instead of this call.
+        """
         if not isinstance(data, bytes):
             raise TypeError(f"expected a request of bytes, got {type(data).__name__}")
         limit = self._requests.max_bytes
@@ -874,7 +878,7 @@ class Group:
 
     @staticmethod
     def _check_names(term: int, client: ClientNumber | None = None) -> None:
-        """Validate term and client."""
+        """Validate the `term` and `client` arguments."""
         check_number("term", term)
         if client is not None and not isinstance(client, ClientNumber):
             raise TypeError(f"expected client as a ClientNumber, got {type(client).__name__}")
@@ -889,7 +893,7 @@ class Group:
         if not forward and driver.leader != driver.id:
             if not driver.leader:
                 self._requests.note_refused_caller()
-            elif driver.is_resting:  # the leader that it names may have gone
+            elif driver.is_resting:  # in a quiesced group, the known leader may be gone
                 driver.wake()
             where = self._addresses(self.leader)
             raise NotLeaderError(self.leader, where.address, where.client_address)
@@ -900,15 +904,15 @@ class Group:
 
 
 def _check_timeout(seconds: float | None, name: str = "seconds") -> None:
-    """Raise TypeError or ValueError before the call has any effect. None waits for ever, as in `asyncio.timeout`."""
+    """Validate a timeout, raising TypeError or ValueError. None means no timeout, as in `asyncio.timeout`."""
     if seconds is not None:
         check_is_number(name, seconds)
-        if isinstance(seconds, float) and math.isnan(seconds):  # it would put all timers of the loop out of order
+        if isinstance(seconds, float) and math.isnan(seconds):  # NaN would corrupt the order of the loop's timers
             raise ValueError(f"{name} is nan; expected a number")
 
 
 def _normalized(addresses: Mapping[int, str] | None) -> dict[int, str]:
-    """Return addresses in their one spelling. Raises ChangeRefusedError."""
+    """Return the addresses in canonical form. Raises ChangeRefusedError for an invalid address."""
     try:
         return {id: normalize_address(address) if address else "" for id, address in (addresses or {}).items()}
     except ValueError as error:
