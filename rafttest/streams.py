@@ -1,4 +1,4 @@
-"""`check_streams`: tests for an implementation of `pyraft.host.Streams`, alone and under real hosts."""
+"""Conformance tests for an implementation of `pyraft.host.Streams`, run in isolation and with real hosts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MakeStreams = Callable[[int], Streams]
 
 _PATIENCE_SECONDS: Final = 60.0
 _MOST_BUFFERED: Final = 64 * 2**20
-"""More than the buffers of a system's sockets, on both sides together."""
+"""A byte count larger than the OS socket buffers of the sender and the receiver combined."""
 _PIECE: Final = bytes(2**16)
 
 
@@ -67,7 +67,7 @@ async def _until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.005)
 
 
-# -- the streams alone
+# -- checks of the streams in isolation
 
 
 class _End(asyncio.Protocol):
@@ -103,7 +103,9 @@ def _same(value: T) -> T:
 
 @asynccontextmanager
 async def _pairs(make: MakeStreams, listen: str, count: int) -> AsyncIterator[list[tuple[_End, _End]]]:
-    """Open streams from node 1 to node 2; every other pair has the accepting end first."""
+    """Open `count` streams from node 1 to node 2, and yield their ends in pairs. Every second pair has the accepting
+    end first.
+    """
     made: list[_End] = []
     pairs: list[tuple[_End, _End]] = []
 
@@ -113,7 +115,7 @@ async def _pairs(make: MakeStreams, listen: str, count: int) -> AsyncIterator[li
 
     server = await make(2).listen(listen, make_end)
     if not isinstance(getattr(server, "address", None), str):
-        # uvloop's server is no AbstractServer, and its loop never closes while one is open.
+        # Close by duck typing: uvloop's server is not an AbstractServer, and the loop cannot close while it is open.
         if hasattr(server, "close") and inspect.isawaitable(closing := server.close()):
             await closing
         raise AssertionError(f"listen has returned a {type(server).__name__}, which has no `address`")
@@ -200,11 +202,11 @@ async def _refused(make: MakeStreams, listen: str) -> None:
         raise AssertionError("a closed server has accepted a stream")
 
 
-# -- under hosts
+# -- checks with real hosts
 
 
 class _Cut:
-    """Streams that break after a drawn number of received bytes, while `is_on`."""
+    """A `Streams` wrapper that, while `is_on`, aborts each stream after a random number of received bytes."""
 
     def __init__(self, streams: Streams, seed: int) -> None:
         self.is_on = False
@@ -222,7 +224,8 @@ class _Cut:
 class _CutEnd(asyncio.Protocol):
     def __init__(self, inner: asyncio.Protocol, cut: _Cut) -> None:
         self._inner, self._cut = inner, cut
-        self._left = int(2 ** cut.random.uniform(0, 24))  # as often within the handshake as within a snapshot
+        # Log-uniform, so that cuts hit handshakes as often as snapshots.
+        self._left = int(2 ** cut.random.uniform(0, 24))
 
     def pause_writing(self) -> None:
         self._inner.pause_writing()
@@ -272,7 +275,7 @@ _QUICK: Final[dict[str, Any]] = {
 
 
 async def _found(stack: AsyncExitStack, streams: Streams, listen: str) -> Host:
-    """Start node 1 as the only founder, at a free address."""
+    """Start node 1 on a free address as the cluster's only initial member."""
     server = await streams.listen(listen, _End)
     await server.close()
     options = HostOptions(cluster="streams", node=1, founders={1: server.address}, **_QUICK)
@@ -327,4 +330,4 @@ async def _wrong_name(make: MakeStreams, listen: str) -> None:
 CHECKS: Final[dict[str, Callable[[MakeStreams, str], Awaitable[None]]]] = {
     check.__name__[1:]: check for check in (_order, _abort, _stalled_reader, _refused, _hosts, _wrong_name)
 }
-"""The checks by name, for one test each."""
+"""The checks by name, so that each can run as a separate test."""

@@ -1,8 +1,9 @@
-"""`python -m rafttest.training`: what a profiled build of the core learns from; see `ProfiledBuild` in setup.py.
+"""The training workload for profile-guided builds of the core (`ProfiledBuild` in setup.py).
 
-Simulated clusters show what may happen to a node. Groups whose leader stays, under a `ReadyLoop`, show what happens all
-the time, and weigh the most: the compiler puts what runs most often together, and makes small what never ran. A host
-that serves a client over a socket of this machine shows how requests go, and three hosts how messages and writes do.
+Run it with `python -m rafttest.training`. Simulated clusters cover the rare paths. Groups with a stable leader under a
+`ReadyLoop` cover the steady state and carry the most weight, because the compiler groups hot code and optimizes
+unexecuted code for size. One host with a client on a local socket covers requests, and three hosts cover messages and
+log writes.
 """
 
 from __future__ import annotations
@@ -24,16 +25,18 @@ from rafttest.sim.core.run import run
 _SEEDS: Final = 15
 _ENTRIES: Final = 6400
 _SHAPES: Final = ((1, 1), (1, 64), (3, 1), (3, 64), (5, 1))
-"""Members of a group, and proposals between two turns of the loop."""
+"""The workloads to run, as (group size, proposals per loop iteration)."""
 _KEPT: Final = 256
-"""Entries between two compactions."""
+"""Number of entries between log compactions."""
 _REQUESTS: Final = 20_000
 _UNDER_WAY: Final = 500
 _AT_ONCE: Final = 20
 
 
 class Member(Duties):
-    """The application of one node: it counts what it is given. `driven`: the nodes of the group, by id."""
+    """The callbacks of one node, which count applied entries and answered reads. `driven` maps ids to the group's
+    nodes.
+    """
 
     def __init__(self, driven: dict[int, DrivenNode], *, has_wire: bool) -> None:
         self.driven = driven
@@ -42,23 +45,25 @@ class Member(Duties):
         self.answered = 0
 
     def channel(self, to: int) -> Callable[[list[Message]], object]:
-        """Deliver at once."""
+        """Return a function that delivers messages to node `to` immediately."""
         return self._carry if self.has_wire else self.driven[to].receive
 
     def _carry(self, messages: list[Message]) -> None:
         self.driven[messages[0].to].receive([decode_message(encode_message(m)) for m in messages])
 
     def apply(self, entries: list[Entry]) -> None:
-        """Count what was proposed."""
+        """Count the applied entries that carry data."""
         self.applied += sum(1 for entry in entries if entry.data)
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
-        """Count them."""
+        """Count the answered reads."""
         self.answered += len(reads)
 
 
 def steady_group(size: int, batch: int, entries: int, *, has_wire: bool = False) -> list[Member]:
-    """Let `size` nodes apply `entries` proposals, `batch` at a time, with a tick and a read after each; return them."""
+    """Apply `entries` proposals in batches of `batch` on `size` nodes, with occasional ticks and reads. Return the
+    members.
+    """
     loop, driven, ids = ReadyLoop(), dict[int, DrivenNode](), range(1, size + 1)
     members = [Member(driven, has_wire=has_wire) for _ in ids]
     for id, member in zip(ids, members, strict=True):
@@ -91,7 +96,7 @@ class Total:
         self.bytes = 0
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Count, and reply with the sum."""
+        """Add each request's size to the total, and reply with the running total."""
         replies = []
         for request in requests:
             self.bytes += len(request.data)
@@ -99,17 +104,17 @@ class Total:
         return replies
 
     def capture(self) -> Callable[[], bytes]:
-        """Keep the sum."""
+        """Capture the current total for a snapshot."""
         kept = self.bytes
         return lambda: b"%d" % kept
 
     def install(self, data: bytes) -> None:
-        """Take the sum of another member."""
+        """Restore the total from a snapshot."""
         self.bytes = int(data)
 
 
 async def served_client(requests: int) -> int:
-    """Let a client propose `requests` times, and read as often; return the sum of their bytes."""
+    """Send `requests` proposals and as many reads from a client to one host. Return the total bytes proposed."""
     total = Total()
     async with await Host.open(HostOptions(cluster="training", node=1, founders={1: _free_address()})) as host:
         group = await host.open_group("total", total)
@@ -123,7 +128,9 @@ async def served_client(requests: int) -> int:
 
 
 async def durable_group(directory: Path, requests: int) -> int:
-    """Let three hosts with logs in `directory` take `requests`, and read as often; return the sum of their bytes."""
+    """Run `requests` proposals and as many reads on three hosts with logs in `directory`. Return the total bytes
+    proposed.
+    """
     founders = {id: _free_address() for id in (1, 2, 3)}
     async with AsyncExitStack() as stack:
         total, groups = Total(), []
@@ -146,7 +153,7 @@ def _free_address() -> str:
 
 
 def main() -> None:
-    """Do what there is to learn from."""
+    """Run all training workloads."""
     for seed in range(1, _SEEDS + 1):
         run(seed)
     for size, batch in _SHAPES:

@@ -32,7 +32,7 @@ _DEEPEST: Final = 60
 
 
 class Task(NamedTuple):
-    """One search."""
+    """The parameters of one search."""
 
     variant: str
     start: str
@@ -105,7 +105,7 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
 
 def tasks(options: argparse.Namespace) -> Iterator[Task]:
-    """The searches that the command line asks for. Budgets that a variant cannot spend are left out."""
+    """Yield the searches that the options select, skipping event budgets that do not apply to a variant."""
     for election_tick in options.election_tick or (3, 4):
         for variant in options.variant or VARIANTS:
             for name in options.start or STARTS:
@@ -124,7 +124,7 @@ def tasks(options: argparse.Namespace) -> Iterator[Task]:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Carry the searches out, and print the result of each as it ends."""
+    """Run the searches, print each result as it arrives, and return the exit code."""
     todo = list(tasks(options))
     if not todo or options.states < 1 or options.depth < 1:
         why = "--states and --depth must be at least 1" if todo else "this variant cannot spend this budget"
@@ -150,7 +150,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def carry_out(task: Task) -> tuple[Found, float]:
-    """One search, and the seconds that it took."""
+    """Run one search, and return its result and its duration in seconds."""
     began = time.monotonic()
     setting = setting_of(task.variant, task.election_tick, task.messages, **dict.fromkeys(task.off, False))
     first = start(task.start, setting, BUDGETS[task.budget])

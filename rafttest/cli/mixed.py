@@ -53,7 +53,7 @@ def _positive(text: str) -> int:
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Play the seeds, and print what was reached."""
+    """Run the seeds against each etcd/raft release, print the coverage counts, and return the exit code."""
     is_good = True
     with tempfile.TemporaryDirectory() as folder:
         for release in options.library or RELEASES:
@@ -70,7 +70,7 @@ def run_command(options: argparse.Namespace) -> int:
 
 
 def _play(program: str, release: str, options: argparse.Namespace) -> bool:
-    """Play the seeds of one release; True if nothing is wrong."""
+    """Run the seeds against one release. Return True if none failed and no required coverage point was missed."""
     seeds = range(options.seed, options.seed + options.runs)
     portions = [seeds[at : at + _PORTION] for at in range(0, len(seeds), _PORTION)]
     began, counts, done, events, failed = time.monotonic(), Counter[str](), 0, 0, 0
@@ -99,7 +99,7 @@ def _play(program: str, release: str, options: argparse.Namespace) -> bool:
 
 
 def play(program: str, release: str, seeds: Sequence[int]) -> list[MixedResult]:
-    """The results of some seeds, one process for all."""
+    """Run `seeds` with one shared Go process, and return their results."""
     with GoProcess(program, release) as process:
         return [run(process, seed) for seed in seeds]
 

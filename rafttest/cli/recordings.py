@@ -1,9 +1,9 @@
-"""`python -m rafttest replay RECORDING...`: run recordings again, show the first different output, and print counts.
+"""`python -m rafttest replay RECORDING...`: replay recordings, show the first differing output, and print counts.
 
-A recording is a segment, or a folder of segments (`rafttest.record`). Each segment is run separately. If the segment
-before it is there too, the end of that one must be the beginning of this one. With `--until N` the run stops at input N
-of the node, and the state of the node at this moment is shown. Exit code: 0 if all output is the same, 1 if something
-differs, 2 if a file is not a recording, is damaged, or cannot be read.
+A recording is a segment, or a folder of segments (`rafttest.record`). Each segment is replayed separately. If the
+previous segment is also given, its final state must equal this segment's initial state. `--until N` stops at the node's
+input N and shows the node's state at that point. Exit code: 0 if all output matches, 1 if something differs, 2 if a
+file is not a recording, is damaged, or cannot be read.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ class MixedError(Exception):
 
 
 def recordings_in(paths: Sequence[str]) -> list[Path]:
-    """The recordings that are named, and those in folders that are; none if there are none.
+    """Return the recordings among `paths`, searching folders recursively. The list may be empty.
 
-    Raises MixedError if something else is named as well, OSError.
+    Raises MixedError if only some of the paths hold recordings, or OSError.
     """
     found = {path: _recordings_at(Path(path)) for path in paths}
     others = [path for path, files in found.items() if not files]
@@ -67,7 +67,7 @@ def _recordings_at(path: Path) -> list[Path]:
 
 
 def run(files: Sequence[Path], until: int | None) -> int:
-    """Run them, or nothing beyond input `until` of a life; return the exit code."""
+    """Replay `files`, stopping at input number `until` of each process run if given. Return the exit code."""
     if not files or (until is not None and until < 0):
         print("error: --until takes the number of an input, and recordings", file=sys.stderr)
         return EXIT_DAMAGED
@@ -83,7 +83,7 @@ class _RecordingCounts:
 
 
 class _RecordingSession:
-    """One run over all files."""
+    """One invocation of the command, which replays all given segments and counts the results."""
 
     def __init__(self, files: Sequence[Path], until: int | None) -> None:
         self.files = files
@@ -91,9 +91,9 @@ class _RecordingSession:
         self.counts = _RecordingCounts()
         self.progress = ProgressBar(len(files), sys.stderr)
         self.before: Player | None = None
-        """The segment that was run last, if it ran to its end."""
+        """The player of the previous segment, or None if that segment did not replay to its end."""
         self.shown: set[tuple[str, int, int]] = set()
-        """Folder, node and life of those that input `until` was found in."""
+        """The (folder, node, process run) triples in which input number `until` was found."""
 
     def run(self) -> int:
         for file in self.files:
@@ -180,12 +180,12 @@ class _RecordingSession:
 
 
 def _follows(before: Player, player: Player) -> bool:
-    """True if `player` goes on where `before` ended."""
+    """Return True if `player`'s segment continues exactly where `before`'s segment ended."""
     return _is_next(before, player) and before.end is End.CONTINUES and before.segment.torn is None
 
 
 def _is_gap(before: Player, player: Player) -> bool:
-    """True if something is missing between two segments of one life."""
+    """Return True if data is missing between two consecutive segments of one process run."""
     return _is_next(before, player) and not _follows(before, player)
 
 
@@ -198,7 +198,7 @@ def _is_next(before: Player, player: Player) -> bool:
     ) == (second.node, second.life, second.number)
 
 
-# -- what is shown
+# -- output
 
 
 def _show_difference(path: str, player: Player, difference: Difference) -> None:
@@ -219,16 +219,16 @@ def _time(one: Input) -> str:
         return ""
     try:
         moment = datetime.fromtimestamp(one.milliseconds / 1000, UTC)
-    except (OverflowError, ValueError, OSError):  # a time that only a stranger would write
+    except (OverflowError, ValueError, OSError):  # Only a malformed or crafted recording has such a timestamp.
         return ""
     return f" (before {moment.isoformat(timespec='milliseconds')})"
 
 
 def _show_node(player: Player) -> None:
-    """Print the node as it is: what it thinks of itself, of the others, and of the log."""
+    """Print the node's current state: its role, its view of its peers, and its log."""
     try:
         print("\n".join(visible(line) for line in _node_lines(player)))
-    except Exception as error:  # a state that only a stranger would write
+    except Exception as error:  # Only a malformed or crafted recording leads to such a state.
         print(visible(f"the node cannot be shown: {type(error).__name__}: {error}"))
 
 

@@ -33,7 +33,7 @@ EXIT_MALFORMED: Final = 2
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the subcommand to a command line."""
+    """Register the `replay` subcommand."""
     parser = parent.add_parser("replay", help="run traces or recordings and compare their outputs", description=__doc__)
     parser.add_argument(
         "paths",
@@ -60,7 +60,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run what the command line names; return the exit code."""
+    """Replay the given traces or recordings, and return the exit code."""
     paths = [str(path) for path in options.paths]
     rewrite: bool = options.rewrite
     state_trace: Path | None = options.state_trace
@@ -118,7 +118,10 @@ class _Counts:
 
 
 class _Session:
-    """One run over all files, each in an environment of its own, unless one is given for the only one."""
+    """One invocation of the command, which replays each trace in a fresh environment.
+
+    `environment` replaces the fresh one, and is passed only when there is a single trace.
+    """
 
     def __init__(self, files: list[str], rewrite: bool, environment: Environment | None = None) -> None:
         self.files = files

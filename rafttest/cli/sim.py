@@ -21,15 +21,15 @@ from rafttest.sim.core.shrink import Run, Shrinker
 
 _SHOWN: Final = ("crashes", "membership changes applied", "snapshots installed", "elections", "reads checked")
 _ENOUGH: Final = 500
-"""Seeds of a run of --minutes from which on every coverage point must have been seen: the rarest comes once in a
-hundred.
+"""Once a --minutes run has this many seeds, it must have hit every coverage point. The rarest occurs in about 1% of
+seeds.
 """
 _MOST_RUNS: Final = 80
-"""Runs that shrinking a failing seed takes at most."""
+"""Maximum number of runs spent on shrinking a failing seed."""
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the subcommand to a command line."""
+    """Register the `sim` subcommand."""
     parser = parent.add_parser("sim", help="simulate clusters with faults and check every step", description=__doc__)
     add_arguments(parser, "the simulator")
     parser.add_argument(
@@ -45,7 +45,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Simulate what the command line asks for; return the exit code."""
+    """Run the selected seeds, and return the exit code."""
     simulator = Simulator(
         command="python -m rafttest sim",
         simulate=simulate,

@@ -27,7 +27,7 @@ _ENOUGH: Final = 1000
 
 
 class _HostCampaign(Campaign[SeededRun]):
-    """A campaign whose summary begins with the pairs that have met."""
+    """A campaign whose summary starts with a matrix of the feature pairs that occurred together."""
 
     def _show_counts(self) -> None:
         print("\n".join(matrix(self.counts)))
@@ -36,7 +36,7 @@ class _HostCampaign(Campaign[SeededRun]):
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the subcommand to a command line."""
+    """Register the `sim-host` subcommand."""
     parser = parent.add_parser("sim-host", help="run real hosts with simulated faults", description=__doc__)
     add_arguments(parser, "the hosts")
     parser.add_argument(
@@ -70,7 +70,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Simulate what the command line asks for; return the exit code."""
+    """Run the selected seeds, and return the exit code."""
     if options.parts:
         return _run_service(options, "--parts", "service", "PartsRun")
     if options.replicas:
@@ -98,7 +98,7 @@ def run_command(options: argparse.Namespace) -> int:
 
 
 def _run_service(options: argparse.Namespace, flag: str, package: str, run_class: str) -> int:
-    try:  # they need an extra
+    try:  # These simulators need an optional dependency.
         invariants, run = (import_module(f"rafttest.sim.{package}.{name}") for name in ("invariants", "run"))
     except ModuleNotFoundError as error:
         options.error(f"{flag}: {error}")

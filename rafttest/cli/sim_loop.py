@@ -27,15 +27,15 @@ from rafttest.seeds.reduce import shrink_faults
 
 _SHOWN: Final = ("kills", "power losses", "elections", "calls answered", "states compared")
 _MOST_RUNS: Final = 16
-"""The runs that shrinking one failure may take."""
+"""Maximum number of runs spent on shrinking one failure."""
 
 
 class _UnsupportedError(Exception):
-    """The simulator has refused the program. It would refuse most other seeds too."""
+    """The simulator cannot run this program. Most other seeds would fail in the same way."""
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the subcommand to a command line."""
+    """Register the `sim-loop` subcommand."""
     parser = parent.add_parser("sim-loop", help="run your own Ready loop with simulated faults", description=__doc__)
     add = parser.add_argument
     add("program", metavar="MODULE:NAME", help="your subclass of rafttest.loop_sim.Program")
@@ -61,7 +61,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Simulate what the command line asks for; return the exit code."""
+    """Run the selected seeds, and return the exit code."""
     target: str = options.program
     pattern = LoopSeed(0, options.without, options.until, options.size, options.seconds)
     try:

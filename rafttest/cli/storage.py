@@ -49,7 +49,8 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
 
 def run(options: argparse.Namespace) -> int:
-    """Check what the command line names; return the exit code."""
-    from rafttest.storage import command  # here: it needs the host, which does not run everywhere
+    """Check the given store, and return the exit code."""
+    # Imported late because it needs the host package, which some platforms cannot run.
+    from rafttest.storage import command
 
     return command.run(options)

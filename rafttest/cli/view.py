@@ -41,7 +41,7 @@ class _UsageError(Exception):
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the subcommand to a command line."""
+    """Register the `view` subcommand."""
     parser = parent.add_parser("view", help="show a trace, a seed or a recording in a browser", description=__doc__)
     parser.add_argument(
         "file", nargs="?", type=argument(typed_path), metavar="FILE", help="a trace of a cluster, or a recording"
@@ -77,7 +77,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run(options: argparse.Namespace) -> int:
-    """Make the page that the command line asks for; return the exit code."""
+    """Write the HTML page and the optional screenshot, and return the exit code."""
     file: Path | None = options.file
     seed: int | None = options.seed
     host_seed: int | None = options.host_seed
@@ -110,7 +110,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _only_file_in(folder: Path) -> Path:
-    """Return the file that `replay` would find in the folder. If there are several, the user has to choose."""
+    """Return the single recording or trace in `folder`. Raises `_UsageError` if there is none, or more than one."""
     files = recordings_in([str(folder)]) or [Path(name) for name in files_below(str(folder))]
     if not files:
         raise _UsageError(f"{folder}: there is no recording or trace in this folder")
@@ -125,7 +125,7 @@ def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Tim
     if [file, seed, host_seed].count(None) != 2:
         raise _UsageError("give either a file or --seed, or --host-seed")
     if host_seed is not None:
-        from rafttest.host_sim.seeded_run import SeededRun  # here: the host needs POSIX
+        from rafttest.host_sim.seeded_run import SeededRun  # Imported late because the host needs POSIX.
         from rafttest.host_sim.timeline import timeline_of_host_seed
 
         return timeline_of_host_seed(SeededRun(host_seed))[0]
@@ -136,7 +136,7 @@ def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Tim
 
 
 def find_chromium() -> str | None:
-    """The browser on PATH, if there is one."""
+    """Return the path of a Chromium or Chrome executable on PATH, or None."""
     return next((path for name in CHROMIUM_NAMES if (path := shutil.which(name)) is not None), None)
 
 
