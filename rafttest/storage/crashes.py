@@ -1,18 +1,20 @@
-"""The crash explorer: opens a log store on every version of its files that a power failure may leave.
+"""Crash checks: open a log store on the versions of its files that a power failure could leave (crash states).
 
-    histories by seed ─> lives, recorded ─> moments ─> crash states ─> opened, judged, written to, opened again
-                           ▲                              │
-                           └──── some go on from here ────┘
+    seeded histories ─> recorded process runs ─> crash points ─> crash states ─> open, check, write, reopen
+                           ▲                                         │
+                           └────── some start a new history ─────────┘
 
-Each history gets a portion of the states. A missing sync shows best right after an acknowledgement, if nothing unsynced
-has arrived, so those states come first. Then the moments take turns, in random order, with one state each: any state if
-a moment has few, else each change alone missing, each change alone present, each prefix, and random choices by seed.
-Equal states are opened once. Every second history begins with a process that is killed while it creates the store. It
-is killed before the first change, then before the second, and so on.
+Each history gets a share of the crash states. A missing sync is most visible when all unsynced data is lost right after
+an acknowledgement, so those states come first. Then the crash points (`Moment`) take turns in random order, one state
+each. A crash point with few possible states offers all of them. Otherwise it offers each change missing alone, each
+change present alone, each prefix of the changes, and seeded random subsets. Duplicate states are opened only once.
 
-The last history is the tour, which is the same for every seed. The power fails after each of its acknowledgements.
-There, and after each change of a name, it also fails with all names on the disk and none of the unsynced data. That
-shows a file that is removed or renamed before what replaces it is durable.
+Every second history begins with a process that is killed while it creates the store: before its first file change in
+the first such history, before its second change in the next, and so on.
+
+The last history is the fixed sequence in `tour`, the same for every seed. Power fails after each of its
+acknowledgements. At those points, and after each directory change, power also fails with all directory changes on disk
+but no unsynced data. That exposes a file that is removed or renamed before its replacement is durable.
 """
 
 from __future__ import annotations
@@ -39,25 +41,25 @@ from rafttest.storage.recording import FULL, KILL, SYNC, Moment, Recorder, Recor
 from rafttest.storage.written_storage import WrittenStorage
 
 Arrived = Mapping[int, int]
-"""Of each change, by its number, the mask of its sectors that are on the disk."""
+"""Maps each change's number to the bit mask of its sectors that reached the disk."""
 
 _STORY_LINES: Final = 40
 _MOST_IDLE: Final = 100
-"""Histories without a new state after which there are none."""
+"""The search ends after this many consecutive histories without a new crash state."""
 _DIRECTORY: Final = "node"
 _FEW: Final = 12
-"""States of a history whose first opening was killed: there is one for each change that an opening makes."""
+"""Crash states per history whose first open is killed. Few, since there is one such history per change of an open."""
 
 
 @dataclass(slots=True)
 class CrashReport:
-    """The extent of a search."""
+    """Counts of what `check_crashes` has tried."""
 
     states: int = 0
-    """Different states of the random histories that were opened."""
+    """The number of distinct crash states opened in the random histories."""
     histories: int = 0
     refused: int = 0
-    """States that the store refused, as it may after a failed sync."""
+    """The number of crash states that the store refused to open, which is allowed after a failed sync."""
 
 
 class CrashError(BrokenLawError):
@@ -70,7 +72,7 @@ class CrashError(BrokenLawError):
 
 @dataclass(frozen=True, slots=True)
 class _Start:
-    """The files that a history begins with, and what is owed then."""
+    """The initial files of a history, and the durability guarantees that they must already satisfy."""
 
     tree: Tree = field(default_factory=dict)
     promises: Promises = field(default_factory=Promises)
@@ -137,14 +139,14 @@ def check_crashes(
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault of `recorder.c`, and the number of the change or sync at which it happens; no fault if `kind` is 0."""
+    """A fault for `recorder.c` to inject at change or sync number `at`. A `kind` of 0 means no fault."""
 
     kind: int = 0
     at: int = 0
 
 
 def _draw_fault(size: Size, chance: random.Random) -> Fault:
-    """Return a fault in a life of about this size, or none; half of them while the store is opened."""
+    """Return a random fault, or none, for a process run of about this size. About half strike while the store opens."""
     if chance.random() < 0.4:
         return Fault()
     kind = chance.choice((KILL, KILL, SYNC, FULL))
@@ -165,7 +167,7 @@ class _Explorer:
         self._wanted = states
         self._progress = progress
         self._portion = max(40, min(200, states // 12))
-        """States of one history."""
+        """The number of crash states to try per history."""
         self._seen: set[int] = set()
         self._next = _Start()
         self._size = Size()
@@ -189,7 +191,7 @@ class _Explorer:
         self._try_all(moments, min(portion, self._wanted - self.report.states), chance)
 
     def play_tour(self) -> None:
-        """Record the tour, and lose the unsynced data after each acknowledgement and each change of a name."""
+        """Record the fixed `tour` history, and drop unsynced data after each acknowledgement and directory change."""
         moments = self._record(_Start(), [Fault()], 1, random.Random(0), plays_tour=True)
         states: list[tuple[Moment, Arrived]] = [(moment, {}) for moment in _after_new_promises(moments)]
         for before, moment in pairwise(moments):
@@ -205,7 +207,10 @@ class _Explorer:
     def _record(
         self, start: _Start, faults: list[Fault], most: int, chance: random.Random, *, plays_tour: bool = False
     ) -> list[Moment]:
-        """Let processes live one after the other on the same files, each with its fault and at most so many batches."""
+        """Run one process per fault, in sequence on the same files, and return the crash points.
+
+        Each process commits at most `most` random batches.
+        """
         root, record = self._home / "live", self._home / "record"
         write_tree(start.tree, root)
         replay = Replay(record, root, start.promises, has_journal=self._has_journal)
@@ -236,11 +241,11 @@ class _Explorer:
             record.unlink(missing_ok=True)
         return moments
 
-    # -- states
+    # -- crash states
 
     def _try_all(self, moments: list[Moment], left: int, chance: random.Random) -> None:
-        """Try so many states, spread over all moments."""
-        for moment in reversed(_after_new_promises(moments)):  # The last ones owe the most.
+        """Try up to `left` new crash states, spread over all crash points."""
+        for moment in reversed(_after_new_promises(moments)):  # The latest points have the most to keep.
             if left <= 0:
                 return
             left -= self._try(moment, {}, chance)
@@ -248,16 +253,16 @@ class _Explorer:
         waiting = deque((moment, _choices(moment.cut.pending(), left, chance)) for moment in shuffled)
         while waiting and left > 0:
             moment, choices = waiting.popleft()
-            if any(self._try(moment, arrived, chance) for arrived in choices):  # It stops at the first new state.
+            if any(self._try(moment, arrived, chance) for arrived in choices):  # `any` stops at the first new state.
                 left -= 1
                 waiting.append((moment, choices))
 
     def _try(self, moment: Moment, arrived: Arrived, chance: random.Random) -> bool:
-        """Open one state; return whether it was a new one."""
+        """Open and check one crash state unless it was tried before. Return whether it was new."""
         tree = moment.cut.tree(arrived)
         # The same files may be right before an acknowledgement and wrong after it.
         demands = (self.report.histories, len(moment.promises.versions), moment.promises.may_refuse, _owed(moment))
-        known = hash((demands, *tree.items()))  # 64 bits; what has not changed is hashed once
+        known = hash((demands, *tree.items()))  # a 64-bit hash; unchanged file contents are hashed only once
         if known in self._seen:
             return False
         self._seen.add(known)
@@ -272,7 +277,7 @@ class _Explorer:
         return True
 
     def _judge(self, tree: Tree, promises: Promises) -> None:
-        """Open a store on `tree`; it must show what was promised, and keep what is written then."""
+        """Check that a store opened on `tree` meets `promises`, and that a further write survives reopening."""
         directory = self._home / "crashed"
         write_tree(tree, directory)
         try:
@@ -299,10 +304,10 @@ class _Explorer:
         finally:
             shutil.rmtree(directory)
 
-    # -- what is said of a failure
+    # -- failure reports
 
     def _explain(self, moment: Moment, arrived: Arrived, broken: BrokenLawError) -> None:
-        """Raise CrashError, with as few losses as still break the law."""
+        """Raise CrashError, after minimizing the lost changes that still violate the same invariant."""
         pending = moment.cut.pending()
         arrived = dict(arrived)
         for change in pending:
@@ -319,13 +324,13 @@ class _Explorer:
 
 
 def _owed(moment: Moment) -> Hashable:
-    """Return a value that changes whenever an opening or a synced commit has returned."""
+    """Return a value that changes whenever an open or a synced commit returns."""
     promises = moment.promises
     return moment.life, promises.openings, promises.identity, *promises.owed.items()
 
 
 def _after_new_promises(moments: list[Moment]) -> list[Moment]:
-    """Return the first moment after each acknowledgement: the least is durable then, and all of it is owed."""
+    """Return the first crash point after each acknowledgement, when a new guarantee holds and the least is durable."""
     return moments[:1] + [moment for before, moment in pairwise(moments) if _owed(moment) != _owed(before)]
 
 
@@ -350,7 +355,10 @@ def _count(pending: list[Change]) -> int:
 
 
 def _choices(pending: list[Change], most: int, chance: random.Random) -> Iterator[Arrived]:
-    """Yield all that may have arrived in random order, or, if that is more than `most`, typical cases and chance."""
+    """Yield ways in which `pending` may have reached the disk.
+
+    If there are at most `most`, yield all in random order. Otherwise mix typical cases with random ones.
+    """
     numbers = [change.number for change in pending]
     if _count(pending) <= most:
         everything = list(product(*(change.masks() for change in pending)))

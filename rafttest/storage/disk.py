@@ -1,19 +1,19 @@
-"""A disk that may lose unsynced data: its durable content, and what a power failure may leave of the rest.
+"""A model of a disk that may lose unsynced data in a power failure.
 
-    File, Disk      follow the changes that a process asked for, one after the other
-    Cut             one moment: the durable contents, and the changes that no sync has made durable yet
-    Cut.tree        the files as they are if these changes, or these sectors of them, have arrived
+    File, Disk      track a process's file operations in order
+    Cut             one crash point: the durable contents, and the changes not yet synced
+    Cut.tree        the files that result if given changes, or sectors of them, reached the disk
 
 What a power failure may do:
 
-- Each unsynced write is missing, present or torn: sectors of 512 bytes arrive in any order, with the content of the
-  page cache.
-- A file grows with the writes that arrive, and the gaps between them are zeros. A truncation may be missing. Then later
-  writes beyond the new end are missing, too.
-- The name of a file is separate from its content: creations, renames and removals arrive in any order, each as a whole,
-  until the directory is synced. Syncing a file does not sync its name.
-- After a failed sync the page cache treats the data as written. Later syncs do not write it, unless the process writes
-  it again. After a failed sync of a directory, its names are as uncertain as before.
+- Each unsynced write is missing, present or torn: its 512-byte sectors reach the disk in any order, with the content of
+  the page cache.
+- A file grows with the writes that reach the disk, and gaps between them read as zeros. A truncation may be lost, and
+  later writes beyond the truncated end are then lost too.
+- Directory entries are independent of file contents. Until the directory is synced, creations, renames and removals
+  reach the disk in any order, each atomically. Syncing a file does not sync its directory entry.
+- After a failed sync, the page cache treats the data as written, so later syncs skip it unless the process rewrites it.
+  After a failed sync of a directory, its entries are still not durable.
 """
 
 from __future__ import annotations
@@ -27,36 +27,38 @@ from typing import Final
 
 SECTOR: Final = 512
 ROOT: Final = 0
-"""The number of the directory that everything lies in; its own name is certain."""
+"""The number of the root directory, whose own directory entry is always durable."""
 
 Name = tuple[int, str]
-"""A directory, and a name in it."""
+"""A directory entry: the directory's number and a name in it."""
 Tree = dict[str, bytes | None]
-"""Files with their contents by path, and directories with None; parents come first."""
+"""Maps each path to the file's contents, or to None for a directory. Parents come first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Something that a process asked for and that no sync has made durable; `number` gives the order."""
+    """A file operation that is not yet part of the durable contents. `number` is its sequence number."""
 
     number: int
     text: str
-    """The change in words."""
+    """A description of the change for failure reports."""
     start: int = 0
     data: bytes = b""
-    """Whole sectors from `start` on, as the page cache had them after the write; the file's end may cut the last."""
+    """The page cache's sectors from `start` on, after the write. The last may be cut short by the end of the file."""
     size: int | None = None
-    """The new size, for a change of that alone."""
+    """The new file size if the change is a resize; otherwise None."""
     names: tuple[tuple[Name, int | None], ...] = ()
-    """Names that get a file, or lose theirs."""
+    """The directory entries that change, each with its new file number, or None if it is removed."""
     is_certain: bool = False
-    """Synced, but after something that is not: it cannot be put into the certain contents yet."""
+    """True if the change is synced but follows an unsynced one, so it cannot be merged into the durable contents
+    yet.
+    """
     is_lost: bool = False
-    """A sync of it has failed: no later one makes it certain."""
+    """True if a sync of this change failed. No later sync makes it durable."""
 
     @property
     def sectors(self) -> int:
-        """The number of parts that may arrive without the others."""
+        """The number of sectors that can reach the disk independently; at least 1."""
         return max(1, -(-len(self.data) // SECTOR))
 
     @property
@@ -65,7 +67,9 @@ class Change:
         return (1 << self.sectors) - 1
 
     def masks(self) -> list[int]:
-        """Return what may arrive: nothing, everything, then parts; all of them if they are few, else typical ones."""
+        """Return masks of the sectors that may reach the disk: none, all, then every subset if few, else typical
+        ones.
+        """
         whole = self.whole
         if self.sectors <= 3:
             return [0, whole, *range(1, whole)]
@@ -77,12 +81,12 @@ class File:
     """A file: its durable content, its content in the page cache, and the changes between them."""
 
     def __init__(self, content: bytes = b"") -> None:
-        """Begin with a `content` that is certain."""
+        """Create a file whose initial `content` is durable."""
         self.certain = content
         self.cached = bytearray(content)
         self.changes: tuple[Change, ...] = ()
         self.has_news = True
-        """Its size or its blocks may have changed since its last sync: a journal has to learn of it."""
+        """True if the file's size or blocks may have changed since its last sync, so that a journal must record it."""
         self._has_holes = False
 
     def write(self, number: int, text: str, offset: int, data: bytes) -> None:
@@ -96,7 +100,7 @@ class File:
         self.changes = (*self.changes, Change(number, text, start, bytes(self.cached[start:end])))
 
     def resize(self, number: int, text: str, size: int) -> None:
-        """Cut the file, or let it grow with zeros."""
+        """Truncate the file, or extend it with zeros."""
         self.has_news = True
         self._has_holes |= size > len(self.cached)
         self.changes = (*self.changes, Change(number, text, size=size))
@@ -104,34 +108,34 @@ class File:
         self.cached.extend(bytes(size - len(self.cached)))
 
     def sync(self) -> None:
-        """Make everything certain that no failed sync has lost."""
+        """Make all changes durable, except those whose earlier sync failed."""
         if not any(change.is_lost for change in self.changes):
             self.certain, self.changes = bytes(self.cached), ()
             return
         self.changes = tuple(change if change.is_lost else replace(change, is_certain=True) for change in self.changes)
 
     def fail_sync(self) -> None:
-        """Let what was written be lost, or not: nobody tries again. Sizes are kept in a journal, and stay uncertain."""
+        """Mark unsynced writes as possibly lost and never retried. Size changes are journaled, so they stay pending."""
         self.changes = tuple(
             change if change.is_certain or change.size is not None else replace(change, is_lost=True)
             for change in self.changes
         )
 
     def sync_last(self, *, fails: bool) -> None:
-        """Sync the last write alone, as one with O_DSYNC does."""
+        """Sync only the last write, as O_DSYNC does."""
         *before, last = self.changes
         if fails:
             self.changes = (*before, replace(last, is_lost=True))
         elif not before:
             self.sync()
-        else:  # the size that the file has by now comes with it
+        else:  # the current file size becomes durable with the write
             sizes = (change if change.size is None else replace(change, is_certain=True) for change in before)
             self.changes = (*sizes, replace(last, is_certain=True))
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A moment at which the power may fail."""
+    """The state of the disk at a point where the power may fail."""
 
     names: Mapping[Name, int]
     name_changes: tuple[Change, ...]
@@ -140,7 +144,7 @@ class Cut:
     has_journal: bool = False
 
     def pending(self) -> list[Change]:
-        """Return all changes that may be absent, in their order; without those of files that no name leads to."""
+        """Return the changes that may be lost, in order, omitting those to files without a directory entry."""
         named = set(self.names.values())
         named.update(file for change in self.name_changes for _, file in change.names if file is not None)
         found = [
@@ -149,7 +153,9 @@ class Cut:
         return sorted([*found, *self.name_changes], key=lambda change: change.number)
 
     def tree(self, arrived: Mapping[int, int]) -> Tree:
-        """Return the files if of each change, by its number, the sectors of this mask have arrived."""
+        """Return the files after a crash. `arrived` maps change numbers to masks of the sectors that reached the
+        disk.
+        """
         names = dict(self.names)
         for change in self.name_changes:
             if arrived.get(change.number):
@@ -173,12 +179,12 @@ class Cut:
 
 
 def _content(certain: bytes, changes: Sequence[Change], arrived: Mapping[int, int]) -> bytes:
-    """Return a file with those sectors of its changes that have arrived."""
+    """Return a file's contents: `certain` plus the sectors of `changes` that reached the disk."""
     if not any(change.is_certain or arrived.get(change.number) for change in changes):
         return certain
     content = bytearray(certain)
     end: int | None = None
-    """The end of the file after a truncation that has not arrived: what was written beyond it later is not there."""
+    """The size set by a lost truncation, or None. Later writes beyond that size are lost too."""
     for change in changes:
         mask = change.whole if change.is_certain else arrived.get(change.number, 0)
         if change.size is not None:
@@ -201,7 +207,7 @@ def _content(certain: bytes, changes: Sequence[Change], arrived: Mapping[int, in
 
 
 def _runs(mask: int) -> Iterator[tuple[int, int]]:
-    """Yield [start, stop) of the bits that are set."""
+    """Yield the range [start, stop) of each run of set bits in `mask`."""
     position = 0
     while mask:
         skipped = (mask & -mask).bit_length() - 1
@@ -214,14 +220,17 @@ def _runs(mask: int) -> Iterator[tuple[int, int]]:
 
 @dataclass(slots=True)
 class Disk:
-    """The files below one directory. `numbers` has a number for each inode; it is never used again, as an inode is."""
+    """The files under one directory. `numbers` maps each inode to a file number that, unlike an inode, is never
+    reused.
+    """
 
     root: str
     has_journal: bool = False
-    """Names arrive in their order, and any sync that needs the journal makes those before it certain: so in ext4 and
-    XFS, but not in all."""
+    """If True, directory changes reach the disk in order, and a sync that commits the journal makes earlier ones
+    durable. This holds for ext4 and XFS, but not for all file systems.
+    """
     names: dict[Name, int] = field(default_factory=dict)
-    """Those in the page cache; `certain_names`: those that are on the disk."""
+    """The directory entries in the page cache. `certain_names` has the durable ones."""
     certain_names: dict[Name, int] = field(default_factory=dict)
     name_changes: tuple[Change, ...] = ()
     files: dict[int, File] = field(default_factory=dict)
@@ -231,7 +240,7 @@ class Disk:
 
     @classmethod
     def found(cls, root: Path, *, has_journal: bool = False) -> Disk:
-        """Return a disk on which all that is in `root` now is certain."""
+        """Return a disk on which the current contents of `root` are durable."""
         disk = cls(str(root), has_journal, numbers={root.stat().st_ino: ROOT})
         for path in sorted(root.rglob("*")):
             disk.create(0, "", str(path), path.stat().st_ino, is_directory=path.is_dir())
@@ -241,12 +250,12 @@ class Disk:
         return disk
 
     def cut(self) -> Cut:
-        """Return the moment that is now."""
+        """Return the current state of the disk as a crash point."""
         files = {number: (file.certain, file.changes) for number, file in self.files.items()}
         return Cut(dict(self.certain_names), self.name_changes, files, frozenset(self.directories), self.has_journal)
 
     def name(self, path: str) -> Name:
-        """Return the directory that `path` lies in, and the name there."""
+        """Return the number of the directory that contains `path`, and the last component of `path`."""
         parts = PurePosixPath(os.path.relpath(path, self.root)).parts
         directory = ROOT
         for part in parts[:-1]:
@@ -254,7 +263,7 @@ class Disk:
         return directory, parts[-1]
 
     def file(self, inode: int) -> File | None:
-        """Return a file by the system's number for it; None if it is a directory, or was there under no name."""
+        """Return the file with this inode; None if it is a directory or never had a name."""
         return self.files.get(self.numbers.get(inode, -1))
 
     def create(self, number: int, text: str, path: str, inode: int, *, is_directory: bool) -> None:
@@ -267,23 +276,23 @@ class Disk:
         self._rename(number, text, ((self.name(path), file),))
 
     def link(self, number: int, text: str, path: str, other: str) -> None:
-        """Give a file one more name."""
+        """Add the hard link `other` to the file at `path`."""
         self._rename(number, text, ((self.name(other), self.names[self.name(path)]),))
 
     def rename(self, number: int, text: str, path: str, other: str) -> None:
-        """Give a file another name, in place of the file that had it."""
+        """Rename `path` to `other`, replacing any file there."""
         name = self.name(path)
         self._rename(number, text, ((self.name(other), self.names[name]), (name, None)))
 
     def unlink(self, number: int, text: str, path: str) -> None:
-        """Remove a name."""
+        """Remove the directory entry at `path`."""
         self._rename(number, text, ((self.name(path), None),))
 
     def sync_names(self, inode: int, *, of_data: bool = False) -> None:
-        """Make the names certain that a sync of `inode` does: those in it, if it is a directory.
+        """Apply a sync of `inode` to directory entries: if it is a directory, its entries become durable.
 
-        With a journal, those are all, unless it is a sync `of_data` alone (fdatasync) of a file that was overwritten in
-        place: that leaves the journal as it is.
+        With a journal, any sync makes all entries durable. The exception is an fdatasync (`of_data`) of a file that was
+        only overwritten in place, which does not commit the journal.
         """
         if self.has_journal:
             file = self.file(inode)
@@ -302,7 +311,7 @@ class Disk:
         self.name_changes = tuple(rest)
 
     def sync_everything(self) -> None:
-        """Make all contents and names certain."""
+        """Make all file contents and directory entries durable."""
         for file in self.files.values():
             file.sync()
         self.certain_names, self.name_changes = dict(self.names), ()
@@ -322,7 +331,7 @@ def _apply(change: Change, names: dict[Name, int]) -> None:
 
 
 def write_tree(tree: Tree, target: Path) -> None:
-    """Make the files of `tree` below `target`, which is not there yet."""
+    """Create the new directory `target`, and write the files of `tree` into it."""
     target.mkdir()
     for path, content in tree.items():
         if content is None:

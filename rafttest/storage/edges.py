@@ -1,4 +1,4 @@
-"""Reads at the edges of a Storage's log. They need no model, so they are also checked after each reopening."""
+"""Checks of reads at the boundaries of a Storage's log. They need no model, so they also run after each reopening."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def check_outside(storage: Storage) -> None:
 
 
 def check_least_size(storage: Storage) -> None:
-    """Raise BrokenLawError unless a read without room for any entry returns exactly one."""
+    """Raise BrokenLawError unless a read with a size limit of 0 returns exactly one entry."""
     first, last = storage.first_index(), storage.last_index()
     if first <= last:
         count = len(storage.entries(first, last + 1, 0))
@@ -27,7 +27,7 @@ def check_least_size(storage: Storage) -> None:
 
 
 def _demand_error(expected: type[Exception], what: str, call: Callable[[], object]) -> None:
-    """Make sure that a call outside the log raises the error that the core understands."""
+    """Raise BrokenLawError unless `call`, a read outside the log, raises `expected`."""
     try:
         got = call()
     except expected:

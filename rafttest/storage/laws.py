@@ -1,4 +1,4 @@
-"""The laws of storages by name, and the error for a broken law."""
+"""The named invariants that a storage must satisfy, and the error for a violation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ READ_LAWS: Final = {
     "snapshot": "The storage returns the newest snapshot exactly as it was written.",
     "initial state": "The storage returns the latest hard state and the snapshot's membership configuration.",
 }
-"""The demands of `check_storage`."""
+"""The invariants that `check_storage` tests, by name."""
 
 LOG_LAWS: Final = {
     "identity": "The store keeps its node, directory and cluster ids, and counts how often it was opened.",
@@ -32,10 +32,10 @@ LOG_LAWS: Final = {
     "opening": "The store can be reopened after any power failure.",
     "going on": "Data written after recovery from a power failure is still there when the store is reopened.",
 }
-"""The demands of `check_log_store` and `check_crashes`."""
+"""The invariants that `check_log_store` and `check_crashes` test, by name."""
 
 CRASH_LAWS: Final = frozenset({"errors", "opening", "going on"})
-"""Those of LOG_LAWS that `check_crashes` alone can judge."""
+"""The invariants in `LOG_LAWS` that only `check_crashes` can test."""
 
 
 class BrokenLawError(AssertionError):
@@ -50,6 +50,6 @@ class BrokenLawError(AssertionError):
 
 
 def demand(law: str, holds: bool, problem: str) -> None:
-    """Raise BrokenLawError if it does not hold."""
+    """Raise BrokenLawError for the invariant `law` unless `holds` is true."""
     if not holds:
         raise BrokenLawError(law, problem)

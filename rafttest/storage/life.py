@@ -1,7 +1,7 @@
-"""Lives of a log store: processes that use the store while `recorder.c` records their changes to files.
+"""Runs processes that use a log store while `recorder.c` records their file changes. One process run is a `Life`.
 
-`main` reads a line for each life and answers with its exit code, or with the error of the store's import. Each life is
-a fork. It ends like a killed process, or closes the store first. Its marks in the record are pickled values of `Mark`.
+`main` reads one line per run, and replies with the run's exit code or with the error from importing the store. Each run
+is a fork that exits as if killed, optionally closing the store first. It adds pickled `Mark` values to the recording.
 """
 
 from __future__ import annotations
@@ -32,51 +32,54 @@ from rafttest.storage.model import StoreState, read
 OpenStore = Callable[[Path], LogStore]
 
 _loading: ContextVar[tuple[str, ...]] = ContextVar("loading", default=())
-"""The modules that `load` is running at the moment."""
+"""The modules that `load` is currently importing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """One process: it opens the store, and commits batches that `seed` chooses until it ends."""
+    """The parameters of one process run, which opens the store and commits random batches generated from `seed`."""
 
     target: str
-    """The function that opens the store, as in `load`."""
+    """The name of the function that opens the store, in the format that `load` accepts."""
     path: list[str]
-    """The directories with modules."""
+    """The module search path (`sys.path`) of the process."""
     directory: str
     root: str
-    """All changes below it are recorded."""
+    """The directory under which all file changes are recorded."""
     record: str
     seed: int
     batches: int
     closes: bool
     fault: int = 0
-    """A fault of `recorder.c`."""
+    """The kind of fault that `recorder.c` injects; 0 means none."""
     at: int = 0
     plays_tour: bool = False
-    """Commit the batches of the tour instead of random ones."""
+    """If True, commit the fixed batches from the `tour` module instead of random ones."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """Something that the life has done, recorded between its changes to files."""
+    """An event of a process run, recorded in sequence with its file changes."""
 
     kind: str
-    """opening, opened, begun, done, failed (with the error), ignored (an error: a later commit succeeded), closed."""
+    """One of: opening, opened, begun, done, failed (see `problem`), ignored (a commit succeeded after an error),
+    closed.
+    """
     identity: Identity | None = None
     state: StoreState | None = None
-    """The contents that an opened store shows."""
+    """The store's contents just after opening; set only in an "opened" mark."""
     batch: tuple[Record, ...] = ()
     problem: str = ""
 
 
 class NoStoreError(TypeError):
-    """A function does not return what it is to return, whatever it does with it."""
+    """The function under test has the wrong signature, or returns an object that lacks the store's interface."""
 
 
 def load(target: str) -> OpenStore:
-    """Return the function that `target` names: module:name, or file.py:name. Raises ValueError if it names none, and
-    what the module raises.
+    """Return the function named by `target`, either module:name or file.py:name.
+
+    Raises ValueError if `target` names no function. Errors from importing the module propagate.
     """
     module, _, name = target.rpartition(":")
     if not module:
@@ -99,20 +102,20 @@ def _find(module: str, name: str) -> Any:
 
 
 def is_loading(target: str) -> bool:
-    """Return whether the caller is code that runs because `load` imports the module of `target`."""
+    """Return whether `load` is currently importing the module of `target`."""
     return target.rpartition(":")[0] in _loading.get()
 
 
 def try_function(make: Callable[..., object], kind: type, *arguments: object) -> None:
-    """Raise NoStoreError unless `make(*arguments)` returns something with all that the protocol `kind` names.
+    """Raise NoStoreError unless `make(*arguments)` returns an object with all members of the protocol `kind`.
 
-    An error within `make` is for others to judge.
+    Errors raised inside `make` are ignored here and left to the other checks.
     """
     name = getattr(make, "__qualname__", repr(make))
     try:
         inspect.signature(make).bind(*arguments)
     except ValueError:
-        pass  # something written in C, which does not say
+        pass  # a callable written in C may have no signature
     except TypeError as error:
         count = f"{len(arguments)} argument{'' if len(arguments) == 1 else 's'}"
         raise NoStoreError(f"expected {name} to take {count}: {error}") from None
@@ -129,16 +132,16 @@ def try_function(make: Callable[..., object], kind: type, *arguments: object) ->
 
 
 def name_of(open_store: Callable[[Path], object]) -> str:
-    """Return the name by which another process finds a function. Raises ValueError if there is none."""
+    """Return the name under which another process can import `open_store`. Raises ValueError if there is none."""
     module, name = open_store.__module__, getattr(open_store, "__qualname__", "<")
     if "<" in name:
         raise ValueError(f"expected a function of a module, which another process can import, got {open_store!r}")
-    is_script = module in ("__main__", "<run_path>")  # The second is a script's name while `load` runs it.
+    is_script = module in ("__main__", "<run_path>")  # "<run_path>" is a script's module name while `load` runs it.
     return f"{sys.modules[module].__file__ if is_script else module}:{name}"
 
 
 def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> None:
-    """Live one life."""
+    """Open the store and commit the batches that `life` specifies, reporting each event to `mark`."""
     mark(Mark("opening"))
     try:
         store = open_as_log_store(open_store, Path(life.directory))
@@ -160,7 +163,7 @@ def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> Non
             return
         mark(Mark("done"))
     if life.closes:
-        with suppress(*([Exception] if life.fault else [])):  # it may have come in the very end
+        with suppress(*([Exception] if life.fault else [])):  # the injected fault may strike during the close
             store.close()
         mark(Mark("closed"))
 
@@ -187,9 +190,9 @@ def _live_recorded(open_store: OpenStore, life: Life) -> None:
 
 
 def main() -> None:
-    """Answer lines until there are no more."""
+    """Fork one process run for each line on stdin, and reply with its exit code."""
     answers = os.fdopen(os.dup(1), "w")
-    os.dup2(2, 1)  # What a store or its module prints must not be taken for an answer.
+    os.dup2(2, 1)  # Keep output from the store or its module out of the replies.
     openers: dict[str, OpenStore] = {}
     for line in iter(sys.stdin.readline, ""):
         life = Life(**json.loads(line))
@@ -215,10 +218,10 @@ def main() -> None:
 
 
 def module_path() -> list[str]:
-    """Return where this process looks for modules, as another one has to write it."""
+    """Return `sys.path` for use in another process, with the empty entry replaced by the working directory."""
     return [path or os.getcwd() for path in sys.path]
 
 
 def to_line(life: Life) -> str:
-    """Return the line that asks for `life`."""
+    """Encode `life` as a request line for `main`."""
     return json.dumps(asdict(life)) + "\n"

@@ -1,4 +1,4 @@
-"""The state machine of `check_log_store`: writes to a store what a host writes, and records that it must refuse."""
+"""The Hypothesis state machine of `check_log_store`. It commits both valid records and records that must be refused."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _LARGE = 1 << 20
 
 
 def check(open_store: OpenStore, options: settings | None) -> None:
-    """Do what `check_log_store` says."""
+    """Implement `check_log_store`."""
     with scratch() as home:
         try_function(open_store, LogStore, Path(home, "node"))
     machine = type("LogStoreMachine", (_LogStoreMachine,), {"open_store": staticmethod(open_store)})
@@ -43,7 +43,7 @@ def check(open_store: OpenStore, options: settings | None) -> None:
 
 
 def _check_tour(machine: _LogStoreMachine) -> None:
-    """Play the tour, and reopen the store after each step."""
+    """Commit the fixed batches from the `tour` module, reopening the store after each."""
     with noted_steps() as done:
         try:
             machine.begin()
@@ -58,7 +58,7 @@ def _check_tour(machine: _LogStoreMachine) -> None:
 
 
 def _check_fixed_history(machine: _LogStoreMachine, draw: Draw) -> None:
-    """Play a long history. Hypothesis begins with short ones, so a few of its examples may miss a kind of record."""
+    """Run one long history. Hypothesis starts with short ones, so a few examples may miss some kind of record."""
     with noted_steps() as done:
         try:
             machine.begin()
@@ -77,7 +77,7 @@ def _check_fixed_history(machine: _LogStoreMachine, draw: Draw) -> None:
 
 
 class _LogStoreMachine(RuleBasedStateMachine):
-    """One store beside its model."""
+    """Applies the same operations to a store and to its model, and compares the two."""
 
     open_store: OpenStore
 
@@ -120,19 +120,19 @@ class _LogStoreMachine(RuleBasedStateMachine):
             if isinstance(record, Write) and record.group in self.held:
                 log, snapshot = self.held[record.group], record.snapshot
                 if snapshot is not None and snapshot.metadata.index == log.snapshot().metadata.index:
-                    del self.held[record.group]  # a host loads the log again that had a damaged snapshot
+                    del self.held[record.group]  # a host reloads a log whose snapshot was damaged
                 else:
                     _keep(log, record, before.groups[record.group].hard_state)
         self._load_new()
         self._compare_held()
 
     def _load_new(self) -> None:
-        """Load the logs of groups that have none yet, and forget those that were destroyed."""
+        """Load the logs of new groups into `held`, and drop the logs of destroyed groups."""
         alive = [id for id, group in self.expected.groups.items() if not group.record.is_destroyed]
         self.held = {id: self.held[id] if id in self.held else self.store.load(id) for id in alive}
 
     def _compare_held(self) -> None:
-        """Compare logs that were loaded before: a store may read what they show only when it is asked for."""
+        """Compare previously loaded logs with the model, because a store may read their contents lazily."""
         for group, log in self.held.items():
             expected = self.expected.groups[group]
             found = read_log(expected.record, log)
@@ -151,7 +151,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def refuse(self, data: st.DataObject) -> None:
-        """Commit a batch whose last record breaks an invariant: nothing of it may stay."""
+        """Commit a batch whose last record is invalid, and check that no part of the batch is stored."""
         self.refuse_step(data.draw(refused_batches(self.expected), label="commit"))
 
     def refuse_step(self, step: Step) -> None:
@@ -180,7 +180,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
 
 
 def _keep(log: WritableStorage, write: Write, state: HardState) -> None:
-    """Keep a log that was loaded before up to date, as a host does. `state`: the hard state after `write`."""
+    """Apply `write` to a previously loaded log, as a host does. `state` is the hard state after `write`."""
     if write.snapshot is not None:
         metadata = write.snapshot.metadata
         is_there = log.first_index() - 1 <= metadata.index <= log.last_index()
@@ -195,7 +195,7 @@ def _keep(log: WritableStorage, write: Write, state: HardState) -> None:
 
 
 def _check_sizes(open_store: OpenStore) -> None:
-    """Write many groups at once, and large values."""
+    """Check that the store handles many groups in one batch, and large values."""
     draw = random.Random(1).randrange
     first: list[Record] = []
     for group in range(1, _GROUPS + 1):
@@ -215,6 +215,6 @@ def _check_sizes(open_store: OpenStore) -> None:
 
 
 def scratch() -> tempfile.TemporaryDirectory[str]:
-    """Return a directory in memory where there is one: how long a sync takes is not what is tested."""
+    """Return a temporary directory, in memory if possible, because sync latency is not under test."""
     memory = Path("/dev/shm")
     return tempfile.TemporaryDirectory(prefix="storage-", dir=memory if memory.is_dir() else None)

@@ -1,11 +1,11 @@
-"""A small model of a log store: its content as plain values, and the effect of each record.
+"""A small model of a log store: its contents as plain values, and the effect of each record.
 
     StoreState ── with_batch(records) ─> StoreState      or RefusedRecordError, with the reason
         ▲
-        └── read(store)                                  the content of a real store
+        └── read(store)                                  the contents of a real store
 
-The two states are compared as values. The model does not use the rules in `pyraft.host.log.transaction`. It follows the
-text of `pyraft.host.log.interface`.
+The modelled and the real state are compared by value. The model follows the documentation in
+`pyraft.host.log.interface`, and is independent of the rules in `pyraft.host.log.transaction`.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from rafttest.storage.laws import BrokenLawError, demand
 
 
 class RefusedRecordError(Exception):
-    """A record breaks an invariant."""
+    """The model refuses a record because it violates an invariant."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadyWrite(Write):
-    """A Ready that a Storage saves. Its snapshot replaces the whole log, also one that has its index and term."""
+    """A Ready saved to a Storage. Its snapshot replaces the whole log, even if an entry matches its index and term."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class GroupState:
     """Index of the last entry that was compacted."""
     offset_term: int = 0
     entries: tuple[Entry, ...] = ()
-    """Those of index offset+1 and so on."""
+    """The entries from index `offset + 1` on."""
 
     @property
     def last(self) -> int:
@@ -48,7 +48,7 @@ class GroupState:
         return self.offset + len(self.entries)
 
     def term(self, index: int) -> int | None:
-        """Return the term at `index`; None if the log does not show it."""
+        """Return the term at `index`; None if the index is outside the log."""
         if index == self.offset:
             return self.offset_term
         return self.entries[index - self.offset - 1].term if self.offset < index <= self.last else None
@@ -110,7 +110,7 @@ class GroupState:
 
 @dataclass(frozen=True, slots=True)
 class StoreState:
-    """The whole content of a store, except the number of its directory and the count of its openings."""
+    """The entire contents of a store, except its directory ID and the count of how often it was opened."""
 
     cluster_id: str = ""
     nodes: str = ""
@@ -148,7 +148,7 @@ class StoreState:
 
 
 def read(store: LogStore) -> StoreState:
-    """Return all that `store` shows."""
+    """Read the entire contents of `store`."""
     return StoreState(
         store.identity.cluster_id,
         store.nodes,
@@ -160,7 +160,7 @@ def read(store: LogStore) -> StoreState:
 
 
 def read_log(record: GroupRecord, storage: Storage) -> GroupState:
-    """Return all that the log of a group shows. Raises BrokenLawError if two of its answers contradict each other."""
+    """Read a group's entire log. Raises BrokenLawError if two results from `storage` contradict each other."""
     first, last = storage.first_index(), storage.last_index()
     entries = storage.entries(first, last + 1, NO_LIMIT) if first <= last else []
     indexes = [entry.index for entry in entries]

@@ -1,4 +1,4 @@
-"""Random batches of records: those that a host writes, and records that a store must refuse."""
+"""Generates random batches of records that a host could write, and invalid records that a store must refuse."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from rafttest.storage.model import GroupState, StoreState
 from rafttest.storage.values import Draw, above, entries, node_id, snapshot
 
 GROUPS: Final = (1, 2, 2**63 - 1)
-"""The groups that records are about."""
+"""The group IDs used in generated records."""
 
 
 def next_batch(state: StoreState, draw: Draw) -> list[Record]:
-    """Return one to three records that a store with these contents takes."""
+    """Return one to three random records that are valid for a store in `state`."""
     batch: list[Record] = []
     for _ in range(1 + draw(3)):
         record = _next_record(state, draw)
@@ -40,12 +40,12 @@ def _next_record(state: StoreState, draw: Draw) -> Record:
         return GroupRecord(group, known.record.name, known.record.founding, is_destroyed=True)
     here = known.snapshot.metadata
     if kind == 3 and here.index:
-        return Write(group, snapshot=snapshot(here.index, here.term, draw))  # in place of one that was damaged
+        return Write(group, snapshot=snapshot(here.index, here.term, draw))  # replaces a damaged snapshot
     return next_write(known, draw)
 
 
 def next_write(state: GroupState, draw: Draw) -> Write:
-    """Return a write that the group's log takes: entries more often than the rest."""
+    """Return a random write that is valid for the group's log. Appending entries is the most frequent kind."""
     hard, group = state.hard_state, state.record.group
     kind = draw(12)
     if kind == 0:
@@ -67,7 +67,7 @@ def next_write(state: GroupState, draw: Draw) -> Write:
         return Write(group, compact_to=made)
     if kind == 5:
         index, term = above(state.last, draw) + draw(5), above(hard.term, draw)
-        following = entries(index + 1, index + draw(3), term, draw)  # they came while the snapshot was under way
+        following = entries(index + 1, index + draw(3), term, draw)  # entries that arrived during the snapshot transfer
         return Write(
             group, following, HardState(term, 0, index + draw(len(following) + 1)), snapshot(index, term, draw)
         )
@@ -75,7 +75,7 @@ def next_write(state: GroupState, draw: Draw) -> Write:
 
 
 def _snapshot_within(state: GroupState, draw: Draw) -> Write:
-    """Return a leader's snapshot at an index that the log has, with the term of that entry or with a new one."""
+    """Return a write of a leader's snapshot at an index within the log, with that entry's term or a new term."""
     hard = state.hard_state
     index = hard.commit + 1 + draw(state.last - hard.commit)
     term = hard.term + 1 if draw(2) else state.term(index) or 0
@@ -84,7 +84,7 @@ def _snapshot_within(state: GroupState, draw: Draw) -> Write:
 
 
 def _next_entries(state: GroupState, draw: Draw) -> Write:
-    """Return entries at the end, or in place of some that are not committed, as a new leader sends them."""
+    """Return a write that appends entries, or that overwrites uncommitted entries as a new leader would."""
     hard, group = state.hard_state, state.record.group
     replaced = draw(state.last - hard.commit + 1) if draw(4) == 0 else 0
     first = state.last + 1 - replaced
@@ -96,7 +96,7 @@ def _next_entries(state: GroupState, draw: Draw) -> Write:
 
 
 def refused_records(state: StoreState) -> Iterator[tuple[str, Record]]:
-    """Yield each record that a store with these contents must refuse, with the reason."""
+    """Yield (reason, record) for each kind of record that a store in `state` must refuse."""
     if state.cluster_id:
         yield "another cluster", Admission(f"not {state.cluster_id}")
     yield "a group that was never recorded", Write(77, hard_state=HardState(1, 0, 0))
