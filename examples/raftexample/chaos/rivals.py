@@ -1,8 +1,8 @@
-"""Rivals: clients that read, write, compare and set, and delete the same few keys at the same time.
+"""Clients that concurrently read, write, compare-and-set and delete the same few keys.
 
-All that they ask and all that they are answered is a history, which the linearizability checker judges: could it have
-happened one operation at a time? Revisions are part of it, so a write that a node has refused, or that was done twice,
-shows. After some operations a key is left alone and others take its place: short histories are judged quickly.
+Their requests and replies form a history for the linearizability checker. The history includes revisions, so it exposes
+a write that was applied twice or despite a refusal. Keys are replaced after a fixed number of operations, because short
+histories are quick to check.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from ..client import (
 
 OPERATIONS_A_KEY: Final = 120
 KEYS: Final = 2
-"""So many keys are fought over at a time."""
+"""Number of keys contended at a time."""
 
 _PAUSE_SECONDS: Final = 0.02
 _UNKNOWN: Final = -1
-"""A revision that nobody has seen yet: that of a write whose answer is lost."""
+"""Placeholder for the revision of a write whose reply was lost."""
 
 
 class State(NamedTuple):
-    """A key: its value, None if it is absent, and the revision at which that was written, 0 if it is absent."""
+    """A key's value and the revision that wrote it; None and 0 if the key is absent."""
 
     value: bytes | None = None
     revision: int = 0
@@ -45,15 +45,16 @@ _ABSENT: Final = State()
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Read a key; answered by its State."""
+    """A read of one key. Its result is a `State`."""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Write a value, or delete the key if it is None, if the key is at revision `expected`; None: in any case. Answered
-    by the revision of the store afterwards, or by the key's as a negative number if the condition did not hold.
+    """A write of `value` (None deletes), conditional on the key's revision unless `expected` is None.
+
+    Its result is the store's new revision, or the key's negated revision if the condition failed.
     """
 
     key: str
@@ -69,11 +70,11 @@ class Revisions:
         return State()
 
     def key(self, call: Read | Write) -> str:
-        """Return the key of either."""
+        """Return the key that `call` operates on."""
         return call.key
 
     def step(self, state: State, call: Read | Write, result: State | int | None, is_open: bool) -> tuple[bool, State]:
-        """Return whether `result` may be the answer in `state`, and the state after it."""
+        """Return whether `result` is possible in `state`, and the next state."""
         if isinstance(call, Read):
             if not isinstance(result, State) or result.value != state.value:
                 return False, state
@@ -83,7 +84,7 @@ class Revisions:
             return is_held, State(call.value, _UNKNOWN if call.value is not None else 0)
         if not isinstance(result, int):
             return False, state
-        if result <= 0:  # the condition did not hold, because the key was at this revision
+        if result <= 0:  # the condition failed; the key was at revision -result
             is_right = -result != call.expected and state.revision in (-result, _UNKNOWN)
             return is_right and (result < 0) == (state.value is not None), State(state.value, -result)
         if call.expected is not None and state.revision not in (call.expected, _UNKNOWN):
@@ -93,18 +94,18 @@ class Revisions:
 
 @dataclass
 class Contest:
-    """A key that is fought over, and its history. `busy`: operations that have no end yet."""
+    """A contended key and its history. `busy` counts the operations in flight."""
 
     key: str
     history: list[Operation[Read | Write, State | int]] = field(default_factory=list)
     begun: int = 0
     busy: int = 0
     last: State = _ABSENT
-    """The state that was seen last, by anybody."""
+    """The last state that any client saw."""
 
 
 class Rivals(Background):
-    """Clients at work on a cluster, each at one of `nodes`, as long as that list is the same."""
+    """Clients that contend for keys. Each sticks to one of `nodes` while that list is unchanged."""
 
     def __init__(self, client: Client, nodes: Callable[[], list[int]], rng: random.Random) -> None:
         super().__init__()
@@ -118,12 +119,13 @@ class Rivals(Background):
         self._values = 0
 
     def begin(self, clients: int) -> None:
-        """Set to work. The store has to be new."""
+        """Start `clients` concurrent clients. The store must be new."""
         self._tasks = [asyncio.create_task(self._work(number)) for number in range(clients)]
 
     def check(self) -> str:
-        """Return what is wrong with the next history that is complete, empty if nothing is. Raises what a client met
-        that no node may answer.
+        """Check the next complete history; return the violation, or "" if there is none.
+
+        Re-raises any unexpected error that a client hit.
         """
         for task in self._tasks:
             if task.done():
@@ -134,8 +136,9 @@ class Rivals(Background):
         return ""
 
     async def end(self, nodes: list[int]) -> str:
-        """Finish what has been begun, and judge all histories with what each node has in the end; return what is wrong,
-        empty if nothing is. To be called when the nodes are equal, and nobody else writes any more.
+        """Add each node's final value to every history and check them all; return the violation, or "".
+
+        Call this only once the nodes have converged and all writes have stopped.
         """
         for contest in self.contests:
             for node in nodes:
@@ -148,7 +151,7 @@ class Rivals(Background):
         return ""
 
     async def stop(self) -> None:
-        """Finish what has been begun."""
+        """Stop the clients after their current operations."""
         self._is_ending = True
         await asyncio.gather(*self._tasks)
 
@@ -163,7 +166,7 @@ class Rivals(Background):
                 contest.busy -= 1
 
     def _choose(self) -> Contest:
-        """Return a key that is still fought over."""
+        """Pick a key that is still contended, replacing used-up keys."""
         current = [contest for contest in self.contests[-KEYS:] if contest.begun < OPERATIONS_A_KEY]
         while len(current) < KEYS:
             current.append(Contest(f"rival-{len(self.contests) + 1}"))
@@ -171,7 +174,7 @@ class Rivals(Background):
         return self._rng.choice(current)
 
     async def _operate(self, contest: Contest, number: int) -> None:
-        """Do one operation, and write down what came of it."""
+        """Run one operation and record its result in the history."""
         nodes = self._nodes()
         node = nodes[number % len(nodes)]
         call = self._draw(contest)
@@ -180,7 +183,7 @@ class Rivals(Background):
             result = await self._ask(node, call)
         except ConditionFailedError as error:
             result = -error.revision
-        except RefusedError:  # has changed nothing and never will: if it does, a value appears that nobody wrote
+        except RefusedError:  # must never take effect; if it does, the checker sees a value that nobody wrote
             await asyncio.sleep(_PAUSE_SECONDS)
             return
         except UnknownOutcomeError:

@@ -1,4 +1,4 @@
-"""A run: the load, all faults at the same time, and the checks; from the command line to the exit code."""
+"""One chaos run, from command line to exit code: the load, concurrent faults and the checks."""
 
 from __future__ import annotations
 
@@ -36,23 +36,23 @@ from .template import Template
 from .timeline import Timeline
 
 SERVES_SECONDS: Final = 5.0
-"""The time within which a cluster that can serve has to acknowledge a write."""
+"""Deadline for a cluster that has a quorum to acknowledge a write."""
 REST_SECONDS: Final = 60.0
-"""The time that nodes and clients may take to come to rest when all faults have ended."""
+"""Timeout for nodes and clients to settle after all faults have ended."""
 KINDS: Final = (*processes.WEIGHTS, *partitions.WEIGHTS, *membership.WEIGHTS, snapshots.KIND)
 
 _CLIENT_SECONDS: Final = 6.0
 _SNAPSHOT_ENTRIES: Final = 100
-"""Few, so that a node that was away for a second may have to catch up by snapshot."""
+"""Entries between snapshots. Low, so that a node absent for a second may need a snapshot to catch up."""
 _BALLAST: Final = {f"ballast-{number}": bytes(1 << 16) for number in range(24)}
-"""Keys that make a snapshot long enough to be cut in the middle."""
+"""Filler keys that make a snapshot large enough to interrupt."""
 _ADDERS: Final = 2
 _RIVALS: Final = 5
 _TELL_SECONDS: Final = 5.0
 
 
 class Run:
-    """The load, the faults, and the checks."""
+    """Runs the load, the faults and the checks."""
 
     def __init__(self, scene: Scene, kinds: Sequence[str], limit_seconds: float, timeline: Timeline) -> None:
         self._scene = scene
@@ -66,7 +66,7 @@ class Run:
         self._told = 0.0
 
     async def go(self, kills: float, seconds: float) -> None:
-        """Go on until so many nodes were killed, or so much time has passed; then let it come to rest and check all."""
+        """Inject faults until `kills` kills or `seconds` have passed, then let the cluster settle and check it."""
         scene = self._scene
         scene.cluster.start_all()
         await scene.cluster.wait_for_leader(scene.client, REST_SECONDS)
@@ -94,7 +94,7 @@ class Run:
                 await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _has_put(self, key: str, value: bytes) -> bool:
-        """Write a value; return False if that is to be tried again, as when a busy machine has lost its leader."""
+        """Write a value; return False if it needs a retry, as when a busy machine causes an election."""
         try:
             await self._scene.client.put(self._scene.members[0], key, value)
         except (UnavailableError, UnknownOutcomeError):
@@ -102,7 +102,7 @@ class Run:
         return True
 
     async def _look_on(self, tasks: Sequence[asyncio.Task[None]]) -> None:
-        """Let some time pass. Raises whatever somebody has found."""
+        """Raise any failure that a task or client found, print progress, and sleep briefly."""
         for task in tasks:
             if task.done():
                 task.result()
@@ -113,7 +113,7 @@ class Run:
     # -- faults
 
     def _faults(self, kills: float) -> list[Coroutine[None, None, None]]:
-        """Return what causes faults, each side by side with the others."""
+        """Return the fault-injecting coroutines, which run concurrently."""
         scene = self._scene
         members = Membership(scene, cuts_snapshots=snapshots.KIND in self._kinds)
 
@@ -124,7 +124,7 @@ class Run:
             goal = self._load.counts.writes + scene.rng.choice([1, 10, 40])
             while (
                 self._load.counts.writes < goal and not self._is_over.is_set()
-            ):  # the judge sees that this does not last
+            ):  # the availability checker bounds this wait
                 await asyncio.sleep(0.02)
 
         async def cut_snapshot(_: str) -> None:
@@ -140,7 +140,7 @@ class Run:
     async def _repeat(
         self, weights: Mapping[str, int], disturb: Callable[[str], Awaitable[None]], pause: float
     ) -> None:
-        """Cause one fault after the other, of those kinds that were asked for."""
+        """Inject faults of the requested kinds, one after another, until the run ends."""
         kinds = [kind for kind in weights if kind in self._kinds]
         while kinds and not self._is_over.is_set():
             await disturb(self._scene.rng.choices(kinds, [weights[kind] for kind in kinds])[0])
@@ -162,7 +162,7 @@ class Run:
             raise FailedError(wrong)
 
     async def _come_to_rest(self, judging: Sequence[asyncio.Task[None]]) -> None:
-        """Check, after the load, that all nodes have the same, and that all of it is there."""
+        """Stop the load, then check that all nodes have converged and no data is missing."""
         scene, load, books, rivals = self._scene, self._load, self._books, self._rivals
         leader = await scene.cluster.wait_for_leader(scene.client, REST_SECONDS)
         judging[0].cancel()
@@ -201,7 +201,7 @@ class Run:
         )
 
     def _tell(self) -> None:
-        """Print how far it is: a line that is renewed on a terminal, else one now and then."""
+        """Print progress: one updating line on a terminal, otherwise a new line periodically."""
         now = time.monotonic()
         is_terminal = sys.stdout.isatty()
         if now < self._told + (0.5 if is_terminal else _TELL_SECONDS):
@@ -219,7 +219,7 @@ class Run:
 
 
 async def run(directory: Path, asked: argparse.Namespace, seed: int) -> None:
-    """Raises FailedError, NodeDiedError, TimeoutError or ProtocolError if anything is not as promised."""
+    """Run the test. Raises FailedError, NodeDiedError, TimeoutError or ProtocolError if a check fails."""
     rng = random.Random(seed)
     options = ["--snapshot-count", str(_SNAPSHOT_ENTRIES), "--tick-ms", str(asked.tick_ms), "--log", asked.log]
     links, disks, timeline = Links(), Disks(directory), Timeline()
@@ -248,7 +248,7 @@ async def run(directory: Path, asked: argparse.Namespace, seed: int) -> None:
 
 
 def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
-    """Return the options; exit with status 2 if they make no sense."""
+    """Parse the options; exit with status 2 if they are invalid."""
     parser = argparse.ArgumentParser(
         prog="raftexample chaos",
         description="Causes faults of all kinds in a cluster of real processes, and checks all that it answers.",
@@ -301,7 +301,7 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Return 0 if everything is as promised."""
+    """Run the chaos test; return 0 if all checks pass, otherwise 1."""
     asked = parse(arguments)
     seed = asked.seed if asked.seed is not None else random.SystemRandom().randrange(2**32)
     directory = asked.directory or Path(tempfile.mkdtemp(prefix="raftexample-chaos-"))
@@ -322,5 +322,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _exit(number: int, _: FrameType | None) -> None:
-    """Leave the `with` blocks in order, so that no process stays behind."""
+    """Exit by exception, so that the `with` blocks stop all child processes."""
     sys.exit(128 + number)

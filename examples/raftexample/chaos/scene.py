@@ -1,4 +1,4 @@
-"""Scene: what all faults of a run share: the cluster, its network, who is being worked on, and the counts."""
+"""State shared by all faults of a run: the cluster, its network, reserved nodes and fault counts."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from .disks import Disks
 from .links import Links, Way
 
 LEADER_OFTEN = 0.6
-"""The leader is chosen for a fault so often; else it is anybody."""
+"""Probability that a fault targets the leader instead of a random node."""
 
 
 class FailedError(Exception):
-    """Something is not as promised; the text is the evidence."""
+    """A check failed. The message holds the evidence."""
 
 
 @dataclass
 class Scene:
-    """The cluster under faults. `counts`: how many of each kind there were."""
+    """The cluster under test. `counts` holds the number of injected faults by kind."""
 
     cluster: ClusterProcesses
     links: Links
@@ -35,25 +35,25 @@ class Scene:
     members: list[int]
     """The members, also those that are about to leave."""
     voters: list[frozenset[int]]
-    """The voters; while they change, those before and those after."""
+    """The voter set; during a change, both the old and the new set."""
     counts: Counter[str] = field(default_factory=Counter)
     leader: int = 0
-    """The node that leads, as was last seen."""
+    """The last observed leader; 0 if none."""
     seen: dict[int, dict[str, Any]] = field(default_factory=dict)
-    """The status of each node that has answered when it was last looked at, several times a second."""
+    """The status of each node that answered the last poll. Polls run several times a second."""
     held: set[int] = field(default_factory=set)
-    """Nodes that are being worked on: other faults leave them alone."""
+    """Nodes reserved by a fault in progress, which other faults skip."""
     marks: list[tuple[int, str]] = field(default_factory=list)
-    """Nodes and what has happened to each, for the picture; whoever draws it takes them away."""
+    """(node id, fault kind) pairs not yet moved to the timeline."""
 
     def count(self, kind: str, id: int = 0) -> None:
-        """Count a fault, which has happened to node `id` if it is one node's."""
+        """Count a fault, and mark it on the timeline for node `id` unless that is 0."""
         self.counts[kind] += 1
         if id:
             self.marks.append((id, kind))
 
     def choose(self, most: int) -> list[int]:
-        """Return some nodes that run and are left alone, the leader among them more often than not; perhaps none."""
+        """Pick up to `most` running, unreserved nodes, usually including the leader. May return none."""
         ids = [id for id in self.cluster.running() if id not in self.held]
         if self.leader not in ids or self.rng.random() > LEADER_OFTEN:
             return self.rng.sample(ids, min(most, len(ids)))
@@ -62,7 +62,7 @@ class Scene:
 
     @contextmanager
     def holding(self, ids: Sequence[int]) -> Iterator[None]:
-        """Have other faults leave these nodes alone for the time of a `with` block."""
+        """Reserve the nodes `ids` during a `with` block, so that other faults skip them."""
         self.held.update(ids)
         try:
             yield
@@ -70,16 +70,18 @@ class Scene:
             self.held.difference_update(ids)
 
     async def wait_unheld(self, id: int) -> None:
-        """Return once nobody works on a node."""
+        """Wait until no fault has node `id` reserved."""
         while id in self.held:
             await asyncio.sleep(0.01)
 
     def ways_between(self, some: Sequence[int], others: Sequence[int]) -> list[Way]:
-        """Return the ways between two groups of nodes, in both directions."""
+        """Return all (sender, receiver) pairs between two groups of nodes, in both directions."""
         return [way for one in some for other in others if one != other for way in ((one, other), (other, one))]
 
     def can_serve(self, up: set[int]) -> bool:
-        """Return True if one of the nodes in `up` reaches a quorum of them, also of the voters that are to come."""
+        """Return True if some node in `up` reaches a quorum within `up`, of both the current and any incoming
+        voters.
+        """
         closed = self.links.closed_ways
         for one in up:
             reached = {other for other in up if not {(one, other), (other, one)} & closed}

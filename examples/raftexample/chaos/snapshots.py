@@ -1,10 +1,10 @@
-"""Snapshots that are cut in the middle: what brings a node up to date does not get through.
+"""Faults that interrupt a snapshot transfer.
 
-    a node joins, or is cut off until the leader's log begins after its end
-    ─> a snapshot is on its way, and is stopped
+    a node joins, or is cut off until the leader has compacted the entries it needs
+    ─> a snapshot transfer starts, and is stalled
     ─> its receiver dies, its sender dies, or the connection breaks
 
-The node has to catch up all the same.
+The node must still catch up.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from .scene import FailedError, Scene
 
 KIND: Final = "cut-snapshot"
 CAUGHT_UP_SECONDS: Final = 60.0
-"""The time that the node may take afterwards to be up to date, while other faults go on."""
+"""Timeout for the node to catch up after the interruption, while other faults continue."""
 
 _BEHIND_SECONDS: Final = 12.0
 _BEGUN_SECONDS: Final = 10.0
 _MOST_PIECES: Final = 5
-"""A snapshot is stopped before one of the first pieces, of 256 KiB each."""
+"""A transfer is stalled within this many chunks (256 KiB each) of its start."""
 
 
 async def disturb(scene: Scene) -> None:
-    """Cut one snapshot; do nothing if none was necessary in time."""
+    """Isolate a follower until it needs a snapshot, then interrupt the transfer. Give up if none is needed in time."""
     followers = [id for id in scene.members if id in scene.cluster.running() and id not in scene.held | {scene.leader}]
     if not followers:
         return
@@ -41,8 +41,9 @@ async def disturb(scene: Scene) -> None:
 
 
 async def cut_next(scene: Scene, receiver: int, is_needed: Callable[[], bool] = lambda: True) -> bool:
-    """Cut the next snapshot for a node that nobody else works on; return False if none has come in time, or while it is
-    needed.
+    """Interrupt the next snapshot to `receiver`, which the caller has reserved.
+
+    Return False if no transfer starts before the timeout, or before `is_needed` turns false.
     """
     deadline = time.monotonic() + _BEGUN_SECONDS
     with scene.links.trap(receiver, scene.rng.randint(1, _MOST_PIECES)) as trap:
@@ -64,7 +65,7 @@ async def cut_next(scene: Scene, receiver: int, is_needed: Callable[[], bool] = 
 
 
 async def _falls_behind(scene: Scene, id: int) -> bool:
-    """Return True once the leader has no longer what the node needs next; False if that takes too long."""
+    """Wait until the leader has compacted the node's next entry; return False on timeout."""
     deadline = time.monotonic() + _BEHIND_SECONDS
     while time.monotonic() < deadline and id in scene.members:
         await asyncio.sleep(0.05)
@@ -75,7 +76,7 @@ async def _falls_behind(scene: Scene, id: int) -> bool:
 
 
 async def _wait_until_caught_up(scene: Scene, id: int) -> None:
-    """Return once the node has applied what was committed before. Raises FailedError."""
+    """Wait until the node has applied everything committed before this call. Raises FailedError."""
     deadline = time.monotonic() + CAUGHT_UP_SECONDS
     goal = max((status["commit"] for status in scene.seen.values()), default=0)
     while id in scene.members and (id not in scene.seen or scene.seen[id]["applied"] < goal):

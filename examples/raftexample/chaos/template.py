@@ -1,9 +1,9 @@
-"""Template: a process that has loaded all that a node needs, and makes nodes by copying itself.
+"""A fork server (the "template"): a process that imports the node's modules once and forks new nodes.
 
-To load Python and its modules costs a node a second of processor time, and a run kills hundreds. The copies do the same
-as nodes that are started one by one: processes of their own, with nothing open that is the template's.
+Loading Python and the modules costs a second of CPU time per node, and a run kills hundreds. Forked nodes behave like
+separately started ones: they are independent processes and share no open files with the template.
 
-    {"arguments": [...], "log": "node-1.log", "environment": {}}    to its stdin: make a node with this command line
+    {"arguments": [...], "log": "node-1.log", "environment": {}}    to its stdin: start a node with these arguments
     started PID | ended PID CODE                                    from its stdout
 """
 
@@ -30,7 +30,7 @@ _LOOK_AGAIN_SECONDS: Final = 0.005
 
 
 class Copy:
-    """A node that a template has made, as `subprocess.Popen` has processes."""
+    """A forked node, with an interface like `subprocess.Popen`."""
 
     def __init__(self, template: Template, pid: int) -> None:
         self.pid = pid
@@ -41,7 +41,7 @@ class Copy:
         return self._template.code(self.pid)
 
     def wait(self, timeout: float | None = None) -> int:
-        """Return the exit code once there is one. Raises TimeoutExpired."""
+        """Wait for the process to exit and return its exit code. Raises TimeoutExpired."""
         deadline = time.monotonic() + timeout if timeout is not None else float("inf")
         while (code := self.poll()) is None:
             if time.monotonic() > deadline:
@@ -50,20 +50,19 @@ class Copy:
         return code
 
     def send_signal(self, sig: int) -> None:
-        """Send a signal, unless it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
             os.kill(self.pid, sig)
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Send SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
 
 class Template:
-    """The template, seen from the process that wants nodes.
+    """The parent's handle on the fork server.
 
-    `environment`: variables of all nodes, besides those of this process. `program`: arguments of Python that make the
-    template call `main`.
+    `environment` adds variables for all nodes. `program` holds the Python arguments that make the server call `main`.
     """
 
     def __init__(
@@ -80,7 +79,7 @@ class Template:
             start_new_session=True,
         )
         self._codes: dict[int, int] = {}
-        """By process id, the exit codes of those that have ended."""
+        """Exit codes of finished nodes, by pid."""
         self._unread = b""
 
     def __enter__(self) -> Template:
@@ -92,7 +91,7 @@ class Template:
         self._process.communicate()
 
     def start(self, command: Sequence[str], log: Path, environment: Mapping[str, str] | None = None) -> Copy:
-        """Make a node; `command` is what would start it: an interpreter, -m, a module, and its arguments."""
+        """Fork a node. `command` is its normal command line: interpreter, -m, module, arguments."""
         request = json.dumps({"arguments": command[3:], "log": str(log), "environment": dict(environment or {})})
         assert self._process.stdin is not None
         self._process.stdin.write(request.encode() + b"\n")
@@ -108,7 +107,7 @@ class Template:
         return self._codes.get(pid)
 
     def _read(self, seconds: float | None) -> list[list[str]]:
-        """Take note of what the template says; return it, as words."""
+        """Read the fork server's output and record exit codes; return each line split into words."""
         assert self._process.stdout is not None
         fd = self._process.stdout.fileno()
         said: list[list[str]] = []
@@ -129,7 +128,7 @@ class Template:
 
 
 def main() -> None:
-    """Be the template, until nobody wants nodes any more, or whoever wanted them is dead; then they end, too."""
+    """Run the fork server until the parent closes stdin or dies, then kill the remaining nodes."""
     from .. import node
 
     running: set[int] = set()
@@ -154,7 +153,7 @@ def main() -> None:
 
 
 def _become(log: str) -> None:
-    """Have a session and standard files of one's own."""
+    """Start a new session, with stdin from /dev/null and output to `log`."""
     os.setsid()
     nothing = os.open(os.devnull, os.O_RDONLY)
     output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -165,7 +164,7 @@ def _become(log: str) -> None:
 
 
 def _tell_ends() -> list[int]:
-    """Say which nodes have ended; return their process ids."""
+    """Reap exited nodes, report them on stdout, and return their pids."""
     ended: list[int] = []
     with suppress(ChildProcessError, BrokenPipeError):
         while (found := os.waitpid(-1, os.WNOHANG))[0]:

@@ -1,7 +1,6 @@
-"""Timeline: what was seen of a run, and the picture of it.
+"""Records the node states during a run and draws them as an SVG chart.
 
-Each row is a place in the cluster: a new node takes the row of one that has left. Below them are the writes that were
-acknowledged in each second.
+Each row shows a node; a new node reuses the row of one that has left. Below are the acknowledged writes per second.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ COLOURS: Final = {
     "down": "#ffffff",
 }
 MARKS: Final = {"kill": "#c0272d", "move": "#2f7d32", "full-disk": "#000000", "cut-snapshot": "#e0a800"}
-"""The faults that have a mark, above the row of the node."""
+"""Colours of the faults that are marked above a node's row."""
 
 _LEFT: Final = 44
 _TOP: Final = 62
@@ -44,19 +43,19 @@ class Span:
 
 
 class Timeline:
-    """Takes what is seen at one moment after the other."""
+    """Collects successive observations of the cluster."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.spans: list[Span] = []
         self.marks: list[tuple[float, int, str]] = []
         self.writes: list[tuple[float, int]] = []
-        """Moments, and the writes acknowledged until then."""
+        """Samples of (seconds into the run, total acknowledged writes)."""
         self._clock = clock
         self._began = clock()
         self._open: dict[int, Span] = {}
 
     def add(self, writes: int, states: Mapping[int, str], marks: Iterable[tuple[int, str]]) -> None:
-        """Take what is seen now: the state of each node, and what has happened to some since the last time."""
+        """Record the write count, each node's state, and the faults since the last call."""
         now = self._clock() - self._began
         self.writes.append((now, writes))
         self.marks += ((now, id, kind) for id, kind in marks if kind in MARKS)
@@ -113,7 +112,7 @@ class Timeline:
                 yield f'<path d="M{x - 3:.1f} {y - 6}h6l-3 6z" fill="{MARKS[kind]}"><title>{kind}</title></path>'
 
     def _seconds(self, scale: float, bottom: int) -> Iterable[str]:
-        """Yield the writes of each second, and the axis of time."""
+        """Yield the SVG for the writes-per-second bars and the time axis."""
         rates = _rates(self.writes)
         most = max(rates, default=0) or 1
         floor = bottom + _WRITES
@@ -143,7 +142,7 @@ def _legend() -> Iterable[str]:
 
 
 def _rows(spans: Iterable[Span]) -> dict[int, int]:
-    """Return the row of each node, from 0: the first that nobody has at that time."""
+    """Assign each node the first row (from 0) that is free when the node appears."""
     lives: dict[int, list[float]] = {}
     for span in spans:
         life = lives.setdefault(span.id, [span.begin, span.end])

@@ -1,11 +1,12 @@
 """Choose the log that the new cluster starts from, as an election would.
 
 An acknowledged write is on the disks of a majority, whatever their commit indexes say. So among the logs of a majority,
-the one with the highest last term, then the highest last index, has it. All of that log counts, as it would if its node
-were elected; entries beyond the acknowledged ones are writes whose outcome no client has learned.
+the log with the highest last term, then the highest last index, contains it. That whole log is used, as it would if its
+node were elected; entries beyond the acknowledged ones are writes whose outcome no client has learned.
 
-The voters may have been changing. A majority is needed of those at the highest commit index, and of each later set.
-Sets that follow each other differ by one voter, so this also meets the quorum of a leader that was one change behind.
+A membership change may have been in progress, so a majority is needed of the voters at the highest commit index and of
+each later voter set. Consecutive sets differ by one voter, so this also meets the quorum of a leader that was one
+change behind.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def newest(olds: Sequence[OldDirectory]) -> OldDirectory:
 
 
 def is_covered(old: OldDirectory, source: OldDirectory) -> bool:
-    """Return True if `source` has all that `old` knows to be committed, as far as their logs show."""
+    """Return True if `source` holds every entry that `old` knows to be committed, as far as their logs show."""
     if old.cluster != source.cluster or old.commit > source.last:
         return False
     for index, entry in old.entries.items():
@@ -49,7 +50,7 @@ def is_covered(old: OldDirectory, source: OldDirectory) -> bool:
 
 
 def missing_majority(source: OldDirectory, olds: Sequence[OldDirectory]) -> frozenset[int]:
-    """Return a set of voters of which `olds` are no majority; empty if `source` has every acknowledged write."""
+    """Return a voter set in which `olds` lack a majority; empty if `source` has every acknowledged write."""
     commit = max(old.commit for old in olds)
     history = member_history(source)
     first = max(place for place, members in enumerate(history) if members.changed_at <= commit)
@@ -61,7 +62,7 @@ def missing_majority(source: OldDirectory, olds: Sequence[OldDirectory]) -> froz
 
 
 def only(members: OldMembers, ids: Collection[int]) -> OldMembers:
-    """Return the members without all but `ids`. If no voter is left, the learners become voters."""
+    """Return `members` restricted to `ids`. If no voter is left, the learners become voters."""
     urls = {id: url for id, url in members.urls.items() if id in ids}
     if not urls:
         raise ConversionError(f"no directory belongs to a member. Give those of {name_nodes(members.urls)}")

@@ -38,7 +38,7 @@ _EXIT_INTERRUPTED: Final = 130
 
 
 def main(arguments: list[str]) -> int:
-    """Convert the directories on the command line; return the status to exit with."""
+    """Convert the directories on the command line and return the exit status."""
     parser = ArgumentParser(
         prog="raftexample convert",
         description="Convert the data directories of a stopped cluster from format 1. Every acknowledged write is "
@@ -70,7 +70,7 @@ def main(arguments: list[str]) -> int:
 
 
 def convert(directories: Sequence[Path], *, accept_loss: bool = False) -> None:
-    """Convert those that are not converted yet, and print each step. Raises what `main` reports."""
+    """Convert the directories not yet converted, printing each step. Raises the errors that `main` reports."""
     paths = list({path.resolve(): path for path in directories}.values())
     with ExitStack() as locks:
         for path in paths:
@@ -108,7 +108,7 @@ def _say(text: str) -> None:
 def _scratch(path: Path) -> Iterator[Path]:
     """Provide an empty directory on the disk of `path`, and remove it afterwards."""
     scratch = path / "converting"
-    shutil.rmtree(scratch, ignore_errors=True)  # of a run that was killed
+    shutil.rmtree(scratch, ignore_errors=True)  # left over from a killed run
     scratch.mkdir(0o700)
     try:
         yield scratch
@@ -135,7 +135,7 @@ def _write(old: OldDirectory, cluster: NewCluster, record: Record) -> None:
 
 
 def _choose(olds: Sequence[OldDirectory], accept_loss: bool) -> tuple[OldDirectory, OldMembers]:
-    """Return the directory whose log counts, and the members of the new cluster."""
+    """Return the directory whose log is used, and the members of the new cluster."""
     source = newest(olds)
     members = member_history(source)[-1]
     voters = missing_majority(source, olds)
@@ -154,7 +154,7 @@ def _choose(olds: Sequence[OldDirectory], accept_loss: bool) -> tuple[OldDirecto
 
 
 def _choose_again(olds: Sequence[OldDirectory], records: Mapping[int, Record]) -> tuple[OldDirectory, OldMembers]:
-    """Return the choice of an earlier run, whose directories may be in use."""
+    """Return the source and members that an earlier run chose, since its output may already be in use."""
     newest(olds)
     record = next(iter(records.values()))
     source = next((old for old in olds if old.node == record.source), None)

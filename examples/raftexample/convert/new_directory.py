@@ -1,4 +1,4 @@
-"""Write today's data directories. All members start with the same log: one snapshot of the old cluster's last state."""
+"""Write current-format data directories. All members start from one snapshot of the old cluster's final state."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from .old_directory import OldDirectory
 from .replay import OldMembers
 
 _STORE_FORMAT: Final = 4
-"""Fixed, so that a later version completes a conversion with the same state. `ctl upgrade` raises it."""
+"""Store format after conversion. Fixed, so that later versions produce the same state; `ctl upgrade` raises it."""
 
 
 class NewCluster:
     """The state that every member starts with."""
 
     def __init__(self, source: OldDirectory, members: OldMembers, store: Store) -> None:
-        """Take over `store` and `members`, which the log of `source` has led to."""
+        """Take ownership of `store` and `members`, the result of replaying the log of `source`."""
         is_valid = 0 < len(source.cluster) <= 100 and source.cluster.isprintable()
         self.name = source.cluster if is_valid else Settings.cluster_name
         self.addresses = {id: _address(url) for id, url in sorted(members.urls.items())}
@@ -35,7 +35,7 @@ class NewCluster:
         self._members = first_members(self.addresses, members.voters, members.promote, members.removed)
         about = f"{self.name}\n{source.last} {self._term} {sorted(members.voters)} {self.addresses}\n"
         self.id = blake2b(about.encode() + store.digest(), digest_size=16).hexdigest()
-        """Conversions with different results are different clusters, whose nodes refuse each other."""
+        """The cluster id: a hash of the result, so nodes from differing conversions refuse each other."""
 
     def write(self, directory: Path, node: int) -> None:
         """Make the data directory of a member. Raises DataDirectoryError, OSError."""
@@ -53,7 +53,7 @@ class NewCluster:
 
 
 def _address(url: str) -> str:
-    """Return a member's address. The old version took 0.0.0.0, which leads to the same machine."""
+    """Convert a member's URL to an address. The old version allowed 0.0.0.0, which means this machine."""
     parts = urlsplit(url)
     host = (parts.hostname or "").encode("idna").decode()
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)

@@ -1,6 +1,6 @@
 """Read and check a data directory of format 1, without changing a byte of it.
 
-SQLite writes to a database that has a write-ahead log even to read it, so a copy is read.
+The database is copied first, because SQLite writes to a WAL-mode database even when only reading.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class ConversionError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class OldDirectory:
-    """All that a node had stored. `sequence`: the number of its last transaction."""
+    """The contents of a format 1 data directory. `sequence` is the number of its last transaction."""
 
     path: Path
     cluster: str
@@ -37,7 +37,7 @@ class OldDirectory:
     commit: int = 0
     snapshot: Snapshot = field(default_factory=Snapshot)
     entries: dict[int, Entry] = field(default_factory=dict)
-    """By index, ascending. The first ones may be covered by the snapshot."""
+    """Log entries by ascending index. The first ones may overlap the snapshot."""
 
     @property
     def last(self) -> int:
@@ -69,7 +69,7 @@ def of_another_application(path: Path, sign: str) -> ConversionError:
 
 
 def damaged(path: Path, problem: str) -> ConversionError:
-    """Return the error for a directory that is not as it was written."""
+    """Return the error for a corrupt directory."""
     return ConversionError(
         f"{path} is damaged: {problem}. If it is a copy, copy the whole directory again, with raft.db-wal. Otherwise "
         "leave it out: a majority of the nodes is enough"
@@ -82,7 +82,7 @@ def _later(path: Path) -> ConversionError:
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Keep the old version, and another conversion, out of a directory. Raises ConversionError."""
+    """Lock a directory against the old version and other conversions. Raises ConversionError."""
     if not (path / "raft.db").is_file() and not (path / "raft.mark").is_file():
         raise ConversionError(f"{path} holds no data of format 1. Give each node's --data-dir, which has raft.db")
     lock = path / "raft.lock"
@@ -124,7 +124,7 @@ def read(path: Path, scratch: Path) -> OldDirectory:
 
 
 def _read_identity(connection: sqlite3.Connection, path: Path) -> OldDirectory:
-    """Raises ValueError, ConversionError."""
+    """Check the database's integrity and read which node owns it. Raises ValueError, ConversionError."""
     if (problem := connection.execute("PRAGMA integrity_check(1)").fetchone()[0]) != b"ok":
         raise ValueError(f"the integrity check found: {problem.decode(errors='replace')}")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'group_records'").fetchone():
@@ -158,7 +158,7 @@ def _read_log(connection: sqlite3.Connection, old: OldDirectory) -> OldDirectory
 
 
 def _rows(connection: sqlite3.Connection, table: str, columns: str) -> Iterator[list[Any]]:
-    """Yield the rows of a table; `columns` are in the order of their checksum. Raises ValueError."""
+    """Yield a table's rows, verifying checksums; list `columns` in checksum order. Raises ValueError."""
     for *values, expected in connection.execute(f"SELECT {columns}, crc FROM {table}"):
         crc = zlib.crc32(table.encode())
         for value in values:

@@ -1,4 +1,4 @@
-"""The record of a conversion, which lies in each new directory; and where a node finds its data."""
+"""The conversion record stored in each new directory, and the lookup of a node's data directory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .old_directory import read_mark
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What a new directory was made from. A conversion that is repeated makes the same choices."""
+    """The choices made by a conversion, saved so that a rerun repeats them."""
 
     cluster_id: str
     source: int
@@ -26,7 +26,7 @@ class Record:
     """The last transaction of this node's old directory."""
 
     def write(self, directory: Path) -> None:
-        """Write it durably into a new directory."""
+        """Write this record durably into a new directory."""
         file = directory / CONVERSION_FILE
         file.write_text(json.dumps(asdict(self)) + "\n", encoding="ascii")
         sync_directory(file)
@@ -36,7 +36,8 @@ class Record:
 def read_record(path: Path) -> Record | None:
     """Return the record of the old directory `path`; None if it is not converted.
 
-    Raises DataDirectoryError, also if the old version has written to it since: the new directory lacks that.
+    Raises DataDirectoryError, also if the old version wrote to `path` after the conversion, since the new directory
+    lacks those writes.
     """
     new = path / CONVERTED
     try:
