@@ -1,4 +1,4 @@
-"""The handshake of `Transport`. It uses the frames of `pyraft.host.net.frames`, with these bodies:
+"""The handshake of `Transport`. It uses the frames of `pyraft.host.net.frames`, with its own bodies.
 
     HELLO, WELCOME    magic | sender u64 | receiver u64 | longest message u64 | largest snapshot u64 | group, UTF-8
     REFUSED           the reason, UTF-8

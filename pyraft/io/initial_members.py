@@ -58,7 +58,7 @@ class InitialMembers(NamedTuple):
 
 
 class OwnMembers:
-    """This node's initial members. Members added to a blank storage before any connection come from `bootstrap`."""
+    """The local node's initial members. Members added to a blank storage before any connection are from `bootstrap`."""
 
     def __init__(self, read: Callable[[], InitialMembers]) -> None:
         self._read = read

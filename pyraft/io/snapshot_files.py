@@ -1,10 +1,10 @@
-"""SnapshotFiles: where the data of a `SqliteStorage`'s snapshot lies. The log holds only a reference to it.
+"""SnapshotFiles: stores the data of a `SqliteStorage`'s snapshot. The log holds a reference in one of two forms.
 
-    0, data                       a small snapshot is its own reference, which saves two syncs
+    0, data                       a small snapshot is stored inline, which saves two syncs
     1, number, size, CRC-32       the data is in the file NAME-snapshot-NUMBER
 
-A file is durable before the log names it, and is removed after the log has durably named another. So a crash leaves at
-most files that the log does not name, and the next opening removes them.
+A file is durable before the log refers to it, and is removed only after the log durably refers to another. So a crash
+can leave only unreferenced files, which are removed at the next open.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from pyraft.host.snapshots.manifest import BLOCK_BYTES
 logger = logging.getLogger("pyraft.io")
 
 INLINE_BYTES: Final = 256 << 10
-"""Up to this size the data is written to the log, where it delays a `save` no more than a batch of entries does."""
+"""Snapshots up to this size go into the log itself, where they delay a `save` no more than a batch of entries."""
 
 _INLINE: Final = b"\0"
 _IN_FILE: Final = b"\1"
@@ -44,15 +44,15 @@ class SnapshotFiles:
         self._numbers = count(1 + max(self._existing_numbers(), default=0))
 
     def paths(self) -> list[Path]:
-        """Return the files that exist."""
+        """Return the paths of all existing snapshot files."""
         return [self._path(number) for number in self._existing_numbers()]
 
     def path_of(self, reference: bytes) -> Path | None:
-        """Return the file that `reference` names, if it names one."""
+        """Return the file that `reference` points to, or None for an inline snapshot."""
         return self._path(_FILE_REFERENCE.unpack(reference)[1]) if reference.startswith(_IN_FILE) else None
 
     def store(self, data: bytes) -> bytes:
-        """Make `data` durable, and return its reference. Raises OSError, and then leaves no file."""
+        """Store `data` durably, and return its reference. Raises OSError, leaving no file behind."""
         if len(data) <= INLINE_BYTES:
             return _INLINE + data
         check_space(self._disk.free() - len(data), len(data))
@@ -81,7 +81,7 @@ class SnapshotFiles:
 
     def _write(self, path: Path, data: memoryview) -> int:
         """Write and sync a new file, and return its checksum."""
-        mode = stat.S_IMODE(self._database.stat().st_mode)  # whoever may not read the log may not read the state
+        mode = stat.S_IMODE(self._database.stat().st_mode)  # protect the snapshot with the log's permissions
         checksum = 0
         step = SYNC_BLOCKS * BLOCK_BYTES
         with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
@@ -103,7 +103,7 @@ class SnapshotFiles:
 
 
 def remove(path: Path) -> None:
-    """Remove a snapshot file that the log does not name. If that fails, the next opening tries again."""
+    """Remove an unreferenced snapshot file. On failure, log a warning; the next open retries."""
     try:
         path.unlink(missing_ok=True)
     except OSError as error:

@@ -39,7 +39,7 @@ _DEFAULT_POLICY: Final = SnapshotPolicy()
 
 _STEP_ENTRIES: Final = 4096
 _STEP_BYTES: Final = 4 << 20
-"""One transaction deletes at most so much of the log, because `save` waits for it."""
+"""Maximum bytes of log that one compaction transaction deletes, because `save` has to wait for it."""
 
 
 class _StoreSnapshot(Protocol):
@@ -79,13 +79,13 @@ class SqliteStorage:
         self._snapshotting = Lock()
         """Held for all of a `keep_snapshot`; `save` never takes it."""
         self._saving = Lock()
-        """Held by a `save` that has `_writing` or waits for it; see `_let_save_pass`."""
+        """Held by a `save` while it holds or waits for `_writing`; see `_let_save_pass`."""
         self._writing = Lock()
         """Held for one transaction. Take each lock by a plain `with`, so that no interrupt can leave it held."""
         self._reading = Lock()
-        """Guards what is in memory; never held while the disk works."""
+        """Guards the in-memory state; never held during disk I/O."""
         self._problem = ""
-        """Why it cannot be used any more."""
+        """Why the storage is unusable; empty while it is usable."""
         stored = self._file.open(create)
         self._hard_state = stored.hard_state
         self._log = _log_after(stored.compacted, stored.compacted_term)
@@ -95,7 +95,7 @@ class SqliteStorage:
         self._asked_for: tuple[int, ConfState] | None = None
         """The applied index and the configuration when `needs_snapshot` last returned True."""
         forks.own(self)
-        weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close it at its exit
+        weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close the file on exit
 
     def close(self) -> None:
         """Close the storage, after waiting for any snapshot that another thread is writing. Closing twice is safe."""
@@ -245,7 +245,7 @@ class SqliteStorage:
         stored = last.metadata.conf_state
         if not is_long and (conf_state == stored or _sets(conf_state) == _sets(stored)):
             return False
-        # `keep_snapshot` has no node to ask.
+        # Record the followers and members here, because `keep_snapshot` has no access to the node.
         self._note_followers(node)
         self._asked_for = (index, conf_state)
         return True
@@ -309,7 +309,7 @@ class SqliteStorage:
 
         def store(data: bytes, keep: int = 0) -> None:
             if index > self.snapshot().metadata.index:
-                with suppress(SnapshotOutOfDateError):  # a newer one can still arrive
+                with suppress(SnapshotOutOfDateError):  # a newer snapshot can arrive after the check
                     self.keep_snapshot(index, conf_state, data, keep)
 
         return store
@@ -373,25 +373,25 @@ class SqliteStorage:
         self._followers.note(status.progress, status.id, self.snapshot().metadata.index, self.first_index())
 
     def _store_data(self, data: bytes) -> bytes:
-        """Make the data of a snapshot durable, and return the reference by which the log names it."""
+        """Store a snapshot's data durably, and return the reference to record in the log."""
         try:
             return self._file.store(data)
         except OSError as error:
             raise StorageError(f"no snapshot was stored beside {self._path}; the log is unchanged: {error}") from error
 
     def _compact_to(self, snapshot: Snapshot, keep: int) -> int:
-        """Return up to where the log may go once `snapshot` is stored; 0 if nothing may."""
-        # Entries are cheaper to send than another snapshot as long as they are smaller.
+        """Return the index up to which the log can be compacted once `snapshot` is stored; 0 for no compaction."""
+        # Keep entries for a slow follower as long as they are smaller, and so cheaper to send, than the snapshot.
         slow_follower_bytes = max(SLOW_FOLLOWER_BYTES, len(snapshot.data))
         policy = SnapshotPolicy(catch_up_entries=keep, slow_follower_bytes=slow_follower_bytes)
         needed, self._followers.needed_from = self._followers.needed_from, NO_LIMIT
         try:
             return max(policy.search_compaction(self, snapshot.metadata.index, needed), default=0)
-        except CompactedError:  # a snapshot of the leader has replaced the log
+        except CompactedError:  # a snapshot from the leader has replaced the log
             return 0
 
     def _name_snapshot(self, snapshot: Snapshot, reference: bytes, compact_to: int) -> None:
-        """Make `snapshot` that of the log, and begin to compact."""
+        """Record `snapshot` in the log, and do the first compaction step."""
         with self._writing:
             self._check()
             if snapshot.metadata.index < self._snapshot.metadata.index:
@@ -415,7 +415,7 @@ class SqliteStorage:
                     self._forget(step)
 
     def _end_of_step(self, compact_to: int) -> int:
-        """Return the last entry that the next transaction deletes on the way to `compact_to`; 0 if none is left."""
+        """Return the last index that the next compaction step toward `compact_to` deletes; 0 if nothing is left."""
         first = self.first_index()
         if first > compact_to:
             return 0
@@ -432,7 +432,7 @@ class SqliteStorage:
         """The size of the entries after the snapshot, up to `_counted_to`."""
 
     def _bytes_since_snapshot(self, applied: int) -> int:
-        """Return the size of the entries from the snapshot to `applied`. Each is counted once."""
+        """Return the size of the entries from the snapshot to `applied`, using a running total."""
         with self._reading:
             last = min(applied, self._log.last_index())
             if last > self._counted_to:
@@ -444,13 +444,13 @@ class SqliteStorage:
     # -- locks and checks
 
     def _let_save_pass(self) -> None:
-        """Wait for a `save` that is under way. Locks are not fair, so it might otherwise wait for all steps."""
+        """Wait for a pending `save`. Locks are not fair, so the `save` could otherwise starve until compaction ends."""
         with self._saving:
             pass
 
     @contextmanager
     def _stopping_on_error(self) -> Iterator[None]:
-        """End all use of the storage if the block fails, because nobody knows then what was written."""
+        """Mark the storage unusable if the block fails, because it is then unknown what was written."""
         try:
             yield
         except NoSpaceError:
@@ -463,7 +463,7 @@ class SqliteStorage:
             raise
 
     def _check_fit(self, snapshot: Snapshot | None, entries: list[Entry]) -> None:
-        """Raise unless the log takes `snapshot`, and `entries` after it. The file would stop at such a write."""
+        """Raise unless `snapshot` and `entries` are a valid write. An invalid write would make the file unusable."""
         last = self.last_index()
         covered = self._snapshot.metadata.index
         if snapshot is not None:
@@ -477,7 +477,7 @@ class SqliteStorage:
             raise ValueError(f"the terms of the entries from {entries[0].index} on go down")
 
     def _check_members(self, index: int, conf_state: ConfState) -> None:
-        """Refuse members that the node did not have: after a restart it could form a quorum of its own with them."""
+        """Reject a `conf_state` that the node did not have at `index`: a restart could form a separate quorum."""
         asked_for = self._asked_for
         if asked_for is not None and asked_for[0] == index and _sets(asked_for[1]) != _sets(conf_state):
             raise ValueError(f"conf_state is {conf_state}, but at index {index} the node had {asked_for[1]}")
@@ -554,7 +554,7 @@ def _check_promises_kept(stored: HardState, new: HardState) -> None:
 
 
 def _covering(state: HardState, snapshot: Snapshot) -> HardState:
-    """Raise the commit index of `state` to the snapshot's: with asynchronous writes, applying may be ahead of it."""
+    """Raise the commit index of `state` to the snapshot's index, which can be ahead with asynchronous writes."""
     index = snapshot.metadata.index
     return state if state.commit >= index or state.is_empty() else HardState(state.term, state.vote, index)
 

@@ -51,7 +51,7 @@ _LOCAL: Final = (
 
 
 class _NoAsyncioError(MisuseError, RuntimeError):
-    """Also a RuntimeError, which is what asyncio raises without a loop."""
+    """No asyncio event loop is running. Also a RuntimeError, which is what asyncio raises in that case."""
 
 
 class Transport:
@@ -119,9 +119,11 @@ class Transport:
             initial_members=partial(InitialMembers.read, self._storage),
         )
         self._max_entry_size = NO_LIMIT
-        """The limit that the node had at the start, and gets back at the close."""
+        """The node's original `max_entry_size`, which is restored on close."""
         self._hellos: dict[int, Hello] = {}
-        """The last of each peer. It is kept while the peer is away, which will return with the same limits."""
+        """The latest handshake by peer id. Kept while a peer is disconnected, as it will return with the same
+        limits.
+        """
         for id, address in peers.items():
             self.add_peer(id, address)
         listen = peers.get(self._id) if listen is None else listen
@@ -131,16 +133,16 @@ class Transport:
         if isinstance(self._storage, SqliteStorage):
             self._storage.claim(self._id, group)
         self.address = listen
-        """Where it listens; after the start, with the port that the system has chosen for port 0."""
+        """The listening address. After `start`, a port of 0 is replaced by the port that the OS chose."""
         self._woken = asyncio.Event()
         self._held = HeldAppends(self._send_now)
         self._is_traced = self._raw.config.trace_logger is not None
-        """A state trace lists each message as the node has made it, so none is joined or replaced."""
+        """True if the node writes a state trace. The trace lists each message, so none may be merged or replaced."""
         self._is_started = self._is_closed = False
         self._has_told_of_close = False
-        """`wait` has returned False."""
+        """True once `wait` has returned False."""
         self._ready_timeouts: set[asyncio.Timeout] = set()
-        """Of the loops that wait for a Ready of a `Node`."""
+        """The timeouts of `readies()` loops that are waiting for a `Node`'s Ready. Closing makes them expire."""
         forks.own(self)
 
     async def start(self) -> None:
@@ -180,7 +182,7 @@ class Transport:
             await asyncio.sleep(0)  # a loop that is about to take a Ready gets it before this call returns
 
     def _stop(self) -> None:
-        """Send no further message, and end the loops."""
+        """Stop sending messages, and end the `readies()` and `wait()` loops."""
         if self._is_started and not self._is_closed:
             self._raw.max_entry_size = self._max_entry_size
         self._is_closed = True
@@ -310,7 +312,7 @@ class Transport:
         save = partial(storage.save, defer_commit=True) if defer_commit else storage.save
         try:
             if defer_commit and any(entry.type is not ENTRY_NORMAL for entry in ready.committed_entries):
-                self._held.flush()  # A change of members may end the connection, or this node's leadership.
+                self._held.flush()  # A membership change may end the connection, or this node's leadership.
             elif defer_commit and not ready.must_sync and messages and not self._is_traced:
                 messages = self._held.hold(messages)
             appends = [m for m in messages if m.type is MSG_APP]
@@ -328,7 +330,10 @@ class Transport:
             self._send_now(messages)
 
     def _may_send_appends_early(self, ready: Ready) -> bool:
-        """A leader whose term is not on disk could lead it again after a crash, and send other entries in it."""
+        """Return True if appends may be sent before the save: `ready` has no snapshot and no new term or vote.
+
+        A leader whose term is not on disk could win that term again after a crash, and send different entries.
+        """
         if ready.snapshot is not None:
             return False
         if ready.hard_state is None:
@@ -434,7 +439,7 @@ class Transport:
             if isinstance(node, Node):
                 ready = await self._take_ready(node, due)
                 if ready is not None:
-                    yield ready  # even during a close: the node hands it out only once
+                    yield ready  # even while closing, because the node returns each Ready only once
             elif node.has_ready():
                 yield node.ready()
                 await asyncio.sleep(0)
@@ -463,18 +468,18 @@ class Transport:
         if not self._is_started and not self._is_closed:
             raise MisuseError("this Transport is not running; use it inside `async with`, or after start()")
 
-    # -- what the network calls
+    # -- callbacks from the network
 
     def _meet(self, peer: Hello) -> None:
         self._hellos[peer.id] = peer
         self._limit_entries()
 
     def _narrowest(self) -> Hello:
-        """Return the peer that takes the least. Until one is known, peers are taken to have this node's limits."""
+        """Return the peer with the smallest entry size limit, or this node's own hello if no peer is known."""
         return min(self._hellos.values(), key=lambda peer: peer.entry_bytes, default=self._network.me)
 
     def _limit_entries(self) -> None:
-        """Make the node refuse a proposal that could not reach a peer."""
+        """Set the node's `max_entry_size` so that it refuses proposals too large for some peer."""
         if self._is_closed:
             return
         peer = self._narrowest()
@@ -484,12 +489,15 @@ class Transport:
             return
         self._raw.max_entry_size = most
         if self._max_entry_size == NO_LIMIT:
-            return  # nobody has asked for a certain size
+            return  # no limit was configured, so there is nothing to warn about
         if problem := misfit("Config.max_entry_size", self._max_entry_size, most, f"Limits on node {peer.id}"):
             self._network.log.warn(peer.id, f"{problem}; longer proposals are refused")
 
     def _refuses_proposal(self, m: Message) -> bool:
-        """The node believes a forwarded proposal, but the follower may not know the limits of all peers."""
+        """Return True, and warn, if a forwarded proposal is too large for some peer.
+
+        The node does not check forwarded proposals, and the follower may not know the limits of all peers.
+        """
         peer = self._narrowest()
         size = max((len(entry.data) for entry in m.entries), default=0)
         problem = misfit("its size", size, peer.entry_bytes, f"Limits on node {peer.id}")
@@ -529,7 +537,10 @@ class Transport:
 
 
 def _would_be_ignored(m: Message) -> bool:
-    """A new member ignores a snapshot that does not list it. Sending it would only delay the one that does."""
+    """Return True if `m` has a snapshot that does not list its receiver, who would ignore it.
+
+    Sending such a snapshot would only delay a usable one.
+    """
     if m.snapshot is None:
         return False
     state = m.snapshot.metadata.conf_state

@@ -36,11 +36,11 @@ from pyraft.service.tables.transactions import (
 J = TypeVar("J", bound=Job)
 
 STATES: Final[dict[str, type[State]]] = {"parts": PartsState}
-"""The states that every service has beside the user's, by the name that they have in the log and in snapshots."""
+"""The built-in states that every service has beside the user's, keyed by their name in the log and in snapshots."""
 
 
 class AsyncParts(Caller):
-    """Keys, locks and turns, for asyncio."""
+    """The asyncio API of the built-in store: keys, tables, locks and job runs."""
 
     @property
     def kv(self) -> Keys:
@@ -190,7 +190,7 @@ class AsyncParts(Caller):
 
 
 class BlockingParts(BlockingCaller):
-    """Keys, locks and turns, for threads."""
+    """The blocking API of the built-in store: keys, tables, locks and job runs."""
 
     @property
     def kv(self) -> BlockingKeys:
@@ -261,7 +261,7 @@ class BlockingParts(BlockingCaller):
     @property
     @abstractmethod
     def _queues(self) -> Queues:
-        """Those of the asyncio client."""
+        """The transaction queues of the underlying asyncio client."""
 
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None, interrupt: bool = True
@@ -337,7 +337,7 @@ class BlockingParts(BlockingCaller):
 
 
 class ServiceParts(AsyncParts, Tasks):
-    """Jobs, and the logged time."""
+    """Adds singleton jobs to the built-in store's API, and the background tasks that advance the lease clock."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -394,7 +394,7 @@ class ServiceParts(AsyncParts, Tasks):
 
     @property
     def _locks(self) -> Locks:
-        """Those of the node that runs here: in a test, one definition has several."""
+        """The locks of the current node. In a test, one service definition can have several nodes."""
         return self.local._locks if isinstance(self.local, AsyncParts) else Locks(self)
 
     @property

@@ -1,7 +1,7 @@
 """Clients of a service, for processes that run no node: one for asyncio, one for blocking code.
 
-Both are made without I/O, and connect with their first call. In a forked child they begin anew, with a connection and a
-session of their own, and leave those of the parent alone.
+Creating a client does no I/O; it connects on its first call. In a forked child, it opens a new connection and session,
+and leaves the parent's alone.
 """
 
 from __future__ import annotations
@@ -80,9 +80,9 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         if isinstance(tls, TlsFiles):  # `Client` refuses anything else
             tls = SharedTls(tls)
         self._make = partial(Client, addresses, group=GROUP, seconds=seconds, tls=tls, random=random)
-        self._make()  # raises for what cannot work
+        self._make()  # validate the arguments early
         self._clients: dict[tuple[int, asyncio.AbstractEventLoop], Client] = {}
-        """By process and loop. It has no lock, which a fork could copy while it is held."""
+        """Clients by process id and event loop. Not guarded by a lock, because a fork could copy a held lock."""
         self._is_closed = False
 
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -150,7 +150,7 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         return reply
 
     def _client(self, is_release: bool = False) -> Client:
-        """Return the client of this loop. While it is being closed, it only releases locks."""
+        """Return the running event loop's client. While closing, only calls that release locks are allowed."""
         key = (os.getpid(), asyncio.get_running_loop())
         if self._is_closed and not (is_release and key in self._clients):
             raise NotServedError(_CLOSED, may_still_happen=False)
@@ -160,7 +160,7 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         return client
 
     def _left_over(self) -> Client | None:
-        """Take the client of a loop that is closed, with its session: a script may call `asyncio.run` for each call."""
+        """Reuse the client and session of a closed event loop: a script may use `asyncio.run` for each call."""
         for key in list(self._clients):
             if key[0] == os.getpid() and key[1].is_closed() and (client := self._clients.pop(key, None)) is not None:
                 return client
@@ -198,7 +198,7 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
 
 
 def _with_right_advice(error: Exception, method: Method) -> Exception:
-    """A node of release 0.3 takes a method of a later pyraft for one of the application, and advises `since=`."""
+    """Correct the error of a 0.3 node, which mistakes a newer built-in method for the user's and advises `since=`."""
     if method.part and isinstance(error, VersionError) and "since=" in str(error):
         return VersionError(
             "the service runs an older release of pyraft, which does not know this call: start this release of pyraft "
@@ -208,7 +208,7 @@ def _with_right_advice(error: Exception, method: Method) -> Exception:
 
 
 class _LoopThread:
-    """An event loop in a daemon thread, which closes `client` at its end."""
+    """An event loop in a daemon thread. The thread closes `client` when it stops."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -218,11 +218,11 @@ class _LoopThread:
         self._is_stopped = False
         self._thread = 0
         self._joining: list[Signal] | None = []
-        """Those who wait for the end of the thread; None after it."""
+        """Signals of the callers that wait for the thread to end; None once it has ended."""
 
     def run(self, work: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
         """Wait for the result of `work`. Start the thread if it does not run yet."""
-        if sys.is_finalizing():  # Python runs no daemon thread any more, and starts none
+        if sys.is_finalizing():  # during interpreter shutdown, daemon threads neither run nor start
             raise NotServedError("the interpreter is shutting down", may_still_happen=False)
         if real_ident() == self._thread and not self._is_stopped:
             raise RuntimeError("a blocking call in the client's own thread would wait for itself")
@@ -237,7 +237,7 @@ class _LoopThread:
 
         def end(task: asyncio.Task[R]) -> None:
             if not task.cancelled():
-                task.exception()  # asyncio would log it if the caller was interrupted
+                task.exception()  # mark it as retrieved, or asyncio logs it when the caller was interrupted
             ended.set()
 
         with self._lock:
@@ -256,7 +256,7 @@ class _LoopThread:
         return tasks.pop().result()
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        """Start the thread. It makes its loop itself, because gevent's sockets belong to a thread."""
+        """Start the thread, which creates its own event loop because gevent's sockets are bound to one thread."""
         failures: list[Exception] = []
         made = real_lock()
         made.acquire()
@@ -284,13 +284,13 @@ class _LoopThread:
         return self._loop
 
     def _settle(self) -> None:
-        """At the end of the program: let the releases of locks that are under way arrive."""
+        """At interpreter exit, wait for lock releases that are in flight."""
         if self._process == os.getpid():
             with suppress(NotServedError):
                 self.run(lambda client: client._locks.settle())
 
     def stop(self, waits: bool = False) -> None:
-        """End the thread, unless it is that of another process, or the interpreter has stopped it."""
+        """Stop the thread, unless it belongs to another process or the interpreter is shutting down."""
         if self._process != os.getpid() or sys.is_finalizing():
             return
         ended = None
@@ -320,7 +320,7 @@ class _LoopThread:
 
     async def _finish(self) -> None:
         await self._client.close()
-        await asyncio.sleep(0)  # calls that waited get their errors
+        await asyncio.sleep(0)  # let pending calls receive their errors
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             for task in tasks:
                 task.cancel()
@@ -345,7 +345,7 @@ class BlockingClient(BlockingParts, NeedsWith):
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._threads: dict[int, _LoopThread] = {}
-        """By process."""
+        """The background thread of each process, by process id."""
         self._is_closed = False
         weakref.finalize(self, _stop_thread, self._threads).atexit = False
 

@@ -1,4 +1,4 @@
-"""Service: the definition of a replicated service, and the node of it that runs in this process."""
+"""Service: defines a replicated service, and runs its node in this process."""
 
 from __future__ import annotations
 
@@ -41,17 +41,19 @@ from pyraft.service.statemachine.snapshot_warnings import foreseen_losses
 logger = logging.getLogger(__name__)
 
 _EXIT_SECONDS: Final = 10.0
-"""After a failure, the server has so long to finish its requests."""
+"""Time that the ASGI server gets to finish its requests after the node fails, before the process exits."""
 
 _RELOAD_SECONDS: Final = 35.0
-"""`lifespan` waits so long for a locked directory. gunicorn gives an old worker 30 s to finish its requests."""
+"""How long `lifespan` waits for a locked data directory. gunicorn gives an old worker 30 s to finish its requests."""
 _NEW_LOCK_SECONDS: Final = 10.0
-"""A lock that is younger is waited for only so long: it is probably that of another worker of the same server. gunicorn
-ends with the error only if it comes within 30 s; otherwise it replaces the waiting worker again and again."""
+"""A directory lock younger than this probably belongs to a sibling worker, so `lifespan` waits only this long.
+
+gunicorn exits with the error only if it comes within 30 s; otherwise it keeps replacing the waiting worker.
+"""
 _RETRY_SECONDS: Final = 0.1
 
 _MISFITS: Final = (NewerVersionError, ValueError)
-"""What the state machine raises for an entry or a snapshot of another program."""
+"""The errors that the state machine raises for an entry or snapshot written by incompatible code."""
 
 
 class Service(ServiceParts):
@@ -94,7 +96,7 @@ class Service(ServiceParts):
         """The nodes of this service, in the order of their starts. A test has several."""
         self._node: Node | None = None
         self._process = 0
-        """The process that has started the node, or is starting it; 0 if none."""
+        """The id of the process that started, or is starting, the node; 0 if none."""
         super().__init__()
 
     # -- tasks
@@ -327,7 +329,7 @@ class Service(ServiceParts):
             await node.stop()
             if isinstance(error, GroupError) and error.__cause__ is not None:
                 _tell_how_to_start_afresh(error.__cause__, host)
-                raise error.__cause__ from None  # what a command has raised, or NewerVersionError
+                raise error.__cause__ from None  # a command's exception, or NewerVersionError
             if type(error) in _MISFITS and not hasattr(node, "group"):  # the snapshot was not loaded
                 _tell_how_to_start_afresh(error, host)
             raise
@@ -407,26 +409,27 @@ class Service(ServiceParts):
 
 def _seconds_to_wait(lock: Path) -> float:
     try:
-        is_new = time.time() - lock.stat().st_mtime < _NEW_LOCK_SECONDS  # its holder has written its id into it
+        is_new = time.time() - lock.stat().st_mtime < _NEW_LOCK_SECONDS  # the holder wrote its pid on locking
     except OSError:
         is_new = True
     return _NEW_LOCK_SECONDS if is_new else _RELOAD_SECONDS
 
 
 def _tell_how_to_start_afresh(error: BaseException, host: Host) -> None:
-    """Add to an error that says that the program does not fit the node's data."""
+    """Add advice on deleting the data directory to an error about code that does not match the stored data."""
     if (directory := host.options.data_dir) is None:
         return
     advice = f"To start afresh in development, delete the directory {directory.absolute()}; that deletes all its data"
     if type(error) in _MISFITS:
         error.args = (f"{error}. {advice}",)
-    elif not isinstance(error, OSError | DataDirectoryError):  # a class of the user's, whose arguments stay
+    elif not isinstance(error, OSError | DataDirectoryError):  # a user's exception class: keep its args
         error.add_note(advice)
 
 
 async def _open_host(settings: Settings) -> Host:
     if settings.admin_listen:
-        _ = import_module("pyraft.admin").serve_admin  # aiohttp loads slowly; a running host would miss its ticks
+        # import early: loading aiohttp would stall a running host's ticks
+        _ = import_module("pyraft.admin").serve_admin
     try:
         options = settings.host_options()
         _check_directory(settings, options)
@@ -439,7 +442,7 @@ async def _open_host(settings: Settings) -> Host:
 
 
 def _check_directory(settings: Settings, options: HostOptions) -> None:
-    """Raise SettingsError rather than begin with an empty directory where data was meant."""
+    """Raise SettingsError if the data directory is empty although the node is expected to have data."""
     assert options.data_dir is not None
     if has_log(options.data_dir):
         return
@@ -464,7 +467,10 @@ async def _end_after_failure(host: Host) -> None:
 
 
 def end_process(status: int) -> NoReturn:
-    """End at once. After a failure a supervisor needs the status 1; a server would end with 0, or by SIGTERM."""
+    """Flush output and exit immediately with `status`.
+
+    After a failure, a supervisor needs status 1, whereas a server would exit with 0 or by SIGTERM.
+    """
     try:
         logging.shutdown()
         sys.stdout.flush()

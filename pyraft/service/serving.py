@@ -19,14 +19,15 @@ _CANCEL_SECONDS: Final = 2.0
 
 
 def serve(name: str | None, log_level: str) -> int:
-    """Run the service `MODULE:NAME` until a signal; return 0 then, and 1 if its node has failed. Raises ValueError if
-    there is no such service, and as `Service.start`.
+    """Run the service `MODULE:NAME` until a signal arrives (return 0) or its node fails (return 1).
+
+    Raises ValueError if there is no such service, and the errors of `Service.start`.
     """
     service = Service() if name is None else find_service(name)
     logging.basicConfig(level=log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         status = runner.run(_run(service))
-        if stuck := runner.run(_cancel_others()):  # closing the loop would wait for them for ever
+        if stuck := runner.run(_cancel_others()):  # closing the loop would wait for these tasks forever
             logger.warning("the process ends, though %d of its tasks go on after they were cancelled", stuck)
             end_process(status)
     return status
@@ -44,7 +45,7 @@ def find_service(name: str) -> Service:
         if not f"{module_name}.".startswith(f"{error.name}."):
             raise ImportError(f"{module_name} cannot be imported") from error
         raise ValueError(f"there is no module {module_name} in {os.getcwd()}, and none is installed") from None
-    except (ValueError, OSError) as error:  # the command would show these without their traceback
+    except (ValueError, OSError) as error:  # the CLI would print these errors without a traceback
         raise ImportError(f"{module_name} cannot be imported") from error
     found = getattr(module, attribute or "app", None)
     if not isinstance(found, Service):
@@ -60,10 +61,10 @@ async def _run(service: Service) -> int:
     starting = loop.create_task(service.start())
 
     def stop() -> None:
-        for number in (signal.SIGTERM, signal.SIGINT):  # a second one ends the process at once
+        for number in (signal.SIGTERM, signal.SIGINT):  # a second signal ends the process at once
             loop.remove_signal_handler(number)
             signal.signal(number, signal.SIG_DFL)
-        starting.cancel()  # it may wait for a repair
+        starting.cancel()  # startup may be waiting for a repair
         if not stopped.done():
             stopped.set_result(None)
 

@@ -1,4 +1,4 @@
-"""State, and the decorators of its methods: what the author of a service writes."""
+"""The `State` base class and its method decorators, with which you define a service's data and commands."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class State(msgspec.Struct):
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """What a decorator says about a method."""
+    """The options that `@command`, `@query` or `@migration` attaches to a method."""
 
     kind: Literal["command", "query", "migration"]
     since: int = 1
@@ -60,7 +60,7 @@ def mark_of(function: object) -> Mark | None:
 
 
 def is_lazy(function: object) -> bool:
-    """Return True if a call of `function` does not run its body."""
+    """Return True for an async or generator function, whose body does not run when it is called."""
     checks = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     return any(check(function) for check in checks)
 
@@ -163,7 +163,7 @@ def migration(version: int) -> Callable[[F], F]:
 
 
 def at_level(level: int) -> Callable[[F], F]:
-    """Above `command` or `query`, in the library's own states: refuse calls until `level` is in force."""
+    """Make a built-in command or query require protocol version `level`. Put this above `@command` or `@query`."""
 
     def decorate(method: F) -> F:
         setattr(method, _MARK, replace(getattr(method, _MARK), level=level))

@@ -1,1 +1,1 @@
-"""What the client code of keys, locks and tables shares, whether it runs on a node or in another process."""
+"""Helpers shared by the client code for keys, locks and tables, both on nodes and in other processes."""
