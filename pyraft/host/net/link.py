@@ -1,7 +1,7 @@
-"""Link: the way to one peer, with what waits for it and the connections that carry it there.
+"""The outgoing link to one peer: its send queues and its connections.
 
-Nothing here waits for anybody else: each peer has its own queues, its own tasks and its own time-outs. What does not
-fit, and what is on its way when a connection breaks, is dropped and reported; Raft sends again what matters.
+Each peer has its own queues, tasks and timeouts, so a slow peer delays no other. Messages that overflow a queue, or are
+in flight when a connection breaks, are dropped and reported. Raft resends what it needs.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ _SHORT_GROWTH: Final = 1.5
 
 
 class Link:
-    """One peer: its two lanes, and what was last wrong with it.
+    """The link to one peer: its message lane, its snapshot lane and its last error.
 
-    A link that was made `on_demand` is for a node that is no peer, and ends when nobody has used it for the time of an
-    attempt that failed: `when_idle` is called then.
+    An `on_demand` link leads to a node that is not a peer. It stops, and calls `when_idle`, once a connection attempt
+    has ended and nothing was sent since that attempt began.
     """
 
     def __init__(self, peer: int, shared: Collaborators, on_demand: bool, when_idle: Callable[[int], None]) -> None:
@@ -49,13 +49,13 @@ class Link:
         self.problem: str | None = "not tried yet"
         self.refuses_directory = False
         self.address = self._find(shared)
-        """The address where the last attempt went, or the first will go; empty if none was known."""
+        """The address of the last connection attempt, or of the first one to come; empty if unknown."""
         self.is_waiting = False
-        """Tells whether it waits for the next attempt."""
+        """True while the link waits for the next connection attempt."""
         self.process = 0
-        """The nonce of the process at the other end; 0 while not connected."""
+        """The nonce that identifies the connected peer process; 0 while disconnected."""
         self.is_refused = False
-        """Nobody listened there at the last attempt."""
+        """True if the last attempt failed because nothing listened at the address."""
         self.messages = MessageLane(peer, shared.limits, shared.reports, shared.figures)
         self.snapshots = SnapshotLane(peer, shared)
         self._shared = shared
@@ -70,7 +70,7 @@ class Link:
         self._tasks: list[asyncio.Task[None]] = []
 
     def keep(self) -> None:
-        """Stay, also if nobody uses it: the node has become a peer."""
+        """Keep the link even when it is idle, because the node has become a peer."""
         self.on_demand = False
 
     def _find(self, shared: Collaborators) -> str:
@@ -78,14 +78,14 @@ class Link:
         return node.address if node is not None else ""
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start the tasks that connect and send."""
         for work in (self._run(), self.snapshots.run()):
             task = asyncio.ensure_future(work)
             task.add_done_callback(report_crash)
             self._tasks.append(task)
 
     async def close(self) -> None:
-        """Give up what waits, and hang up."""
+        """Drop all queued messages and snapshots, and disconnect."""
         self.snapshots.close()
         for task in self._tasks:
             task.cancel()
@@ -93,14 +93,14 @@ class Link:
         self.messages.disconnect()
 
     def nudge(self) -> None:
-        """Try again now: the peer has just shown that it is there."""
+        """Skip the back-off and reconnect now, because the peer is known to be up."""
         self._nudged.set()
 
     def expect(self, process: int) -> None:
-        """Take note that a process of the peer has connected. If it is new, the next attempts get short timeouts.
+        """Record that the peer process with this nonce has connected. A new process shortens the next connect timeouts.
 
-        A restarted pod has the same name and another IP address. An attempt at the old one gets no answer at all, and
-        would take the whole timeout. The short ones grow, so a slow link is connected in the end.
+        A restarted pod keeps its name but gets a new IP address. Connecting to the old address would hang for the full
+        timeout. The short timeouts grow, so that a slow link still connects eventually.
         """
         if process == self._expected or not is_name(self.address):
             return
@@ -110,11 +110,11 @@ class Link:
             self._dialing.reschedule(asyncio.get_running_loop().time() + _FIRST_SHORT_SECONDS)
 
     def use(self) -> None:
-        """Take note that there was something to send."""
+        """Mark the link as used, which keeps an on-demand link alive."""
         self._is_used = True
 
     async def _run(self) -> None:
-        """Connect, send until the connection breaks, and try again later, for ever."""
+        """Connect, send until the connection breaks, and retry with back-off."""
         limits = self._shared.limits
         loop = asyncio.get_running_loop()
         delay = limits.first_retry_seconds
@@ -127,7 +127,8 @@ class Link:
             self.is_refused = isinstance(error, ConnectionRefusedError) and error.errno is not None
             self.messages.disconnect()
             self._note(error)
-            # Only a connection that lasted is a success: one that is closed at once must not be retried at full speed.
+            # Reset the back-off only if the connection lasted. One that closes at once must not be retried at full
+            # speed.
             if loop.time() - began > limits.last_retry_seconds + limits.handshake_seconds:
                 delay = limits.first_retry_seconds
             is_refused = isinstance(error, PeerRefusedError) and error.code is not Refusal.BUSY
@@ -141,7 +142,7 @@ class Link:
         self._when_idle(self.peer)
 
     async def _attempt(self) -> Exception:
-        """Connect and send what comes until the connection has ended; return the reason."""
+        """Connect and send messages until the connection ends. Return the error that ended it."""
         self.address = self._find(self._shared)
         if not self.address:
             return ConnectionRefusedError("no address is known")
@@ -166,7 +167,7 @@ class Link:
             connection.end(ConnectionResetError("hung up"))
 
     async def _dial(self) -> tuple[Connection, Hello]:
-        """Connect and shake hands. Raises one of FAILURES."""
+        """Connect and run the handshake. Raises one of FAILURES."""
         try:
             async with asyncio.timeout(self._short_seconds) as self._dialing:
                 dialed = await self._shared.dialer.dial(self.address, self.peer, Lane.MESSAGES)
@@ -181,7 +182,7 @@ class Link:
         return dialed
 
     def _take(self, connection: Connection, refusals: list[PeerRefusedError], kind: int, body: bytes) -> int:
-        """Take what the peer says over a connection that is there for what this node says."""
+        """Handle a frame that the peer sends back on this node's outgoing connection."""
         try:
             if kind == Kind.NODES:
                 self._shared.nodes.merge(decode_nodes(body))
@@ -202,7 +203,7 @@ class Link:
         self.refuses_directory = isinstance(error, RefusedByPeerError) and error.code in _OF_DIRECTORY
         problem = describe(error) if error is not None else None
         if problem == self.problem:
-            return  # a peer that stays away is not logged at every attempt
+            return  # do not log the same problem at every attempt
         self.problem = problem
         place = self.address or "an unknown address"
         if problem is None:

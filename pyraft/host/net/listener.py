@@ -1,6 +1,6 @@
-"""Listener: takes connections of other nodes, and finds out who they are.
+"""Accepts connections from other nodes and identifies the nodes.
 
-Nothing that comes from outside is an error here: it is counted, and logged in one line.
+Invalid input never raises an exception here. It is counted, and logged in one line.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ _TO_HTTP: Final = (
 
 
 class Listener:
-    """Every incoming connection, from its first byte to its end.
+    """Handles each incoming connection, from the handshake until it closes.
 
-    `met(id)` is called when node `id` has connected, `refused(code)` when one was refused, or has refused this node;
-    `verdict(id, code)` as well in the last case.
+    `met(id)` is called when node `id` has connected. `refused(code)` is called when either side refuses the other. If
+    the peer refused this node, `verdict(id, code)` is called too.
     """
 
     def __init__(
@@ -72,22 +72,22 @@ class Listener:
         self._connections: dict[Connection, tuple[int, Lane]] = {}
 
     async def start(self, listen: str, tls: TlsFiles | None, streams: Streams | None = None) -> str:
-        """Listen, by default with TCP, and return where; see `Acceptor.start`."""
+        """Start listening, by default on TCP, and return the bound address. See `Acceptor.start`."""
         self._tls = tls
         if streams is None:
             streams = TcpStreams(tls, self._limits, system=self._system, log=self._log)
         return await self._acceptor.start(listen, streams)
 
     async def close(self) -> None:
-        """Stop listening, and hang up on everybody."""
+        """Stop listening and close all incoming connections."""
         await self._acceptor.close()
 
     def hears(self, id: int) -> bool:
-        """Tell whether node `id` can send messages to this one."""
+        """Return True if node `id` has an open message connection to this node."""
         return (id, Lane.MESSAGES) in self._connections.values()
 
     def arriving(self, pause: float) -> dict[int, float]:
-        """See `Transport.arriving`."""
+        """Return, by node, the seconds for which a frame has been arriving without a gap longer than `pause`."""
         now = asyncio.get_running_loop().time()
         seconds: dict[int, float] = {}
         for connection, (id, _) in self._connections.items():
@@ -96,7 +96,7 @@ class Listener:
         return seconds
 
     def dismiss(self, id: int) -> None:
-        """Hang up on node `id`, which was removed. Tell it so, unless it may connect again."""
+        """Disconnect the removed node `id`. Send it a REMOVED refusal, unless it may connect again."""
         refusal = removed(id)
         last = encode_refusal(refusal.code, refusal.text) if self._nodes.is_refused(id) else b""
         for connection in [connection for connection, (other, _) in self._connections.items() if other == id]:
@@ -106,7 +106,7 @@ class Listener:
     # -- one connection
 
     async def _serve(self, connection: Connection, place: str) -> None:
-        """Shake hands with whoever has connected from `place`, and take what is sent."""
+        """Run the handshake with the peer at `place`, then process its frames."""
         known, asker = 0, None
         try:
             lane, hello = await self._read_hello(connection)
@@ -122,12 +122,13 @@ class Listener:
             self._refused(refusal.code)
             if isinstance(refusal, RefusedByPeerError):
                 self._verdict(known, refusal.code)
-            if asker is None or not (refusal.code is Refusal.WAITING or asker == self._nodes.me):  # both ends ask
+            # the asking side handles these
+            if asker is None or not (refusal.code is Refusal.WAITING or asker == self._nodes.me):
                 self._log.warn(known, f"no connection with {place}: {refusal.text}")
             speaks_http = (name_stranger(connection.peek()) or "").startswith("HTTP")
             connection.finish(_TO_HTTP if speaks_http else encode_refusal(refusal.code, refusal.text))
             self._connections.pop(connection, None)
-            await connection.wait_ended()  # until then it counts against the limit for strangers
+            await connection.wait_ended()  # counts against `Limits.handshakes` until it ends
         except OSError as error:
             error = explain(error, self._tls is not None)
             self._log.warn(known, f"a connection from {place} came to nothing: {describe(error)}")
@@ -139,7 +140,7 @@ class Listener:
             self._connections.pop(connection, None)
 
     async def _read_hello(self, connection: Connection) -> tuple[Lane, Hello]:
-        """Read who has connected. Raises PeerRefusedError, OSError."""
+        """Read the peer's HELLO. Raises PeerRefusedError or OSError."""
         async with asyncio.timeout(self._limits.handshake_seconds):
             try:
                 kind, body = await connection.read()
@@ -148,10 +149,10 @@ class Listener:
         return read_hello(Kind.HELLO, kind, body)
 
     def _enter(self, key: tuple[int, Lane], connection: Connection) -> None:
-        """Keep the connection, in place of an older one. Raises PeerRefusedError if there are too many.
+        """Register the connection, replacing the node's older one. Raises PeerRefusedError if there are too many.
 
-        A node may have two for snapshots, one that it sends and one that it has asked for; of older ones the last that
-        was heard stays.
+        A node may have two snapshot connections, one to send and one to fetch. Of its older snapshot connections, the
+        most recently active is kept.
         """
         lane, limits = key[1], self._limits
         snapshots = sum(other is Lane.SNAPSHOT for _, other in self._connections.values())
@@ -171,7 +172,9 @@ class Listener:
             kept.end(ConnectionResetError("a newer connection has taken its place"))
 
     async def _welcome(self, connection: Connection, lane: Lane, node: Node) -> None:
-        """Say who this is, and learn from the other if it does not mind. Raises PeerRefusedError, OSError."""
+        """Send WELCOME and, unless the peer refuses, record it and its node list. Raises PeerRefusedError or
+        OSError.
+        """
         connection.write(encode_hello(Kind.WELCOME, lane, self._nodes.hello(node.id)))
         connection.allow(self._incoming.longest)
         try:
@@ -188,7 +191,7 @@ class Listener:
         self._nodes.merge(heard)
 
     async def _take(self, connection: Connection, lane: Lane, sender: int) -> None:
-        """Take what a node sends until the connection has ended. Raises OSError."""
+        """Process the frames from `sender` until the connection ends. Raises OSError."""
         if lane is Lane.SNAPSHOT:
             await self._incoming.take_snapshot(connection, sender)
             return

@@ -1,4 +1,4 @@
-"""LocalClient: a client that this node answers by itself, at once and without a group."""
+"""Serves a client connection from this node alone, without involving a Raft group."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from pyraft.host.net.frames import BATCH_BYTES, FrameError, Kind, encode_frame, 
 from pyraft.host.net.nodes import Refusal
 
 Answer = Callable[[int, bytes], tuple[Code, bytes]]
-"""Returns the answer to the kind and the data of a request."""
+"""A callback that maps a request's kind and data to the answer's code and data."""
 
 _NO_NODE: Final = 2**63
-"""No node has this id: a client must not remember the address as that of a member."""
+"""An id that no node has, so that the client does not remember this address as a member's."""
 _WINDOW: Final = 16
 
 
@@ -30,7 +30,7 @@ class LocalClient:
     """Answers each request as it arrives."""
 
     def __init__(self, connection: Connection, answer: Answer, longest: int) -> None:
-        """Welcome whoever is at the other end. `longest`: the most bytes of a request."""
+        """Send WELCOME to the client. `longest` is the maximum request size in bytes."""
         self._connection = connection
         self._answer = answer
         connection.allow(2 * BATCH_BYTES + longest)

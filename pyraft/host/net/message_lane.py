@@ -1,4 +1,4 @@
-"""MessageLane: the messages that wait for one peer, and the frames in which they leave."""
+"""Queues the messages for one peer and batches them into frames."""
 
 from __future__ import annotations
 
@@ -13,18 +13,22 @@ from pyraft.host.net.limits import Limits
 
 
 class MessageLane:
-    """Messages to one peer. What is offered in one turn of the loop leaves in one write. They keep their order, except
-    that urgent ones overtake the others while the connection is full.
+    """The send queue for one peer. Messages offered in one loop iteration are sent in one write, in order. Only urgent
+    messages overtake others, and only while the connection is congested.
 
-    A leader that hears of a loss repeats all that is unanswered. So a group hears of an overflow only when the messages
-    that waited then have left. Until then only its urgent messages are taken: a follower rejects appends after a gap.
+    A leader that is told of a loss resends everything unacknowledged. An overflow is therefore reported to a group only
+    after the messages queued at that time were sent. Until then the group's non-urgent messages are dropped, since a
+    follower rejects appends after a gap.
 
-    The notes of one turn share a write too. They leave ahead of all messages that wait, even if the connection is full.
+    The notes (non-Raft messages) of one iteration also share a write. They go ahead of queued messages, even under
+    congestion.
     """
 
     def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: Figures) -> None:
         self.is_open = True
-        """Tells whether messages may wait: while connected, and during the first attempt. Later they only grow old."""
+        """True while messages may be queued: when connected, and during the first attempt. Otherwise they would go
+        stale.
+        """
         self.queued_bytes = 0
         self.dropped = 0
         self._loop = asyncio.get_running_loop()
@@ -36,29 +40,29 @@ class MessageLane:
         self._notes: list[bytes] = []
         self._note_bytes = 0
         self._urgent = 0
-        """So many at the head of the queue have overtaken the others."""
+        """Number of urgent messages at the head of the queue."""
         self._overflowed: dict[int, int] = {}
-        """Groups that have yet to hear of an overflow, and how many messages leave first, besides those that overtake.
-        """
-        self._groups: set[int] = set()  # those whose messages this connection has carried
+        """For each group with an unreported overflow, the number of non-urgent messages to send before reporting it."""
+        self._groups: set[int] = set()  # groups that have sent messages on this connection
         self._connection: Connection | None = None
         self._is_scheduled = False
         self._timer: asyncio.TimerHandle | None = None
-        """Runs while all that waits has patience."""
+        """The flush timer. It runs while every queued message may be delayed for batching."""
 
     @property
     def queued(self) -> int:
-        """Messages that wait."""
+        """Number of queued messages."""
         return len(self._queue)
 
     @property
     def connection(self) -> Connection | None:
-        """The connection, while there is one."""
+        """The current connection; None while disconnected."""
         return self._connection
 
     def offer(self, group: int, packed: bytes, patience: float = 0.0, is_urgent: bool = False) -> None:
-        """Queue a message as `pack_message` returned it, or drop and report it. For up to `patience` seconds it waits
-        for others to leave with; it is the same for all that have any.
+        """Queue a `pack_message` result, or drop it and report the loss.
+
+        The message may wait `patience` seconds to share a write with others. All callers pass 0 or the same value.
         """
         limits = self._limits
         if is_urgent and self._connection is not None and not self._connection.is_writable:
@@ -87,7 +91,7 @@ class MessageLane:
             self._timer = self._loop.call_later(patience, self._flush)
 
     def offer_note(self, frame: bytes) -> None:
-        """Send the frame of a note over the present connection, in the loop's next turn at the latest."""
+        """Send a NOTE frame over the current connection, in the next loop iteration at the latest."""
         if not self._notes:
             self._loop.call_soon(self._write_notes)
         self._figures.sent_notes += 1
@@ -103,7 +107,7 @@ class MessageLane:
             self._connection.write(b"".join(notes))
 
     def _overtake(self, group: int, packed: bytes) -> None:
-        """Queue a message ahead of all that are not urgent. Those do not take its room."""
+        """Queue an urgent message ahead of the non-urgent ones, which do not count against its limit."""
         if self._urgent >= self._limits.queued_messages:
             self._overflow(group)
             return
@@ -112,12 +116,12 @@ class MessageLane:
         self.queued_bytes += len(packed)
 
     def _overflow(self, group: int) -> None:
-        """Drop a message for which there is no room."""
+        """Drop a message because the queue is full, and defer the report."""
         self.dropped += 1
         self._overflowed.setdefault(group, len(self._queue) - self._urgent)
 
     def _report_overflows(self, taken: int) -> None:
-        """Count `taken` messages as gone, and report to the groups that waited for no others."""
+        """Count `taken` messages as sent, and report each overflow that has no earlier messages left."""
         for group, ahead in list(self._overflowed.items()):
             if ahead > taken:
                 self._overflowed[group] = ahead - taken
@@ -126,7 +130,7 @@ class MessageLane:
                 self._reports.unreachable(group, self._peer)
 
     def drop(self, group: int) -> None:
-        """Report a message that is not sent, unless a report to its group is still to come."""
+        """Count a dropped message and report it, unless an overflow report for its group is pending."""
         self.dropped += 1
         if group not in self._overflowed:
             self._reports.unreachable(group, self._peer)
@@ -139,7 +143,9 @@ class MessageLane:
         self._flush()
 
     def disconnect(self) -> None:
-        """Give up the connection, or the attempt: what waits is lost, and what was sent last may be."""
+        """Drop the queue after a disconnect or a failed attempt. Report a loss to each group with sent or queued
+        messages.
+        """
         self._write_notes()
         self.is_open = False
         self._connection = None
@@ -178,7 +184,7 @@ class MessageLane:
             self._connection.write(data)
 
     def _next_batch(self) -> list[bytes]:
-        """Take as many messages out of the queue as go into one frame."""
+        """Dequeue as many messages as fit into one frame."""
         batch: list[bytes] = []
         size = 0
         while self._queue and len(batch) < BATCH_MESSAGES:

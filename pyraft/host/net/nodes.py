@@ -1,10 +1,10 @@
-"""NodeTable: what this node knows of the nodes of its cluster, and whom it speaks to.
+"""The table of the cluster's known nodes, and the rules for accepting a peer.
 
-Two nodes that connect tell each other who they are (`Hello`), and each judges the other by the same rules; see the
-table in docs/contributing/wire.md. A refusal has one text, written so that it makes sense on both sides.
+Two connecting nodes exchange a `Hello`, and each checks the other's by the same rules; see the table in
+docs/contributing/wire.md. A refusal has one text, worded to make sense on both sides.
 
-Invariants: a node's directory never changes once it is known; its incarnation never falls; nothing is learnt from a
-node that is refused, or refuses this one.
+Invariants: a node's directory id never changes once it is known; its incarnation never decreases; nothing is recorded
+from a handshake that either side refuses.
 
 Source: etcd server/etcdserver/api/rafthttp, which checks cluster id and version and sends X-PeerURLs.
 """
@@ -27,20 +27,20 @@ from raftpb.errors import reduce_error
 logger = logging.getLogger("pyraft.host.nodes")
 
 MAX_NODES: Final = 10_000
-"""So many nodes are remembered. Beyond, removed ones are forgotten first; then no new node is let in."""
+"""Maximum number of known nodes. At the limit, removed nodes are forgotten first, then new nodes are refused."""
 
 MAX_NAME_BYTES: Final = 200
-"""The longest name of a cluster."""
+"""Maximum length of a cluster name."""
 
 _MAX_NUMBER: Final = 2**64 - 1
 _FORMAT: Final = 1
 
 
 class Refusal(IntEnum):
-    """The reason why two nodes do not speak to each other. The numbers are on the wire."""
+    """The reason why a connection is refused. The numbers are part of the wire protocol."""
 
     UNKNOWN = 0
-    """A code of a later version."""
+    """A code from a newer release."""
     MALFORMED = 1
     PROTOCOL = 2
     OTHER_NAME = 3
@@ -50,21 +50,23 @@ class Refusal(IntEnum):
     SAME_ID = 6
     OTHER_DIRECTORY = 7
     STALE = 8
-    """An older process, or a copy of a directory."""
+    """The node is an older process, or runs on a copy of a data directory."""
     REMOVED = 9
     NO_MEMBER = 10
     BUSY = 11
-    """For now: too much at a time, or it is stopping."""
+    """Temporary: the node has too many connections or transfers, or is stopping."""
     OTHER_CERTIFICATE = 12
-    """Its certificate is not that of the node that it says it is."""
+    """The peer's certificate does not match the node id that it claims."""
     UNKNOWN_GROUP = 13
-    """To a client: the node serves no group of that name."""
+    """Sent to a client: the node serves no group of that name."""
     WAITING = 14
-    """To a joiner: this node is of no cluster either. The text begins with its address and a space."""
+    """Sent to a joining node: the sender has no cluster either. The text begins with the sender's address and a
+    space.
+    """
 
 
 class PeerRefusedError(Exception):
-    """Two nodes do not speak to each other; `text` says why and what to do, the same on both sides."""
+    """Either node refused the handshake. `text` gives the reason and the remedy, and is the same on both sides."""
 
     def __init__(self, code: Refusal, text: str) -> None:
         super().__init__(text)
@@ -75,45 +77,47 @@ class PeerRefusedError(Exception):
 
 
 class RefusedByPeerError(PeerRefusedError):
-    """It is the other node that has refused this one."""
+    """The peer refused this node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """A node as it was last heard of. Numbers that are not known are 0."""
+    """The last known facts about a node. Unknown numbers are 0."""
 
     id: int
     address: str = ""
-    """As `normalize_address` returns it; empty if not known."""
+    """The address for peers, normalized by `normalize_address`; empty if unknown."""
     client: str = ""
-    """The address for clients, as free text; empty if it does not say."""
+    """The address for clients, as free text; empty if the node advertises none."""
     directory: int = 0
     incarnation: int = 0
-    """0: it has said nothing itself; the address is from the log, or from a list."""
+    """The start count of the node's data directory; 0 if the node is known only from the log or a member list."""
     nonce: int = 0
-    """Drawn by its process at the start: tells two processes apart that began with copies of one directory."""
+    """A random number chosen at process start. It distinguishes processes that run on copies of one directory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hello:
-    """The first thing that each of two nodes says to the other."""
+    """The first handshake message, in which each node identifies itself."""
 
     cluster: str
     cluster_id: str
-    """Empty for a joiner that no member has let in yet, or that asks to be added once more."""
+    """Empty for a joining node that no member has admitted yet, or that asks again to be added."""
     to: int
-    """The node that is meant; 0 if only its address is known."""
+    """The id of the expected peer; 0 if only its address is known."""
     node: Node
 
 
 class NodeTable:
-    """The nodes of this cluster, this one included.
+    """The nodes of this cluster, including this one. Not thread-safe.
 
-    `address` is where other nodes reach this one; empty until `advertise` is called. `nonce`: a random number in
-    [1, 2^64), new for each process. `admit(cluster_id)` makes durable that a member has let this node in; it is awaited
-    before anything else is believed. `may_return(id)` tells whether a removed node may be, or become, a member of a
-    group here that it has never left: then it is not refused. `is_joining()` tells whether this node was started as a
-    joiner and no group has added it yet, whether it was let in or not. Not thread-safe.
+    - `address`: where other nodes reach this one; empty until `advertise` is called.
+    - `nonce`: a random number in [1, 2^64), new for each process.
+    - `admit(cluster_id)`: persists that a member has admitted this node. It is awaited before anything else is
+      recorded.
+    - `may_return(id)`: whether a removed node may be, or become, a member of a local group that it has never left. If
+      so, it is not refused.
+    - `is_joining()`: whether this node was started to join and no group has added it yet, even if it was admitted.
     """
 
     def __init__(
@@ -146,9 +150,9 @@ class NodeTable:
         self._has_new_promises = False
         self._promises: dict[int, int] = {}
         self._replaced: set[str] = set()
-        """The ids of clusters whose place this one has taken, by a restore, a recovery or a conversion."""
+        """The ids of the clusters that this cluster replaced through a restore, a recovery or a conversion."""
         self.stale_for = 0
-        """The node that has refused this directory as an old copy, in this process or an earlier one; 0 if none."""
+        """The id of the peer that refused this directory as an old copy, in this run or an earlier one; 0 if none."""
         self.callers = Callers()
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
@@ -156,15 +160,15 @@ class NodeTable:
         self._other_cluster_watchers: list[Callable[[Node], None]] = []
         self._joiner_watchers: list[Callable[[int, str], None]] = []
 
-    # -- what is known
+    # -- queries and watchers
 
     @property
     def me(self) -> Node:
-        """The entry of this node that others are given."""
+        """This node's own record, as sent to peers."""
         return self._me
 
     def get(self, id: int, even_removed: bool = False) -> Node | None:
-        """Return what is known of node `id`; None if nothing, or, by default, if it has been removed."""
+        """Return the record of node `id`, or None if it is unknown or (unless `even_removed`) removed."""
         if id == self._me.id:
             return self._me
         return None if id in self._removed and not even_removed else self._nodes.get(id)
@@ -178,7 +182,7 @@ class NodeTable:
         return id in self._removed and not self._may_return(id)
 
     def promise(self, group: int) -> int:
-        """Return the length that `set_promise` was given last for `group`; 0 if none."""
+        """Return the promise duration last passed to `set_promise` for `group`; 0 if none."""
         return self._promises.get(group, 0)
 
     def __iter__(self) -> Iterator[Node]:
@@ -186,34 +190,34 @@ class NodeTable:
         return (node for id, node in self._nodes.items() if id not in self._removed)
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Have `changed()` called, from within the call that did it, after each change that `encode` would show."""
+        """Call `changed()` synchronously after each change that affects the result of `encode`."""
         self._watchers.append(changed)
 
     def watch_other_clusters(self, called: Callable[[Node], None]) -> None:
-        """Call `called(node)` whenever a node is refused because it is of another cluster with the same name."""
+        """Call `called(node)` whenever a node is refused for belonging to another cluster with the same name."""
         self._other_cluster_watchers.append(called)
 
     def watch_addresses(self, moved: Callable[[int], None]) -> None:
-        """Have `moved(id)` called, from within the call that did it, when the address of node `id` has changed."""
+        """Call `moved(id)` synchronously when the address of node `id` changes."""
         self._address_watchers.append(moved)
 
     def watch_joiners(self, asked: Callable[[int, str], None]) -> None:
-        """Have `asked(id, address)` called when a joiner is refused only because it is no member yet, and when one that
-        was let in asks again.
+        """Call `asked(id, address)` when a joining node is refused as not yet a member, or asks again after
+        admission.
         """
         self._joiner_watchers.append(asked)
 
-    # -- what this node is given
+    # -- updates
 
     def advertise(self, address: str) -> None:
-        """Set where other nodes reach this one. Raises ValueError if nobody could reach it there."""
+        """Set the address at which other nodes reach this one. Raises ValueError if it is not a usable address."""
         self._me = replace(self._me, address=normalize_address(address))
 
     def hint(self, id: int, address: str) -> None:
-        """Take note that the log, or a list of founding members, places node `id` at `address`.
+        """Record the address of node `id` from the log or from the list of initial members.
 
-        What the node says itself overrules this, now and later. An address that is none is left out, and logged if it
-        is the first one: the log may hold whatever an older version let in.
+        An address that the node reports itself always wins. An invalid address is ignored, and logged if the node is
+        new: an older release may have accepted it into the log.
         """
         known = self._nodes.get(id)
         if id == self._me.id or (known is not None and known.incarnation):
@@ -227,17 +231,17 @@ class NodeTable:
         self._put(Node(id=id, address=said or (known.address if known is not None else "")))
 
     def relocate(self, id: int, address: str) -> None:
-        """Take the operator's word that node `id` is at `address` now, until it says something else itself.
+        """Set the address of node `id` on the operator's request, until the node itself reports another.
 
-        For nodes that have all moved at once, so that none can tell the others. Raises ValueError for an address that
-        is none.
+        This helps when all nodes moved at once, so that none can tell the others. Raises ValueError for an invalid
+        address.
         """
         said = normalize_address(address)
         if id != self._me.id:
             self._put(replace(self._nodes.get(id, Node(id=id)), address=said))
 
     def add(self, id: int) -> None:
-        """Take note that `id` is a member, even if it was removed before."""
+        """Record that `id` is a member, even if it was removed before."""
         was_removed = id in self._removed
         self._removed.discard(id)
         if id != self._me.id and id not in self._nodes:
@@ -246,58 +250,63 @@ class NodeTable:
             self._tell()
 
     def remove(self, id: int) -> None:
-        """Take note that `id` has left all groups that it had in common with this node."""
+        """Record that `id` has left all groups that it shared with this node."""
         if id != self._me.id and id not in self._removed:
             self._removed.add(id)
             self._nodes.setdefault(id, Node(id=id))
             self._tell()
 
     def set_promise(self, group: int, length: int) -> None:
-        """Keep for the next start how long this node's promises in `group` last (`replica.leading.promises`)."""
+        """Store, for the next start, how long this node promises not to vote in `group`
+        (`replica.leading.promises`).
+        """
         self._has_new_promises = True
         self._promises[group] = length
         if not length:
             del self._promises[group]
 
     def take_new_promises(self) -> bool:
-        """Return True if `set_promise` was called since the last call of this; the caller writes them."""
+        """Return True if `set_promise` was called since the last call. The caller must then persist the table."""
         has_new, self._has_new_promises = self._has_new_promises, False
         return has_new
 
     def note_replaced(self, cluster_id: str) -> None:
-        """Take note that this cluster takes the place of the one with that id: nobody is to found that again."""
+        """Record that this cluster replaces `cluster_id`, which must not be bootstrapped again."""
         self._replaced.add(cluster_id)
         self._tell()
 
     def mark_stale(self, accuser: int) -> None:
-        """Keep that `accuser` refuses this directory as an old copy; 0: nobody does.
+        """Record that node `accuser` refuses this directory as an old copy; 0 clears the mark.
 
-        Later processes then say the incarnation of this one: by restarts a copy would overtake the real directory.
+        While it is set, restarts report the same incarnation. Otherwise a copy could overtake the real directory's
+        count.
         """
         if accuser != self.stale_for:
             self.stale_for = accuser
             self._tell()
 
     def merge(self, nodes: Iterable[Node]) -> None:
-        """Learn what another node knows. Newer incarnations win; what contradicts a known directory is left out."""
+        """Merge a peer's node records. Newer incarnations win; records that contradict a known directory are
+        ignored.
+        """
         for node in nodes:
             known = self._nodes.get(node.id)
             if node.id != self._me.id and _is_news(node, known) and (heard := _normalized(node)) is not None:
                 self._put(heard)
 
-    # -- meeting another node
+    # -- handshake
 
     def hello(self, to: int) -> Hello:
-        """Return what this node says to node `to`; 0 if only its address is known."""
+        """Return this node's `Hello` for node `to`, which is 0 if only the peer's address is known."""
         cluster_id = "" if not to and self.is_joining() else self.identity.cluster_id
         return Hello(cluster=self.identity.cluster, cluster_id=cluster_id, to=to, node=self._me)
 
     async def judge(self, hello: Hello) -> Node:
-        """Return the node that says `hello`, to be learnt when it has not refused this one. Raises PeerRefusedError if
-        the two must not speak.
+        """Check a peer's `hello` and return its record, to be passed to `learn` unless the peer refuses this node.
 
-        A joiner is let in by the first member that means it: `admit` has finished when this returns. If it fails, its
-        exception goes to the loop's exception handler, and the next member may let this node in.
+        Raises PeerRefusedError if the peer is rejected. If this node is joining, the first member that addresses it by
+        id admits it, and `admit` has finished on return. If `admit` fails, its exception goes to the loop's exception
+        handler, and the next member may admit this node.
         """
         if not self.identity.cluster_id and hello.cluster == self.identity.cluster:
             self.callers.note(hello.node.id, hello.node.address, has_data=bool(hello.cluster_id))
@@ -305,7 +314,7 @@ class NodeTable:
         self._judge_node(hello)
         if not self.identity.cluster_id:
             await self.enter(hello.cluster_id, self._admit)
-            self._judge_cluster(hello)  # another member may have been quicker
+            self._judge_cluster(hello)  # another member may have admitted this node first
             self._judge_node(hello)
         heard = _normalized(hello.node)
         if heard is None or not heard.address:
@@ -317,8 +326,9 @@ class NodeTable:
         return heard
 
     def learn(self, node: Node) -> None:
-        """Remember a node that was judged, and has judged this one. Raises PeerRefusedError if another process with its
-        id was quicker.
+        """Record a peer after both sides accepted the handshake.
+
+        Raises PeerRefusedError if another process with the same id connected first.
         """
         known = self._nodes.get(node.id)
         if known is not None:
@@ -328,7 +338,7 @@ class NodeTable:
         self._put(node)
 
     def _judge_cluster(self, hello: Hello) -> None:
-        """Raise PeerRefusedError unless both nodes are of one cluster, or one of them may join the other's."""
+        """Raise PeerRefusedError unless both nodes belong to the same cluster, or one may join the other's."""
         mine, me, other = self.identity, self._me.id, hello.node.id
         low, high = sorted((me, other))
         if hello.cluster != mine.cluster:
@@ -336,7 +346,7 @@ class NodeTable:
             places = " and ".join(f"node {id} is of cluster {name!a}" for id, name in names)
             text = f"{places}: correct the name of the cluster, or the address that led there"
             if hello.cluster_id and not hello.to and not mine.cluster_id:
-                # The caller would take OTHER_NAME for the answer of a second cluster, and stop serving.
+                # The peer would conclude from OTHER_NAME that a second cluster exists, and stop serving.
                 raise PeerRefusedError(Refusal.NO_MEMBER, text)
             raise PeerRefusedError(Refusal.OTHER_NAME, text)
         if not hello.cluster_id and not mine.cluster_id and me != other:
@@ -362,10 +372,12 @@ class NodeTable:
             )
 
     def _is_founded_again(self, hello: Hello) -> bool:
-        """Tell whether a node of another cluster has the id that an empty directory gets from the founders of this one.
+        """Return True if the peer has the cluster id that an empty directory derives from this cluster's initial
+        members.
 
-        A directory that 1069777 has restored does not say what it replaces. Then the node must be known with another
-        directory: a founder that was once started with a wrong list must not stop those with the right one.
+        A directory restored by commit 1069777 does not record which cluster it replaces. In that case the peer must
+        also be known with another directory, so that a node once started with a wrong member list cannot stop the
+        correct ones.
         """
         known = self._nodes.get(hello.node.id)
         directory = 0 if known is None else known.directory
@@ -377,13 +389,14 @@ class NodeTable:
         return bool(directory) and hello.cluster_id == cluster_id(hello.cluster, addresses)
 
     def _judge_node(self, hello: Hello) -> None:
-        """Raise PeerRefusedError unless it is the node that it says, and means this one."""
+        """Raise PeerRefusedError unless the peer's identity is acceptable and its `hello` is addressed to this node."""
         me, other = self._me, hello.node
         if other.id == me.id and other.nonce != me.nonce:
             places = " and ".join(sorted((ascii(other.address), ascii(me.address))))
             text = f"two processes say that they are node {me.id}, at {places}: give one of them an id of its own"
             raise PeerRefusedError(Refusal.SAME_ID, text)
-        # All replicas that a removed one knows may have been replaced since. Then only their successors can tell it.
+        # All replicas that a removed replica knows may have been replaced, so their successors must tell it of its
+        # removal.
         if me.id == drawn_id(me.directory) and self.is_refused(other.id):
             raise removed(other.id)
         if other.id == me.id or hello.to not in (0, me.id):
@@ -416,8 +429,9 @@ class NodeTable:
                 asked(joiner.id, joiner.address)
 
     async def enter(self, cluster_id: str, admit: Callable[[str], Awaitable[None]]) -> None:
-        """Become a node of the cluster, which `admit` makes durable, unless this node is entering another one already.
-        Nobody who waits for it can cancel it half-way. Raises PeerRefusedError.
+        """Join `cluster_id` and persist that with `admit`, or wait for a join that is already in progress.
+
+        Cancelling the caller does not interrupt the join. Raises PeerRefusedError.
         """
         if self._admission is None:
             self._admission = asyncio.ensure_future(self._become(cluster_id, admit))
@@ -439,7 +453,7 @@ class NodeTable:
         finally:
             self._admission = None
 
-    # -- what survives
+    # -- persistence
 
     def encode(self) -> str:
         """Return all that must survive a restart, as JSON text."""
@@ -450,7 +464,9 @@ class NodeTable:
         return json.dumps({"format": _FORMAT, "nodes": nodes, "removed": sorted(self._removed), **more})
 
     def decode(self, text: str) -> None:
-        """Take back what `encode` returned; an empty text holds nothing. Raises ValueError if it is no such text."""
+        """Restore the table from the result of `encode`. An empty text is ignored. Raises ValueError for an invalid
+        text.
+        """
         if not text:
             return
         try:
@@ -472,7 +488,7 @@ class NodeTable:
         self.stale_for, self._me = accuser, replace(self._me, incarnation=start)
 
     def _put(self, node: Node) -> bool:
-        """Remember `node`; False if there is no space for it."""
+        """Store `node`. Return False if the table is full."""
         known = self._nodes.get(node.id)
         if known == node:
             return True
@@ -502,7 +518,9 @@ class NodeTable:
 
 
 def table_replacing(cluster: str, founders: Mapping[int, str]) -> str:
-    """Return the first table of a cluster that begins with a state, in place of the empty one of these `founders`."""
+    """Return the initial encoded table of a cluster that starts with data and replaces the empty cluster of
+    `founders`.
+    """
     return json.dumps({"format": _FORMAT, "nodes": [], "removed": [], "replaced": [cluster_id(cluster, founders)]})
 
 
@@ -519,7 +537,7 @@ def _check_identity(identity: Identity, nonce: int, client: str) -> None:
 
 
 def removed(id: int) -> PeerRefusedError:
-    """Return the answer to a removed node."""
+    """Return the refusal for the removed node `id`."""
     text = (
         f"node {id} has been removed from the cluster: to come back it needs an empty directory and a new id; if it is "
         "still in other groups, keep its directory, and add it to one that it has never left"
@@ -528,7 +546,7 @@ def removed(id: int) -> PeerRefusedError:
 
 
 def _judge_history(known: Node, other: Node) -> None:
-    """Raise PeerRefusedError unless `other` may be the same node, later."""
+    """Raise PeerRefusedError unless `other` can be the same run of the node `known`, or a later one."""
     if known.directory not in (0, other.directory):
         raise PeerRefusedError(
             Refusal.OTHER_DIRECTORY,
@@ -558,7 +576,7 @@ def _is_news(node: Node, known: Node | None) -> bool:
 
 
 def _normalized(node: Node) -> Node | None:
-    """Return `node` with its address in its one spelling; None if it has an address that is none."""
+    """Return `node` with its address normalized, or None if the address is invalid."""
     if not node.address:
         return node
     try:

@@ -1,7 +1,7 @@
-"""Open ports: those beyond loopback that ask for no certificate. They work, but are logged and listed in `status`.
+"""Tracks open ports: non-loopback ports that require no certificate. They work, but are logged and listed in `status`.
 
-A port for clients is opened without its host, and knows only its groups. So the ports of a process are kept here, and
-a host finds its own among them.
+A client port knows only its groups, not its host. So this module keeps all ports of the process, and each host looks up
+its own.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ _RISKS: Final = {
 
 _ports: Final[WeakSet[OpenPort]] = WeakSet()
 _lock: Final = Lock()
-"""Hosts may run in several threads."""
+"""Guards `_ports`, since hosts may run in several threads."""
 
 
 @dataclass(frozen=True, eq=False)
 class OpenPort:
-    """`owners` returns what the port belongs to: a transport, or groups. It is listed while its opener keeps it."""
+    """A port without TLS, listed as long as its opener holds this object. `owners` returns its transport or groups."""
 
     kind: str
     address: str
     owners: Callable[[], Iterable[object]]
 
     def close(self) -> None:
-        """List it no more."""
+        """Remove the port from the list."""
         with _lock:
             _ports.discard(self)
 
@@ -50,8 +50,9 @@ class OpenPort:
 def note_port_without_tls(
     kind: str, address: str, owners: Callable[[], Iterable[object]], system: System | None, logger: logging.Logger
 ) -> OpenPort | None:
-    """List a port and warn of it; return None if it is on loopback or simulated. A node warns once: a port for clients
-    is not logged beside an open port for nodes, by which a stranger can do more.
+    """Register a port without TLS and log a warning. Return None instead for a loopback or simulated port.
+
+    A client port gets no warning if a node port is already open, since that is the greater risk.
     """
     if is_loopback(address) or (system is not None and system.make_socket is not System().make_socket):
         return None
@@ -80,7 +81,7 @@ def open_ports_of(*owners: object) -> list[tuple[str, str]]:
 
 
 def is_loopback(address: str) -> bool:
-    """Return True if only this machine reaches `host:port`."""
+    """Return True if `host:port` is reachable only from this machine."""
     name = address.rpartition(":")[0].strip("[]")
     try:
         return ipaddress.ip_address(name).is_loopback

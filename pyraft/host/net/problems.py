@@ -1,4 +1,4 @@
-"""Problems: what went wrong with a peer, for people; and what went wrong here, for the event loop."""
+"""Formats peer errors for people, and reports local bugs to the event loop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftpb.errors import reduce_error
 
 
 def describe(error: Exception) -> str:
-    """Return what went wrong with a peer, for people."""
+    """Return a readable description of an error with a peer."""
     if isinstance(error, PeerRefusedError):
         return f"refused: {error.text}"
     if isinstance(error, ConnectionRefusedError) and error.errno is not None:
@@ -20,7 +20,7 @@ def describe(error: Exception) -> str:
 
 
 def report_crash(task: asyncio.Task[None]) -> None:
-    """Give an exception that ended `task` to the loop's exception handler: it is a bug."""
+    """Pass the exception that ended `task`, which is a bug, to the loop's exception handler."""
     if not task.cancelled() and (error := task.exception()) is not None:
         task.get_loop().call_exception_handler(
             {"message": "a task of the transport has crashed", "exception": error, "task": task}

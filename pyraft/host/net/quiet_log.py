@@ -1,4 +1,4 @@
-"""QuietLog: log lines that a peer can cause, without a limit to how often it does."""
+"""Rate-limited logging for messages that a peer can trigger arbitrarily often."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ def _loop_time() -> float:
 
 @dataclass(slots=True)
 class _Line:
-    """A text that was logged: how long it is kept back from then on, and how often it has been."""
+    """The state of a logged text: when its suppression ends, how long it lasts, and the number of suppressed
+    repeats.
+    """
 
     until: float
     seconds: float
@@ -27,9 +29,9 @@ class _Line:
 
 
 class QuietLog:
-    """Logs a text at once when it is new, and then after a minute, two, four, up to once an hour, with a count.
+    """Logs a new text at once, and its repeats with a count at intervals that double from a minute up to an hour.
 
-    Of each peer (0: all strangers together) 16 texts are counted separately at a time; further ones count as one.
+    Up to 16 texts are tracked for each peer (0 stands for all unknown peers). Further texts share one counter.
     """
 
     def __init__(self, logger: logging.Logger, clock: Callable[[], float] = _loop_time) -> None:
@@ -42,7 +44,7 @@ class QuietLog:
         self.log(logging.WARNING, peer, text)
 
     def log(self, level: int, peer: int, text: str) -> None:
-        """Log `text`, or count it."""
+        """Log `text`, or only count it if it was logged recently."""
         now = self._clock()
         lines = self._lines.setdefault(peer, {})
         key = text if text in lines or self._has_space(lines, now) else ""

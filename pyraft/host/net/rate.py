@@ -1,4 +1,4 @@
-"""Rate: how many bytes a second may pass, all together."""
+"""A rate limiter in bytes per second."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ import asyncio
 from typing import Final
 
 _LATE_SECONDS: Final = 0.2
-"""A task that wakes up so much too late makes up for it; nobody may save up more."""
+"""Maximum unused time that carries over, so that a task which wakes up late can catch up."""
 
 
 class Rate:
-    """A limit that several tasks share."""
+    """A byte rate limit that several tasks share."""
 
     def __init__(self, bytes_per_second: int) -> None:
-        """Let so much pass; 0: no limit."""
+        """Set the limit; 0 means no limit."""
         self._bytes_per_second = bytes_per_second
         self._free_at = 0.0
 
     async def take(self, size: int) -> float:
-        """Return when `size` bytes may pass: the seconds for which the caller was held back."""
+        """Wait until `size` bytes may pass, and return the seconds waited."""
         if not self._bytes_per_second:
             return 0.0
         now = asyncio.get_running_loop().time()

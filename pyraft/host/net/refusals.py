@@ -1,8 +1,8 @@
-"""Refusals: the code with which a node tells a client why it refuses, and the error that the client makes of it.
+"""Converts between exceptions and the codes with which a node refuses a client's request.
 
-Releases up to 0.3 have no such codes. Their clients take a code that they do not know for REFUSED, and look at how the
-text begins; their nodes send REFUSED, with these beginnings. So a node still sends each beginning, and this is the
-only module that recognises one. What follows a beginning is for people, and may be reworded.
+Releases up to 0.3 lack these codes. Their clients treat an unknown code as REFUSED and match the prefix of the text,
+and their nodes send REFUSED with these prefixes. So a node still sends the prefixes, and only this module parses them.
+The text after a prefix is for people and may be reworded.
 """
 
 from __future__ import annotations
@@ -38,20 +38,20 @@ def encode_applied(error: Exception) -> tuple[Code, bytes]:
 
 
 def decode_refused(code: int, data: bytes, *, is_proposal: bool) -> NotServedError | ValueError:
-    """Return the error for an answer that ends a request. A code of a later release gives a plain ValueError."""
+    """Return the exception for a final error answer. A code from a newer release gives a plain ValueError."""
     text = data.decode(errors="replace")
     if code == Code.APPLIED or (code == Code.REFUSED and is_proposal and data.startswith(APPLIED_BUT)):
         return NotServedError(text, may_still_happen=True)
     for name, (own, beginning) in _ON_WIRE.items():
         if code == own or (code == Code.REFUSED and text.startswith(beginning)):
             error = RequestRefusedError(name, text.removeprefix(beginning))
-            error.args = (text,)  # it prints as it did in the releases
+            error.args = (text,)  # keep the prefix in `str(error)`, as earlier releases did
             return error
     return ValueError(text)
 
 
 def is_unknown_group(error: Exception) -> bool:
-    """Return True if `error`, the end of a client's handshake, says that the node serves no group of that name."""
+    """Return True if the client handshake `error` means that the node serves no group of the requested name."""
     return isinstance(error, PeerRefusedError) and (
         error.code is Refusal.UNKNOWN_GROUP
         or (error.code is Refusal.MALFORMED and error.text.startswith(_UNKNOWN_GROUP))

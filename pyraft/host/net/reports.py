@@ -1,4 +1,4 @@
-"""Reports: tells the host what became of its messages, never from within a call of its own."""
+"""Reports the outcome of sent messages to the host, never from within a call that the host made."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pyraft.host.net.nodes import Refusal
 
 
 class Reports:
-    """Gathers reports for the loop's next turn. Many losses in one turn make one report."""
+    """Collects reports and delivers them in the next loop iteration. Losses are merged per group and peer."""
 
     def __init__(
         self,
@@ -32,27 +32,27 @@ class Reports:
         self._is_scheduled = False
 
     def unreachable(self, group: int, peer: int) -> None:
-        """Take note that a message was lost."""
+        """Record that a message to `peer` was lost."""
         self._unreachable[group, peer] = None
         self._schedule()
 
     def snapshot_done(self, group: int, peer: int, ok: bool) -> None:
-        """Take note that a snapshot arrived, or did not."""
+        """Record whether a snapshot reached `peer`."""
         self._snapshots.append((group, peer, ok))
         self._schedule()
 
     def snapshot_damaged(self, group: int) -> None:
-        """Take note that the last snapshot of a group cannot be read here."""
+        """Record that this node cannot read its latest snapshot of `group`."""
         self._damaged[group] = None
         self._schedule()
 
     def group_refused(self, peer: int, group: int, founding: int, text: str) -> None:
-        """Take note that `peer` does not serve a group."""
+        """Record that `peer` does not serve `group`."""
         self._groups.append((peer, group, founding, text))
         self._schedule()
 
     def refused(self, code: Refusal) -> None:
-        """Count a handshake that came to nothing."""
+        """Count a refused handshake."""
         self._refusals[code] += 1
 
     def _schedule(self) -> None:
