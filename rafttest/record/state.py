@@ -1,6 +1,6 @@
-"""Config and CoreState as names with values: the Header of a segment.
+"""Encodes Config and CoreState as name-value pairs, for the Header of a segment.
 
-Both are written by name: a version that has a field more, or one less, can name it, and does not replay something else.
+Because fields are stored by name, a version with a field more or fewer can report it instead of replaying wrongly.
 """
 
 from __future__ import annotations
@@ -39,17 +39,17 @@ from rafttest.record.format import BadValueError, varint
 from rafttest.record.values import Cursor, encode_text, flag, framed, signed
 
 MAX_ELECTION_TICK: Final = 1 << 20
-"""A longer time-out would make a replay take for ever, and nobody has one."""
+"""The largest `election_tick` accepted in a replay. A longer timeout is unrealistic and would take forever."""
 
 COLLABORATORS: Final = ("storage", "random", "logger", "trace_logger")
-"""The fields of a Config that are no data."""
+"""The fields of a Config that hold objects rather than recordable data."""
 
 ADDED_SWITCHES: Final = ("commit_in_votes", "back_off_retries", "retry_transfer")
-"""Switches of Config that came after release 1069777. They are off where a recording does not name them."""
+"""Boolean Config options added after release 1069777. They are off if a recording does not contain them."""
 
 
 class Fields:
-    """Values by name, each to be taken once."""
+    """The encoded name-value pairs of a Header. Reading a value removes it."""
 
     def __init__(self, cursor: Cursor) -> None:
         self._values: dict[str, Cursor] = {}
@@ -60,51 +60,51 @@ class Fields:
         return name in self._values
 
     def add(self, name: str, value: bytes) -> None:
-        """One more value."""
+        """Add a field. Raise BadValueError if the name is already present."""
         if name in self._values:
             raise BadValueError(f"{name!r} comes twice")
         self._values[name] = Cursor(value)
 
     def raw(self) -> dict[str, bytes]:
-        """All that were not taken, as bytes."""
+        """Return the encoded values of the fields that have not been taken."""
         return {name: value.data for name, value in self._values.items()}
 
     def take(self, name: str) -> Cursor:
-        """The value of `name`, to be read to its end."""
+        """Remove field `name`, and return a cursor over its value. The caller should read all of the value."""
         value = self._values.pop(name, None)
         if value is None:
             raise BadValueError(f"{name!r} is missing: another version of the library wrote this")
         return value
 
     def number(self, name: str) -> int:
-        """A number that may be negative."""
+        """Take field `name` as a signed integer."""
         cursor = self.take(name)
         value = cursor.signed()
         cursor.finish()
         return value
 
     def number_or_none(self, name: str) -> int | None:
-        """A number, or None where nothing was written."""
+        """Take field `name` as a signed integer, or as None if the value is empty."""
         cursor = self.take(name)
         value = None if cursor.is_at_end() else cursor.signed()
         cursor.finish()
         return value
 
     def flag(self, name: str) -> bool:
-        """True or False."""
+        """Take field `name` as a boolean."""
         cursor = self.take(name)
         value = cursor.flag()
         cursor.finish()
         return value
 
     def finish(self) -> None:
-        """Raise BadValueError if a name is left that nobody knows."""
+        """Raise BadValueError if any field was not taken, which means that this version does not know it."""
         if self._values:
             raise BadValueError(f"{sorted(self._values)} are unknown here: another version of the library wrote this")
 
 
 def put_fields(parts: list[bytes], values: dict[str, bytes]) -> None:
-    """Write values that `Fields` reads."""
+    """Append `values` to `parts` in the format that `Fields` reads."""
     parts.append(varint(len(values)))
     for name, value in values.items():
         parts += [encode_text(name), framed(value)]
@@ -114,7 +114,7 @@ def put_fields(parts: list[bytes], values: dict[str, bytes]) -> None:
 
 
 def encode_config(config: Config) -> dict[str, bytes]:
-    """All of a Config that is data, and whether it has a trace logger, which asks questions of its own."""
+    """Encode a Config's data fields, and whether it has a trace logger, since tracing makes extra recorded calls."""
     values: dict[str, bytes] = {}
     for field in dataclasses.fields(Config):
         if field.name in COLLABORATORS or field.name == "conf_state":
@@ -124,7 +124,7 @@ def encode_config(config: Config) -> dict[str, bytes]:
             values[field.name] = flag(value)
         elif value is None:
             values[field.name] = b""
-        elif isinstance(value, int):  # an enum member too
+        elif isinstance(value, int):  # This includes IntEnum members.
             values[field.name] = signed(int(value))
         else:
             raise TypeError(f"Config.{field.name} is {value!r}, which cannot be recorded")
@@ -144,8 +144,8 @@ class Surroundings:
 
 
 def decode_config(fields: Fields, around: Surroundings) -> Config:
-    """The Config that was recorded, with other collaborators."""
-    values: dict[str, Any] = {}  # what Config itself checks, field by field
+    """Rebuild the recorded Config, with the storage, random source and loggers from `around`."""
+    values: dict[str, Any] = {}  # Config validates each of these itself.
     for field in dataclasses.fields(Config):
         default: object = field.default
         if field.name in COLLABORATORS or field.name == "conf_state":
@@ -178,7 +178,7 @@ def _option(value: int) -> ReadOnlyOption:
 
 
 def _rest(cursor: Cursor) -> Cursor:
-    """The rest, as bytes with their length before them."""
+    """Return a cursor over the remaining bytes, with a length prefix added."""
     return Cursor(framed(cursor.data[cursor.pos :]))
 
 
@@ -218,7 +218,7 @@ _CODECS: Final[dict[str, Codec[Any]]] = {
     "refused_conf_changes": tuple_of(object_of(RefusedConfChange, index=codecs.NUMBER, reason=codecs.TEXT)),
     "builder.self_messages": list_of(codecs.MESSAGE),
 }
-"""Codecs of the fields whose type does not follow from a value."""
+"""Codecs for the state fields whose codec cannot be inferred from their value."""
 
 _ADDED_ATTRIBUTES: Final[dict[str, dict[str, Codec[Any]]]] = {
     "tracker.progress": dict.fromkeys(
@@ -226,12 +226,13 @@ _ADDED_ATTRIBUTES: Final[dict[str, dict[str, Codec[Any]]]] = {
     ),
     "refused_conf_changes": {"change": codecs.CONF_CHANGE},
 }
-"""Attributes that the items of a field got after release f6ac69f. Each is written under a name of its own, with one
-value for each item. They keep their defaults where a recording does not name them."""
+"""Attributes added after release f6ac69f to the items of a list field. Each is stored under its own name, with one
+value per item. They keep their defaults if a recording does not contain them.
+"""
 
 
 def _codec_of(name: str, value: object) -> Codec[Any] | None:
-    """The codec of a field; None if `value` has fields of its own."""
+    """Return the codec for a state field, or None if `value` is a nested dataclass."""
     if name in _CODECS:
         return _CODECS[name]
     if isinstance(value, bool):
@@ -244,7 +245,7 @@ def _codec_of(name: str, value: object) -> Codec[Any] | None:
 
 
 def _leaves(owner: Any, prefix: str = "") -> Iterator[tuple[str, Any, str, Codec[Any]]]:
-    """Every field that is a value: its whole name, such as `log.committed`, its owner, its name there, its codec."""
+    """Yield (dotted name such as `log.committed`, owning object, attribute name, codec) for each leaf field."""
     for field in dataclasses.fields(owner):
         name = prefix + field.name
         value: object = getattr(owner, field.name)
@@ -256,14 +257,14 @@ def _leaves(owner: Any, prefix: str = "") -> Iterator[tuple[str, Any, str, Codec
 
 
 def _added_attributes(state: CoreState) -> Iterator[tuple[str, tuple[object, ...], str, Codec[Any]]]:
-    """Every added attribute: its whole name, the items that have it, its name there, its codec."""
+    """Yield (dotted name, items that have it, attribute name, codec) for each of `_ADDED_ATTRIBUTES`."""
     for field, attributes in _ADDED_ATTRIBUTES.items():
         for short, codec in attributes.items():
             yield f"{field}.{short}", attrgetter(field)(state), short, codec
 
 
 def encode_state(state: CoreState) -> dict[str, bytes]:
-    """Encode all of it, but for the data of large snapshots."""
+    """Encode every field of `state`, except the data of large snapshots."""
     values = {name: codec.encode(getattr(owner, short)) for name, owner, short, codec in _leaves(state)}
     for name, items, short, codec in _added_attributes(state):
         values[name] = b"".join([codec.encode(getattr(item, short)) for item in items])

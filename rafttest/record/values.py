@@ -1,11 +1,11 @@
-"""Values to bytes and back, also those that the wire format has no place for.
+"""Encodes and decodes the values in a recording, including those that the wire format cannot represent.
 
-Messages, entries and snapshots are written by `raftpb.codec`. A message that it cannot write, because it comes from a
-storage thread (whose id is negative) or is none that a network could carry, is written field by field. The reading
-half is `Cursor`, which raises BadValueError and nothing else; `codecs` puts the two halves side by side.
+Messages, entries and snapshots are encoded by `raftpb.codec`. A message that it cannot encode, because it comes from a
+storage thread (whose ID is negative) or is otherwise invalid on the wire, is written field by field. `Cursor` does the
+decoding, and raises only BadValueError. The module `codecs` pairs each encoder with its decoder.
 
-A large snapshot is replaced by a *stand-in*, which has its length and checksum; of a stand-in the stand-in is itself,
-so that a replay, which has nothing else, says the same.
+A large snapshot's data is replaced by a *stand-in* that holds its length and checksum. A stand-in is encoded unchanged,
+so a replay, which has only the stand-in, produces the same bytes.
 """
 
 from __future__ import annotations
@@ -24,45 +24,45 @@ from raftpb.message import NO_ENTRIES, ConfState, Entry, Message, Snapshot, Snap
 from rafttest.record.format import BadValueError, varint
 
 LARGE_BYTES: Final = 4096
-"""Snapshots beyond it are represented by a stand-in."""
+"""Snapshot data larger than this is replaced by its length and checksum."""
 
 _STAND_IN: Final = b"\0snapshot\0"
 _STAND_IN_BYTES: Final = len(_STAND_IN) + 12
 _MAX_DEPTH: Final = 8
-"""Of responses within responses, where messages are written field by field."""
+"""The maximum nesting of `responses` in a message that is encoded field by field."""
 
 _TEXT_BYTES: Final = 2000
-"""Longer texts are cut."""
+"""Text is truncated to this many characters."""
 
 _PLAIN: Final = b"\0"
 _BY_FIELD: Final = b"\1"
 
 
 class Cursor:
-    """Reads values from bytes, from the first to the last."""
+    """Decodes values sequentially from a byte string."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
         self.pos = 0
 
     def is_at_end(self) -> bool:
-        """True if nothing is left."""
+        """Return True if all bytes have been read."""
         return self.pos >= len(self.data)
 
     def finish(self) -> None:
-        """Raise BadValueError if anything is left."""
+        """Raise BadValueError if any bytes are left unread."""
         if not self.is_at_end():
             raise BadValueError(f"{len(self.data) - self.pos} bytes too many")
 
     def byte(self) -> int:
-        """One byte."""
+        """Read one byte."""
         if self.pos >= len(self.data):
             raise BadValueError("cut short")
         self.pos += 1
         return self.data[self.pos - 1]
 
     def flag(self) -> bool:
-        """True or False."""
+        """Read a boolean."""
         value = self.byte()
         if value > 1:
             raise BadValueError(f"{value} is neither true nor false")
@@ -80,43 +80,43 @@ class Cursor:
         raise BadValueError("a number of more than 64 bits")
 
     def number(self) -> int:
-        """A number in [0, 2^63)."""
+        """Read an integer in [0, 2^63)."""
         value = self._varint()
         if value > MAX_INTEGER:
             raise BadValueError(f"{value} is not in [0, 2^63)")
         return value
 
     def signed(self) -> int:
-        """A number in [-2^63, 2^63)."""
+        """Read an integer in [-2^63, 2^63)."""
         value = self._varint()
         return value >> 1 if value & 1 == 0 else -(value >> 1) - 1
 
     def count(self) -> int:
-        """Number of values that follow, of one byte each at least."""
+        """Read an item count, and check that at least one byte per item remains."""
         value = self.number()
         if value > len(self.data) - self.pos:
             raise BadValueError(f"{value} values in {len(self.data) - self.pos} bytes")
         return value
 
     def blob(self) -> bytes:
-        """Bytes with their length before them."""
+        """Read length-prefixed bytes."""
         size = self.count()
         self.pos += size
         return self.data[self.pos - size : self.pos]
 
     def text(self) -> str:
-        """Text."""
+        """Read a length-prefixed UTF-8 string."""
         try:
             return self.blob().decode()
         except UnicodeDecodeError as error:
             raise BadValueError(f"text that is no UTF-8: {error.reason}") from error
 
     def ids(self) -> tuple[int, ...]:
-        """Numbers with their count before them."""
+        """Read a count, followed by that many node IDs."""
         return tuple([self.number() for _ in range(self.count())])
 
     def message(self, depth: int = _MAX_DEPTH) -> Message:
-        """A message, also of a storage thread."""
+        """Read a message, which may be to or from a storage thread."""
         form = self.byte()
         if form == 1:
             return self._message_by_field(depth)
@@ -128,28 +128,28 @@ class Cursor:
             raise BadValueError(f"no message: {error}") from error
 
     def entries(self) -> list[Entry]:
-        """Entries of the log."""
+        """Read a list of log entries."""
         try:
             return list(codec.decode_message(self.blob()).entries)
         except DecodeError as error:
             raise BadValueError(f"no entries: {error}") from error
 
     def snapshot(self) -> Snapshot:
-        """A snapshot."""
+        """Read a snapshot."""
         try:
             return codec.decode_snapshot(self.blob())
         except DecodeError as error:
             raise BadValueError(f"no snapshot: {error}") from error
 
     def conf_state(self) -> ConfState:
-        """A configuration."""
+        """Read a ConfState."""
         try:
             return codec.decode_conf_state(self.blob())
         except DecodeError as error:
             raise BadValueError(f"no configuration: {error}") from error
 
     def conf_change(self) -> AnyConfChange | None:
-        """A membership change, or what leaves a joint configuration."""
+        """Read a membership change, or None, which means leaving a joint configuration."""
         form = self.byte()
         try:
             if form == 1:
@@ -163,7 +163,7 @@ class Cursor:
         return None
 
     def progress(self) -> Progress:
-        """The Progress of a follower."""
+        """Read a follower's Progress."""
         id, match, next = self.number(), self.number(), self.number()
         is_learner, recent_active, flow_paused = self.flag(), self.flag(), self.flag()
         state = self.byte()
@@ -174,7 +174,7 @@ class Cursor:
         window = [(self.number(), self.number()) for _ in range(self.count())]
         if len(window) > capacity:
             raise BadValueError("a window holds more than it can")
-        inflights = Inflights(capacity)  # the limit in bytes comes after: one message may exceed it
+        inflights = Inflights(capacity)  # Set the byte limit afterwards: one message may exceed it.
         try:
             for index, size_bytes in window:
                 inflights.add(index, size_bytes)
@@ -229,46 +229,46 @@ class Cursor:
         return Snapshot(data, SnapshotMetadata(state, index, term))
 
 
-# -- the writing half: EncodeError, TypeError and the like where a value is none that could be read again
+# -- encoders: they raise EncodeError, TypeError or similar for a value that could not be decoded again
 
 
 def number(value: int) -> bytes:
-    """A number in [0, 2^63)."""
+    """Encode an integer in [0, 2^63)."""
     if not 0 <= value <= MAX_INTEGER:
         raise EncodeError(f"{value} is not in [0, 2^63)")
     return varint(value)
 
 
 def signed(value: int) -> bytes:
-    """A number in [-2^63, 2^63)."""
+    """Encode an integer in (-2^63, 2^63)."""
     if not -MAX_INTEGER <= value <= MAX_INTEGER:
         raise EncodeError(f"{value} has more than 64 bits")
     return varint(value << 1 if value >= 0 else (-value << 1) - 1)
 
 
 def flag(value: bool) -> bytes:
-    """True or False."""
+    """Encode a boolean."""
     return b"\1" if value else b"\0"
 
 
 def put_bytes(parts: list[bytes], data: bytes) -> None:
-    """Bytes with their length before them."""
+    """Append `data` to `parts`, prefixed with its length."""
     parts.append(varint(len(data)))
     parts.append(data)
 
 
 def framed(data: bytes) -> bytes:
-    """Bytes with their length before them."""
+    """Return `data` prefixed with its length."""
     return varint(len(data)) + data
 
 
 def encode_text(text: str) -> bytes:
-    """Text with its length before it; what is too long of it is cut."""
+    """Encode `text` with a length prefix, truncating it if it is too long."""
     return framed(text[:_TEXT_BYTES].encode(errors="backslashreplace"))
 
 
 def encode_any_message(m: Message) -> bytes:
-    """A message, also of a storage thread."""
+    """Encode a message, which may be to or from a storage thread."""
     if m.snapshot is not None:
         m = _slim(m)
     try:
@@ -280,12 +280,12 @@ def encode_any_message(m: Message) -> bytes:
 
 
 def encode_entries(entries: list[Entry]) -> bytes:
-    """Entries, in the form of a message that carries nothing else."""
+    """Encode entries as an otherwise empty message."""
     return codec.encode_message(Message(MSG_APP, 0, 0, 0, 0, 0, entries))
 
 
 def encode_conf_change(change: AnyConfChange | None) -> bytes:
-    """A membership change, or None, which leaves a joint configuration."""
+    """Encode a membership change, or None, which means leaving a joint configuration."""
     if change is None:
         return b"\0"
     if isinstance(change, ConfChange):
@@ -294,7 +294,7 @@ def encode_conf_change(change: AnyConfChange | None) -> bytes:
 
 
 def encode_progress(one: Progress) -> bytes:
-    """The Progress of a follower."""
+    """Encode a follower's Progress."""
     parts = [number(one.id), number(one.match), number(one.next)]
     parts += [flag(one.is_learner), flag(one.recent_active), flag(one.flow_paused), number(one.state.value)]
     parts += [number(one.sent_commit), number(one.pending_snapshot)]
@@ -306,12 +306,12 @@ def encode_progress(one: Progress) -> bytes:
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
-    """A snapshot, or its stand-in, with its length before it."""
+    """Encode a snapshot with a length prefix. Large data is replaced by its length and checksum."""
     return framed(codec.encode_snapshot(slim_snapshot(snapshot)))
 
 
 def slim_snapshot(snapshot: Snapshot) -> Snapshot:
-    """The same, with a stand-in for the data if that is large."""
+    """Return `snapshot`, with its data replaced by a length and checksum if the data is large."""
     if len(snapshot.data) <= LARGE_BYTES:
         return snapshot
     size_and_checksum = len(snapshot.data).to_bytes(8, "little") + zlib.crc32(snapshot.data).to_bytes(4, "little")
@@ -319,7 +319,7 @@ def slim_snapshot(snapshot: Snapshot) -> Snapshot:
 
 
 def describe_data(data: bytes) -> str:
-    """`12 bytes`, of the snapshot that these are or stand for."""
+    """Format the size of snapshot data, such as `12 bytes`. For a stand-in, give the original size."""
     if len(data) == _STAND_IN_BYTES and data.startswith(_STAND_IN):
         return f"{int.from_bytes(data[len(_STAND_IN) : -4], 'little')} bytes"
     return f"{len(data)} bytes"
@@ -336,7 +336,7 @@ def _slim(m: Message) -> Message:
 
 
 def without_entries(m: Message) -> Message:
-    """The same message, which carries neither entries nor a snapshot nor responses."""
+    """Return a copy of `m` without its entries, snapshot and responses."""
     copy = Message(m.type, m.to, m.from_, m.term, m.log_term, m.index, NO_ENTRIES, m.commit)
     copy.reject, copy.reject_hint, copy.context, copy.vote = m.reject, m.reject_hint, m.context, m.vote
     return copy

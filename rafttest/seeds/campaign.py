@@ -1,11 +1,11 @@
-"""Campaign: runs many seeds of one simulator, here or on other machines, and prints a summary.
+"""Campaign: runs many seeds of one simulator, locally or on other machines, and prints a summary.
 
-    seeds ─> this process, several, or a Dask cluster ─> results as they come ─> a line each in a file, a summary
+    seeds ─> this process, worker processes, or a Dask cluster ─> results ─> one line each in a file, and a summary
 
-A campaign can continue a file of results: it does not run the seeds in the file again, but counts their results.
+A campaign can resume from a results file: it does not rerun the seeds in the file, but counts their results.
 
-A campaign with a time simulates nothing in its own process, so that whatever still runs at the end can be killed. Only
-its first seed always ends: a campaign without any would prove nothing. A seed that hangs is a violation.
+A time-limited campaign runs all seeds in other processes, so that it can kill those still running at the deadline. It
+always lets one seed finish, because a campaign without any result proves nothing. A seed that hangs is a violation.
 """
 
 from __future__ import annotations
@@ -34,28 +34,28 @@ from rafttest.seeds.violation import Violation
 from rafttest.trace.rewrite import replace_file
 
 _MOST_SHRUNK: Final = 3
-"""Failing seeds that are shrunk in one call."""
+"""The maximum number of failing seeds that one campaign shrinks."""
 
 
 class Run(Protocol):
-    """A seed, and the names of what is left out of its run."""
+    """Identifies one run: a seed, and the names of the faults that are disabled."""
 
     @property
     def seed(self) -> int:
-        """The seed."""
+        """The random seed."""
         ...
 
     def arguments(self) -> str:
-        """Return the arguments of the command that repeats it."""
+        """Return the command-line arguments that repeat this run."""
         ...
 
 
 class Result(Protocol):
-    """The result of a run. It may also have `unchecked`: sentences about what the run could not compare."""
+    """The result of a run. It may also have `unchecked`: one sentence for each check that the run had to skip."""
 
     @property
     def options(self) -> object:
-        """The options of the seed."""
+        """The options that the seed generated."""
         ...
 
     @property
@@ -65,7 +65,7 @@ class Result(Protocol):
 
     @property
     def trace_hash(self) -> str:
-        """The hash of all of them."""
+        """A hash of all events in the run."""
         ...
 
     @property
@@ -75,12 +75,12 @@ class Result(Protocol):
 
     @property
     def violation(self) -> Violation | None:
-        """The law that was broken."""
+        """The first invariant violation, or None if the run passed."""
         ...
 
     @property
     def last_events(self) -> tuple[str, ...]:
-        """Lines of the trace."""
+        """The last lines of the run's trace."""
         ...
 
 
@@ -89,7 +89,7 @@ R = TypeVar("R", bound=Run)
 
 @dataclass(frozen=True, slots=True)
 class Known(Generic[R]):
-    """A run that failed in the past."""
+    """A regression case: a run that once failed, the invariant it violated, and a description."""
 
     run: R
     law: str
@@ -103,22 +103,22 @@ class Simulator(Generic[R]):
     command: str
     """The command line that runs it, without arguments."""
     simulate: Callable[[R, bool], Result]
-    """Runs a seed; True: with the whole trace."""
+    """Simulates one run. If the second argument is True, the result keeps the full trace."""
     shrink: Callable[[R, str], R]
-    """Returns the smallest run that breaks the same law."""
+    """Returns the smallest run that violates the same invariant."""
     explain: Callable[[R, Any], str] | None = None
-    """Returns a further line about a shrunk run and its result."""
+    """Returns an extra line of explanation for a shrunk run and its result."""
     coverage_points: Mapping[str, str]
     shown: Sequence[str]
-    """The counts that the last line has."""
+    """The names of the counters to print in the final summary line."""
     corpus: Sequence[Known[R]]
     enough: int
-    """Seeds of a run of --minutes from which on every coverage point must have been seen."""
+    """A `--minutes` campaign that has run at least this many seeds fails if it missed a coverage point."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Kept:
-    """A result as the file has it. `command` and `commit`: what was run, and of which sources."""
+    """One line of the results file. `command` and `commit` identify the simulator and the source version."""
 
     command: str
     commit: str
@@ -138,26 +138,27 @@ class _Kept:
         return _Kept(command, commit, one.seed, one.arguments(), *found)
 
     def line(self) -> str:
-        """Return it as a line of JSON."""
+        """Return this result as one line of JSON."""
         names = [name for name in self.__slots__ if name != "unchecked" or self.unchecked]
         return json.dumps({name: getattr(self, name) for name in names}) + "\n"
 
 
 def _is_cut_short(line: str) -> bool:
-    """Return True for the start of a line of results, which ends with the text of its violation."""
+    """Return True if `line` is a truncated result. A complete result ends with its `violation` field."""
     start = '{"command": '
     return start.startswith(line[: len(start)]) and not re.search(r'"violation": ".*"\s*}\s*$', line)
 
 
 class Results:
-    """The file of results, if there is one."""
+    """The optional file that stores one result per line, so that a campaign can be resumed."""
 
     def __init__(self, path: Path | None, command: str, commit: str) -> None:
-        """Read what is there of `command` and `commit`; a last line that was cut short is left out, and its seed is run
-        again. Raises InputError, and changes nothing, if the file has anything else.
+        """Load the stored results for `command` and `commit`. Drop a truncated last line, so that its seed runs again.
+
+        Raise InputError, without changing the file, if it contains anything other than results.
         """
         self.kept: dict[str, _Kept] = {}
-        """Earlier results, by the arguments of their runs."""
+        """The stored results, keyed by each run's command-line arguments."""
         self._path = path
         if path is None or not path.exists():
             return
@@ -176,18 +177,18 @@ class Results:
             replace_file(path, whole)
 
     def add(self, one: _Kept) -> None:
-        """Write a line."""
+        """Append a result to the file, if there is one."""
         if self._path is not None:
             with self._path.open("a", encoding="utf-8") as file:
                 file.write(one.line())
 
 
 Spread = Callable[[Iterator[R]], Iterator[tuple[R, Result]]]
-"""Runs what it is given, little ahead of what is asked for, and returns each with its result."""
+"""A function that executes runs, only slightly ahead of its consumer, and yields each run with its result."""
 
 
 def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
-    """Add what all simulators have in common to a command line."""
+    """Add the command-line options that all simulators share."""
     parser.add_argument(
         "--seed",
         type=int,
@@ -219,7 +220,7 @@ def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
 
 
 def names(check: Callable[[tuple[str, ...]], object]) -> Callable[[str], tuple[str, ...]]:
-    """Return a function that reads names with commas between them; `check` raises ValueError if one is not known."""
+    """Return a parser for comma-separated names. `check` must raise ValueError for an unknown name."""
 
     def read(text: str) -> tuple[str, ...]:
         found = tuple(typed_list(text.lower()))
@@ -233,7 +234,7 @@ def names(check: Callable[[tuple[str, ...]], object]) -> Callable[[str], tuple[s
 
 
 def positive(text: str) -> int:
-    """Read a number of at least 1."""
+    """Parse a command-line integer that must be at least 1."""
     number = int(text)
     if number < 1:
         raise argparse.ArgumentTypeError("at least 1")
@@ -241,14 +242,14 @@ def positive(text: str) -> int:
 
 
 def number_of_runs(options: argparse.Namespace) -> int | None:
-    """Return how many seeds the command line asks for; None if it gives a time."""
+    """Return the number of seeds that the command line requests, or None if it gives only a time limit."""
     if options.runs is not None or options.minutes is not None:
         return int(options.runs) if options.runs is not None else None
     return 1 if options.seed is not None else 100
 
 
 class Campaign(Generic[R]):
-    """All seeds of one command."""
+    """Runs all seeds that one command line requests, and accumulates their results."""
 
     def __init__(self, simulator: Simulator[R], options: argparse.Namespace) -> None:
         minutes: float | None = options.minutes
@@ -266,17 +267,17 @@ class Campaign(Generic[R]):
         self.bar = ProgressBar(total, sys.stderr)
         self.counts: dict[str, int] = {}
         self.unchecked: Counter[str] = Counter()
-        """In how many seeds each thing was not compared."""
+        """For each skipped check, the number of seeds that skipped it."""
         self.events = 0
         self.seeds = 0
         self.violations = 0
         self.shrunk = 0
         self.hashes: dict[int, str] = {}
         self._unfinished: dict[str, R] = {}
-        """The seeds that were begun and have no result yet, by their arguments."""
+        """The runs that have started but have no result yet, keyed by their command-line arguments."""
 
     def run(self, wanted: Iterable[R]) -> int:
-        """Simulate what is `wanted`; return the exit code."""
+        """Simulate the runs in `wanted`, and return the exit code."""
         try:
             if self.end is not None:
                 self._repeat_corpus()
@@ -288,7 +289,8 @@ class Campaign(Generic[R]):
                 except (RuntimeError, OSError) as error:
                     print(f"error: {error}", file=sys.stderr)
                     return 2
-                # Nobody sees the clocks of Dask's workers. If a seed hangs there, it becomes the oldest one.
+                # Dask workers' virtual clocks are not monitored. A seed that hangs there becomes the oldest unfinished
+                # one, so rerun that seed locally.
                 oldest = list(self._unfinished.values())[:1]
                 self._run_on_processes(simulate, iter(oldest), may_cut_off=lambda: False)
             elif self.jobs == 1 and self.end is None:
@@ -306,7 +308,7 @@ class Campaign(Generic[R]):
         return self._summarise()
 
     def _new(self, runs: Iterable[R]) -> Iterator[R]:
-        """Yield what the file has no result of, until the time is over; count the others."""
+        """Yield the runs that have no stored result, until the deadline. Count the stored results of the others."""
         for place, one in enumerate(runs):
             if place and self._is_over():
                 return
@@ -318,7 +320,7 @@ class Campaign(Generic[R]):
                 self._count(kept)
 
     def _repeat_corpus(self) -> None:
-        """Repeat the runs that ever failed, until the time is over."""
+        """Rerun the regression corpus of previously failing runs, until the deadline."""
         left = list(self.simulator.corpus)
         simulate = partial(_simulate, self.simulator.simulate, False)
         runs = iter([case.run for case in left])
@@ -372,7 +374,7 @@ class Campaign(Generic[R]):
         self._fail_without_result(one, f"hangs: its virtual clock has stood still for {HANG_SECONDS:g} s")
 
     def _fail_without_result(self, one: R, problem: str) -> None:
-        """Count a seed as a violation. It gets no line of results, so it is tried again next time."""
+        """Count a seed as a violation. No result is stored for it, so a resumed campaign runs it again."""
         self._unfinished.pop(one.arguments(), None)
         self.seeds += 1
         self.violations += 1
@@ -389,7 +391,7 @@ class Campaign(Generic[R]):
         for name, number in kept.counts.items():
             self.counts[name] = self.counts.get(name, 0) + number
 
-    # -- what is printed
+    # -- output
 
     def _show(self, one: R, result: Result) -> None:
         violation, simulator = result.violation, self.simulator
@@ -453,7 +455,7 @@ class Campaign(Generic[R]):
         return 1 if self.violations or (missing and owes_points) else 0
 
     def _trace_hash(self) -> str:
-        """Return the hash of the only seed, or of all of them in their order."""
+        """Return the trace hash of a single seed, or the combined hash of all seeds in seed order."""
         if self.runs == 1 and self.hashes:
             return next(iter(self.hashes.values()))
         whole = hashlib.blake2b(digest_size=16)
@@ -479,7 +481,7 @@ def _shrink(
 
 
 def _commit() -> str:
-    """Return the commit of these sources, with a checksum of what has changed since, if git knows it."""
+    """Return the git commit of these sources plus a hash of any uncommitted changes, or "unknown"."""
 
     def ask(*words: str) -> bytes:
         return subprocess.run(["git", *words], cwd=Path(__file__).parent, capture_output=True, check=True).stdout

@@ -1,7 +1,7 @@
-"""Seeds on a Dask cluster. Each seed is a task. If a worker dies, its seeds are run again on other workers.
+"""Runs seeds on a Dask cluster, one task per seed. If a worker dies, its seeds are rerun on other workers.
 
-Dask gives a task up when several workers have died with it, which may be the fault of another task of theirs. So such a
-seed is run once more at the end, alone; if it is given up again, it is reported.
+Dask abandons a task after several workers have died while running it, although another task may have killed them. So
+such a seed is rerun alone at the end, and is reported only if Dask abandons it again.
 
 This needs the package `distributed` (the extra `dask`) here and on the workers. The workers also need this package.
 """
@@ -21,11 +21,11 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 _AHEAD: Final = 4
-"""Seeds that are begun for each thread of the workers: enough that none waits for the next."""
+"""The number of seeds submitted per worker thread: enough that no thread waits for its next seed."""
 
 _LOOK_SECONDS: Final = 0.1
 _QUIET_LOOKS: Final = 100
-"""After so many looks without a result, the cluster is asked whether it has a worker."""
+"""After this many polls without a result, check whether the cluster has any workers."""
 
 
 def spread_on_cluster(
@@ -35,11 +35,12 @@ def spread_on_cluster(
     give_up: Callable[[R], None],
     is_over: Callable[[], bool] = lambda: False,
 ) -> Generator[T, None, None]:
-    """Run `wanted` on the cluster whose scheduler is at `address`; yield results as they come. Call `give_up` for
-    each that kills its workers. Once `is_over()`, the seeds that have not ended are cancelled and have no result. Dask
-    cannot interrupt a task, so a worker finishes the one that it runs; nobody waits for that.
+    """Run `wanted` on the Dask cluster whose scheduler is at `address`, and yield results as they arrive.
 
-    Raises RuntimeError, with the way out, if the package is missing; OSError if nobody answers there.
+    `give_up` is called for each seed that kills its workers. Once `is_over()`, unfinished seeds are cancelled and have
+    no result. Dask cannot interrupt a task, so a worker finishes its current one, but this function does not wait.
+
+    Raises RuntimeError, with installation advice, if `distributed` is missing; OSError if the scheduler is unreachable.
     """
     try:
         distributed: Any = importlib.import_module("distributed")
@@ -59,7 +60,7 @@ def spread_on_cluster(
                 future.add_done_callback(ended.put)
 
         def finish(when_killed: Callable[[R], None]) -> Iterator[T]:
-            """Yield the results of all that run, and begin one of `wanted` for each."""
+            """Yield the results of the running seeds. Whenever one finishes, start the next seed in `wanted`."""
             while runs and (next_one := _next_ended(client, ended, is_over)) is not None:
                 one, future = runs.pop(next_one.key)
                 try:
@@ -68,7 +69,7 @@ def spread_on_cluster(
                     when_killed(one)
                 else:
                     yield result
-                future.release()  # or it would be run again when its worker dies
+                future.release()  # Otherwise Dask would rerun the task if its worker died.
                 begin(islice(wanted, 1))
 
         begin(islice(wanted, _AHEAD * max(1, sum(client.nthreads().values()))))
@@ -79,7 +80,7 @@ def spread_on_cluster(
 
 
 def _next_ended(client: Any, ended: Queue[Any], is_over: Callable[[], bool]) -> Any:
-    """Return the next future that has ended; None if the time is over and there is none."""
+    """Wait for the next finished future. Return None if the deadline has passed and none has finished."""
     looks, has_told = 0, False
     while not (is_over() and ended.empty()):
         try:

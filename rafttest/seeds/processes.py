@@ -1,6 +1,6 @@
-"""Seeds in other processes of this machine. Each process has one seed at a time, so none waits in a queue.
+"""Runs seeds in local worker processes. Each worker gets one seed at a time, so no seed waits in a queue.
 
-`ProcessPoolExecutor` does not serve here: it can end neither a call that runs nor the ones that it has queued next.
+`ProcessPoolExecutor` is unsuitable: it can cancel neither a running call nor the calls that it has queued next.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 HANG_SECONDS: Final = 20.0
-"""When the time is over, a seed hangs if its virtual clock has stood still for so long."""
+"""After the deadline, a seed counts as hung if its virtual clock has not advanced for this long."""
 
 _AHEAD: Final = 64
-"""Results that may wait for an earlier one: no process waits for a slow seed."""
+"""How many results may be buffered behind an unfinished seed, so that a slow seed does not idle the workers."""
 _LOOK_SECONDS: Final = 0.1
 _LONGEST_GAP_SECONDS: Final = 1.0
-"""A longer gap between two looks means that the search was suspended, as by Ctrl-Z."""
+"""A longer gap between two polls means that the campaign was suspended, for example by Ctrl-Z."""
 
 
 class WorkerDiedError(Exception):
-    """A process has ended without the result of its seed."""
+    """A worker process exited without returning the result of its seed."""
 
 
 def spread_on_processes(
@@ -46,14 +46,14 @@ def spread_on_processes(
     on_hang: Callable[[R], None] = lambda _: None,
     may_cut_off: Callable[[], bool] = lambda: True,
 ) -> Generator[T, None, None]:
-    """Run `wanted` in at most `jobs` processes; yield the results in the order of the seeds.
+    """Run `wanted` in at most `jobs` processes, and yield the results in the order of the seeds.
 
-    Once `is_over()` and `may_cut_off()`, no seed begins. One that still runs is killed as soon as its virtual clock
-    moves, and has no result. One whose clock has stood still for HANG_SECONDS is killed and given to `on_hang`, but
-    only once `is_over()`: until then it may still end.
+    Once `is_over()` and `may_cut_off()` are both true, no new seed starts. A running seed is then killed as soon as its
+    virtual clock advances, and has no result. A seed whose clock has stood still for HANG_SECONDS is killed and passed
+    to `on_hang`, but only once `is_over()`, because until then it may still finish.
 
-    All that have ended are yielded, also before an error is raised: that of `simulate`, or WorkerDiedError. No process
-    is left when the generator ends or is closed.
+    All finished results are yielded before an error from `simulate`, or WorkerDiedError, is raised. No process is left
+    running when the generator ends or is closed.
     """
     idle: list[_Worker] = []
     running: dict[int, tuple[R, _Worker]] = {}
@@ -104,11 +104,11 @@ def spread_on_processes(
 
 
 class _Worker:
-    """A process that runs one seed at a time, as its parent sees it."""
+    """The parent's handle on a worker process that runs one seed at a time."""
 
     def __init__(self, simulate: Callable[[R], T]) -> None:
         self.still_seconds = 0.0
-        """For how long `check_clock` has seen the virtual clock stand still while the process could have run."""
+        """Seconds for which the worker's virtual clock has not advanced, excluding time spent waiting for a CPU."""
         self._last_check: tuple[int, float, float] | None = None
         self._pulse = multiprocessing.RawValue(c_uint64)
         self.connection, there = multiprocessing.Pipe()
@@ -120,7 +120,7 @@ class _Worker:
         """Hand the process its next seed."""
         self.still_seconds = 0.0
         self._last_check = None
-        with suppress(OSError):  # it has died, which `receive` reports
+        with suppress(OSError):  # If the worker has died, `receive` reports it.
             self.connection.send(seed)
 
     def receive(self) -> Any:
@@ -146,31 +146,31 @@ class _Worker:
         return False
 
     def _queued_seconds(self) -> float:
-        """Return how long the process has waited for a processor in all. Only Linux tells."""
+        """Return the total seconds that the process has waited for a CPU. Only Linux reports this; elsewhere, 0."""
         try:
             return int(Path(f"/proc/{self._process.pid}/schedstat").read_text().split()[1]) / 1e9
         except OSError:
             return 0.0
 
     def close(self) -> None:
-        """Kill the process. May be repeated."""
+        """Kill the process. It is safe to call this more than once."""
         self._process.kill()
         self._process.join()
         self.connection.close()
 
 
 def _work(simulate: Callable[[R], T], connection: Connection, parents_end: Connection, counter: c_uint64) -> None:
-    """Answer each seed with its result or its error, until this process is killed or its parent is gone."""
-    parents_end.close()  # or this copy would keep the connection open when the parent dies
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
+    """Run each seed received and send back its result or error, until this process is killed or its parent exits."""
+    parents_end.close()  # Otherwise this copy would keep the pipe open after the parent dies.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
     pulse.counter = counter
-    gc.freeze()  # whoever looks for the garbage of a seed need not look at the modules
+    gc.freeze()  # Keep the imported modules out of the garbage collections that seeds run.
     with suppress(EOFError, ConnectionError):
         while True:
             one = connection.recv()
             try:
                 result = simulate(one)
-                sys.stdout.flush()  # what a user's machine has printed would be lost with the kill
+                sys.stdout.flush()  # Buffered output of user code would be lost when the worker is killed.
                 connection.send((result, None))
             except Exception as error:
                 error.add_note(f"In the worker:\n{traceback.format_exc()}")

@@ -1,6 +1,6 @@
-"""The pulse: a counter that grows whenever virtual time passes in this process.
+"""A counter that increases whenever virtual time advances in this process.
 
-A worker of a search shares it with its parent, which can then tell a seed that is slow from one that hangs.
+A worker process shares the counter with its parent, which can then tell a slow seed from a hung one.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from ctypes import c_uint64
 
 counter = c_uint64()
-"""A worker replaces it by one in shared memory."""
+"""The number of times that virtual time has advanced. A worker replaces this with a counter in shared memory."""
 
 
 def beat() -> None:

@@ -1,7 +1,7 @@
 """Reducer: finds a smaller run that fails in the same way. It works for every simulator.
 
-A schedule cannot be edited, because each change would change everything after it. But kinds of faults and the end of
-the run can be left out.
+A schedule cannot be edited, because each change would change everything after it. But kinds of fault can be disabled,
+and the faults can end earlier.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from rafttest.seeds.violation import Violation
 
 
 class Reducible(Protocol):
-    """A seed, and the names of what is left out of its run."""
+    """A run that can be shrunk: a seed, and the names of the faults that are disabled."""
 
     def leave_out(self, names: Sequence[str]) -> Self:
-        """Return the run without these as well."""
+        """Return a copy of this run with the faults in `names` also disabled."""
         ...
 
     def end_at(self, tick: int) -> Self:
-        """Return the run with faults that end at this tick at the latest."""
+        """Return a copy of this run whose faults end no later than `tick`."""
         ...
 
 
@@ -40,8 +40,9 @@ LEAST_TICKS: Final = 5
 
 
 class Reducer(Generic[R]):
-    """Search for a run that breaks `law`. `law_of` returns the law that a run breaks, or "". At most `most_runs` are
-    tried.
+    """Searches for a smaller run that violates the invariant `law`, trying at most `most_runs` runs.
+
+    `law_of` returns the name of the invariant that a run violates, or "".
     """
 
     def __init__(self, law: str, law_of: Callable[[R], str], most_runs: int) -> None:
@@ -50,14 +51,14 @@ class Reducer(Generic[R]):
         self._left = most_runs
 
     def try_(self, run: R) -> R | None:
-        """Return `run` if it breaks the law; None if it does not, or if enough were tried."""
+        """Return `run` if it violates the invariant. Return None if it does not, or if no attempts are left."""
         if self._left == 0:
             return None
         self._left -= 1
         return run if self._law_of(run) == self._law else None
 
     def drop(self, run: R, names: Sequence[str]) -> R:
-        """Leave out as many of `names` as can be: halves first, single ones at last."""
+        """Disable as many of `names` as the failure allows, trying halves first and single names last."""
         size = max(1, len(names) // 2)
         while names:
             kept: list[str] = []
@@ -75,7 +76,9 @@ class Reducer(Generic[R]):
         return run
 
     def shorten(self, run: R, low: int, high: int) -> R:
-        """End faults as early as can be, from tick `low` to `high`."""
+        """Binary-search from `low` to `high` for the earliest tick at which the faults can end with the same
+        failure.
+        """
         while low < high:
             middle = (low + high) // 2
             shorter = self.try_(run.end_at(middle))
@@ -89,7 +92,7 @@ class Reducer(Generic[R]):
 def shrink_faults(
     run: R, invariant: str, simulate: Callable[[R], Outcome], *, faults: Sequence[str], ticks: int, most_runs: int
 ) -> R:
-    """Return the smallest run that still violates `invariant`, as far as `most_runs` attempts show.
+    """Return the smallest run that still violates `invariant`, within `most_runs` attempts.
 
     It leaves out kinds of `faults` first, and then ends the faults before tick `ticks`.
     """

@@ -1,4 +1,4 @@
-"""Seed: what repeats a run of hosts, as on a command line."""
+"""Seed: the command-line parameters that reproduce one simulated run of hosts."""
 
 from __future__ import annotations
 
@@ -9,33 +9,33 @@ from typing import Self
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """A seed, and what is left out of its run. It is `Reducible`."""
+    """A seed, the faults that are disabled, and when the faults end. It implements `Reducible`."""
 
     seed: int
     without: tuple[str, ...] = ()
-    """Names of faults."""
+    """The names of the disabled faults."""
     until: int | None = None
-    """Last tick at which faults end; None: as drawn."""
+    """The tick by which the faults must end, or None to use the duration that the seed chooses."""
 
     def arguments(self) -> str:
-        """Return the arguments of the command that repeats the run."""
+        """Return the command-line arguments that repeat this run."""
         without = f" --without {','.join(self.without)}" if self.without else ""
         return f"--seed {self.seed}{without}{'' if self.until is None else f' --until {self.until}'}"
 
     def leave_out(self, names: Sequence[str]) -> Self:
-        """Return the run without these as well."""
+        """Return a copy of this run with the faults in `names` also disabled."""
         return replace(self, without=(*self.without, *names))
 
     def end_at(self, tick: int) -> Self:
-        """Return the run with faults that end at this tick at the latest."""
+        """Return a copy of this run whose faults end no later than `tick`."""
         return replace(self, until=tick)
 
     def faults(self, drawn: Sequence[str], known: Collection[str]) -> tuple[str, ...]:
-        """Return the `drawn` faults that are not left out. Raises ValueError if an unknown one is."""
+        """Return the faults in `drawn` that are not disabled. Raise ValueError if `without` has an unknown name."""
         if unknown := sorted(set(self.without) - set(known)):
             raise ValueError(f"expected some of {', '.join(known)}; got {', '.join(unknown)}")
         return tuple(name for name in drawn if name not in self.without)
 
     def seconds(self, drawn: float, tick_seconds: float) -> float:
-        """Return when the faults end."""
+        """Return the time in seconds at which the faults end: `drawn`, capped by `until`."""
         return drawn if self.until is None else min(drawn, self.until * tick_seconds)

@@ -30,6 +30,6 @@ class Violation(Exception):  # noqa: N818
 
 
 def demand(holds: bool, law: str, detail: str) -> None:
-    """Raise Violation unless `holds`. For rare checks: the text is made either way."""
+    """Raise Violation unless `holds`. Use this only for infrequent checks, since `detail` is always built."""
     if not holds:
         raise Violation(law, detail)
