@@ -1,4 +1,4 @@
-"""The side that asks: it keeps two processes (`rafttest.determinism.worker`), sends them requests, and compares."""
+"""The parent side of the determinism check: sends requests to two worker processes and compares their results."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from rafttest.determinism import worker
 from rafttest.determinism.worker import Job, Source, Step
 
 _SETTINGS: Final = (("1", "WEST+11", 0), ("2", "EAST-13", 400 * 86400 + 18433))
-"""The hash seed, the time zone and the seconds by which the clocks are ahead."""
+"""For each worker process: its hash seed, its time zone, and its clock offset in seconds."""
 WORKER: Final = "RAFTTEST_REPLAYS"
-"""The variable that is set in these processes."""
+"""Name of the environment variable that marks a worker process."""
 
 
 class DeterminismError(AssertionError):
@@ -30,11 +30,11 @@ class DeterminismError(AssertionError):
 
 
 class NotImportableError(TypeError):
-    """Another process cannot make the state machine, or cannot apply a single request to it."""
+    """A worker process cannot create the state machine, or every request fails there."""
 
 
 class _Workers:
-    """The two processes, and the version of the module that they have loaded."""
+    """The two worker processes. They are restarted when the user's module changes."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -42,7 +42,7 @@ class _Workers:
         self._key: object = None
 
     def ask(self, jobs: Sequence[Job]) -> list[Any]:
-        """Give each process its job; return their answers."""
+        """Send one job to each worker process, and return their results."""
         source = jobs[0].source
         key = (os.getpid(), source, os.path.getmtime(source.file))
         try:
@@ -61,14 +61,14 @@ class _Workers:
             raise
 
     def close(self) -> None:
-        """End the processes."""
+        """Kill the worker processes."""
         processes, self._processes, self._key = self._processes, [], None
         for process in processes:
             with suppress(OSError), process:
                 process.kill()
 
     def disown(self) -> None:
-        """In a forked child: leave the processes to the parent."""
+        """In a forked child, forget the worker processes without killing them: they belong to the parent."""
         for process in self._processes:
             process.returncode = 0
         self.lock = threading.Lock()
@@ -111,7 +111,7 @@ def check_replay(
         check_replay(Account, Account, requests, snapshots=True)
         ```
     """
-    if WORKER in os.environ:  # the user's module runs its test when it is imported
+    if WORKER in os.environ:  # Do not recurse when the user's module runs its test on import in a worker.
         return
     if not requests:
         warnings.warn("check_replay was given no requests, so it has compared nothing", stacklevel=2)
@@ -133,7 +133,8 @@ def check_replay(
         if difference := _difference(one, other):
             cause = "The state machine depends on a clock, on random numbers or on the order of a set"
             if snapshots:
-                check_replay(make_machine, cls, requests[:number], describe=describe)  # raises if that is the cause
+                # Rerun without snapshots, which raises if the failure does not depend on them.
+                check_replay(make_machine, cls, requests[:number], describe=describe)
                 cause = (
                     "The state machine depends on something that a snapshot does not keep: `capture` must copy the "
                     "whole state before it returns, and `install` must restore all of it"

@@ -1,4 +1,4 @@
-"""The process that replays: it reads jobs from its input, and writes what each request has led to."""
+"""The worker process of the determinism check: reads jobs from stdin and writes each request's result to stdout."""
 
 from __future__ import annotations
 
@@ -26,17 +26,19 @@ from typing import Any, Final, NamedTuple
 from pyraft.host import HasDigest, Request
 
 _MOST_LOOKS: Final = 500
-"""The state is compared so many times at most; the replies always are."""
+"""Maximum number of state comparisons per job. Replies are compared after every request."""
 _MOST_PASSING: Final = 3
-"""The most requests between a capture and its encoding. The number varies: if each request counted exactly twice, a
-state such as a balance would only be scaled, and give the same replies.
+"""Maximum number of requests applied between a capture and its encoding. The number varies on purpose: if a faulty
+capture counted every request exactly twice, a state such as a balance would only be scaled, and give the same replies.
 """
 _PASSING_SECONDS: Final = 0.02
-"""How long the encoding waits for those requests. They may in turn wait for it, if `capture` has taken a lock."""
+"""How long encoding waits for the requests that follow a capture. They may be blocked on it, if `capture` took a
+lock.
+"""
 
 
 class Source(NamedTuple):
-    """Where the user's class is."""
+    """The information that a worker needs to import the user's class."""
 
     module: str
     file: str
@@ -45,7 +47,7 @@ class Source(NamedTuple):
 
 
 class Job(NamedTuple):
-    """`maker`: the pickled function that returns a state machine; `requests`: index, term and data of each."""
+    """One replay. `maker` is the pickled state machine factory, and `requests` holds (index, term, data) tuples."""
 
     source: Source
     maker: bytes
@@ -54,7 +56,7 @@ class Job(NamedTuple):
 
 
 class Step(NamedTuple):
-    """What a request has led to."""
+    """The outcome of applying one request."""
 
     reply: bytes = b""
     digest: bytes = b""
@@ -62,10 +64,10 @@ class Step(NamedTuple):
 
 
 def main(ahead: int) -> None:
-    """Answer each job with its steps, or with the reason why there is no state machine."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
+    """Answer each job with a list of `Step`s, or with an error text if the state machine cannot be created."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent process handles Ctrl-C.
     jobs, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
-    for number in (0, 1):  # the user's code may print
+    for number in (0, 1):  # Keep anything that the user's code prints out of the pipes.
         os.dup2(os.open(os.devnull, os.O_RDWR), number)
     logging.disable()
     if ahead:
@@ -119,7 +121,7 @@ def _snapshot(machine: Any, later: list[tuple[int, int, bytes]]) -> bytes:
 
 
 def _load(source: Source) -> None:
-    """Import the user's module, also if it is a script, or a test that pytest has loaded by its path."""
+    """Import the user's module, even if it is a script or a test file that pytest loaded by path."""
     sys.path[:] = source.path
     os.chdir(source.directory)
     if getattr(sys.modules.get(source.module), "__file__", None) == source.file:
@@ -136,14 +138,14 @@ def _load(source: Source) -> None:
     assert spec is not None
     assert spec.loader is not None
     name = source.module
-    while name := name.rpartition(".")[0]:  # pickle imports the first of them
+    while name := name.rpartition(".")[0]:  # Stub the parent packages, because pickle imports the top-level one.
         sys.modules.setdefault(name, ModuleType(name))
     sys.modules[source.module] = module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
 
 
 def _load_script(file: str) -> None:
-    """Run a script up to its last definition: what follows would start the test again."""
+    """Run a script only up to its last definition, because the code after it would start the test again."""
     tree = ast.parse(Path(file).read_bytes(), file)
     while tree.body and not _defines(tree.body[-1]):
         tree.body.pop()
@@ -160,13 +162,13 @@ def _defines(statement: ast.stmt) -> bool:
 
 
 def _set_clocks(ahead: int) -> None:
-    """Put the clocks of `time` and `datetime` ahead."""
+    """Shift the clocks of `time` and `datetime` forward by `ahead` seconds."""
     for name in ("time", "monotonic", "perf_counter"):
         for suffix, unit in (("", 1), ("_ns", 10**9)):
             setattr(time, name + suffix, partial(_ahead, getattr(time, name + suffix), ahead * unit))
     for name in ("localtime", "gmtime", "ctime"):
         setattr(time, name, partial(_by_default_now, getattr(time, name)))
-    # A subclass in its place would not be the type that libraries encode, so the class itself is changed.
+    # Patch `datetime` in place, because libraries would not encode a substituted subclass as a datetime.
     methods = gc.get_referents(vars(datetime.datetime))[0]
     methods["now"] = classmethod(lambda cls, tz=None: cls.fromtimestamp(time.time(), tz))
     methods["utcnow"] = classmethod(lambda cls: cls.now(datetime.UTC).replace(tzinfo=None))

@@ -1,11 +1,11 @@
-"""Traces against the reference itself: runs them through a small Go program that drives go.etcd.io/raft/v3.
+"""Runs traces through etcd/raft (go.etcd.io/raft/v3), using a small Go driver program.
 
-The program lies beside this file, in the folder `reference`; it needs Go, and the first time a network to fetch the
-modules its go.sum names. Go is a tool of this project's developers: where it is missing, and where this package was
-installed without the program, a comparison is skipped and says so.
+The program's source is in this directory. Building it needs Go and, the first time, a network to fetch the modules in
+go.sum. Only this project's developers need Go: if Go or the source is missing, the comparison is skipped with a
+message.
 
-Law: nothing of the trace format or of the rules of comparison is here; the program knows them by itself, so that the
-two sides check each other.
+This module must know neither the trace format nor the comparison rules. The Go program implements them independently,
+so that the two sides check each other.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SOURCES: Final = Path(__file__).parent
 
 
 class NoReferenceError(Exception):
-    """The program cannot be built; the text says why. `exit_code`: 0 where that is nobody's fault."""
+    """The Go program is unavailable or has failed. `exit_code` is 0 if the comparison is merely skipped."""
 
     def __init__(self, text: str, exit_code: int) -> None:
         super().__init__(text)
@@ -33,7 +33,7 @@ class NoReferenceError(Exception):
 
 
 def build_reference(folder: str, *tags: str) -> str:
-    """Build the program in `folder`, with build tags of Go; return its path. Raises NoReferenceError."""
+    """Build the Go program in `folder` with the given build tags, and return its path. Raises NoReferenceError."""
     go = shutil.which("go")
     if go is None:
         raise NoReferenceError("skipped: comparing with the reference needs Go, and there is no `go` on the path", 0)
@@ -41,7 +41,7 @@ def build_reference(folder: str, *tags: str) -> str:
         raise NoReferenceError(
             "skipped: comparing with the reference needs its Go program, which only a source checkout has", 0
         )
-    program = str(Path(folder) / "reference.exe")  # the suffix matters on Windows and harms nowhere
+    program = str(Path(folder) / "reference.exe")  # Windows needs the suffix; it is harmless elsewhere.
     options = ["-tags", ",".join(tags)] if tags else []
     if subprocess.run([go, "build", "-C", str(SOURCES), *options, "-o", program, "."], check=False).returncode != 0:
         raise NoReferenceError("the Go program that runs the reference does not build", 2)
@@ -49,14 +49,14 @@ def build_reference(folder: str, *tags: str) -> str:
 
 
 def compare(paths: Sequence[str], *, rewrite: bool = False) -> int:
-    """Run trace files, or all in a folder, through the reference and print each output that differs from the recorded.
+    """Run trace files, or folders of them, through etcd/raft, and print each output that differs from the recorded one.
 
-    With `rewrite` the reference's outputs are recorded in the files instead. A trace then ends before a command that
-    makes the reference panic, or that compacts what is not applied: nothing after it would be worth recording. The
-    rest stays in the file as comments.
+    With `rewrite`, write etcd/raft's outputs into the files instead. A trace then ends before any command that makes
+    etcd/raft panic or that compacts unapplied entries, because later output would be meaningless. The remaining
+    commands are kept as comments.
 
-    Returns 0 if nothing differs or nothing could be asked, 1 if something differs or the reference panics, 2 if a file
-    or the program itself is at fault.
+    Return 0 if nothing differs or the comparison was skipped, 1 if something differs or etcd/raft panics, and 2 for an
+    error in a file or in the Go program.
     """
     with tempfile.TemporaryDirectory() as folder:
         try:

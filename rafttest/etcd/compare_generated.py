@@ -1,8 +1,8 @@
-"""Generated scripts against the reference: it answers them, and this library must give the same outputs.
+"""Runs random scripts through etcd/raft, and checks that pyraft produces the same outputs.
 
-docs/differences.md has two differences that no knob switches off and that a script can reach. Each is recognised by its
-cause, in the node where it arises, and not by the look of the output. From that command on a script may differ. Any
-other difference fails.
+Scripts can trigger two documented differences (docs/differences.md) that no option turns off. Each is detected by its
+cause, in the node where it arises, rather than by its output. A script may differ from that command on. Any other
+difference is a failure.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from rafttest.trace.replay import Outcome, replay
 
 IMPOSSIBLE_CHANGE: Final = "an impossible membership change"
 SMALLER_ENTRY: Final = "the empty entry in place of a refused membership change"
-"""The recognised differences, in the words of docs/differences.md."""
+"""The known differences from etcd/raft, as docs/differences.md names them."""
 
 _SAVED_BYTES: Final = 2
-"""What that empty entry costs less than in the reference."""
+"""How many bytes smaller than in etcd/raft the empty entry is that replaces a refused membership change."""
 
 _BATCH: Final = 100
-"""Scripts between two lines of progress."""
+"""Number of scripts between progress lines."""
 
 
 class _WatchedCluster(InteractionCluster):
-    """A cluster that notes the first cause of a known difference in `cause`."""
+    """A cluster that records in `cause` the first event that triggers a known difference from etcd/raft."""
 
     def __init__(self, output: Output) -> None:
         super().__init__(output)
@@ -54,7 +54,7 @@ class _WatchedCluster(InteractionCluster):
         return ready
 
     def _reaches_limit_only_in_reference(self, node: InteractionNode) -> bool:
-        """True if the entries that are out for applying fit the limit here, and fill it with the reference's sizes."""
+        """Return True if the entries being applied fit the size limit in pyraft, but would reach it in etcd/raft."""
         log = node.raw.export_state().log
         size = sum(size for _, size in log.handed_out)
         saved = _SAVED_BYTES * sum(log.applied < index <= log.applying for index in self._emptied)
@@ -62,8 +62,9 @@ class _WatchedCluster(InteractionCluster):
 
 
 def first_difference(trace: Trace) -> tuple[Outcome, str] | None:
-    """Return the first command of `trace` whose output differs here, and the known difference that explains it (empty
-    if none does); None if all match. Raises MalformedTraceError.
+    """Return the first command of `trace` whose output differs in pyraft, or None if all match.
+
+    The command comes with the known difference that explains it, or "" if none does. Raises MalformedTraceError.
     """
     environment = InteractionEnv()
     cluster = environment.cluster = _WatchedCluster(environment.output)
@@ -74,9 +75,9 @@ def first_difference(trace: Trace) -> tuple[Outcome, str] | None:
 
 
 def compare_generated(seeds: range) -> int:
-    """Compare the scripts of `seeds`, and print each difference that is not recognised.
+    """Compare the scripts generated from `seeds`, and print each unexplained difference.
 
-    Returns 0 if there is none or nothing could be asked, 1 if there is one, 2 if the Go program is at fault.
+    Return 0 if there is none or the comparison was skipped, 1 if there is one, and 2 if the Go program fails.
     """
     ends: Counter[str] = Counter()
     commands = 0
@@ -99,7 +100,7 @@ def compare_generated(seeds: range) -> int:
 
 
 def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
-    """Return the scripts with the reference's outputs; one ends early where that panics. Raises NoReferenceError."""
+    """Return each seed's script with etcd/raft's outputs, cut short where etcd/raft panics. Raises NoReferenceError."""
     paths = {seed: folder / f"seed_{seed}.txt" for seed in seeds}
     for seed, path in paths.items():
         path.write_text(random_script(seed), encoding="utf-8")
@@ -113,7 +114,7 @@ def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
 
 
 def _judge(seed: int, trace: Trace) -> str:
-    """Return "same", or the known difference; or print the difference and return an empty text."""
+    """Replay a trace and return "same" or the name of a known difference. Print any other difference and return ""."""
     try:
         found = first_difference(trace)
     except MalformedTraceError as error:

@@ -1,8 +1,7 @@
-"""State traces against the reference's: every event that the nodes of a script give, here and there.
+"""Compares the state-trace events that pyraft and etcd/raft emit for the same script.
 
-The Go program of `compare`, built with the tag that gives the reference its state tracer, runs the same files
-and prints the events; each command's events are compared as JSON texts, so that the order of keys counts. What commands
-print does not matter here.
+The Go program of `compare`, built with etcd/raft's state tracer, runs the same files and prints the events. Each
+command's events are compared as JSON text, so key order matters. The commands' own output is ignored.
 
 Source: etcd state_trace.go, built with the tag with_tla.
 """
@@ -28,12 +27,15 @@ from rafttest.trace.paths import UsageError, trace_files
 from rafttest.trace.replay import Outcome, replay
 
 _SHOWN: Final = 40
-"""Differing events that are shown of one file."""
+"""Maximum number of differing events printed per file."""
 
 
 @dataclass(slots=True)
 class _Reported:
-    """The events of the reference in one file: JSON texts by the line of the command, and why it ended early, if so."""
+    """The events that etcd/raft emitted for one file, as JSON texts keyed by the command's line number.
+
+    If the run ended early, `end` is the line and `failure` is the reason.
+    """
 
     path: str
     events: dict[int, list[str]] = field(default_factory=dict)
@@ -42,7 +44,7 @@ class _Reported:
 
 
 class _Listener:
-    """Keeps the events since it was last asked."""
+    """A trace logger that buffers events as JSON until `take` is called."""
 
     def __init__(self) -> None:
         self._heard: list[str] = []
@@ -57,11 +59,12 @@ class _Listener:
 
 
 def compare_state_traces(paths: Sequence[str]) -> int:
-    """Run trace files, or all in a folder, here and through the reference; print every event that differs, with the
-    file, the line of the command and the number of the event in the file. Traces that drive no cluster are left out.
+    """Run trace files, or folders of them, through pyraft and etcd/raft, and print every event that differs.
 
-    Returns 0 if nothing differs or nothing could be asked; 1 if something differs, or a file misuses the reference or
-    makes it panic, which ends it early; 2 if a file or the Go program is at fault.
+    Each is printed with its file, command line number and event number. Traces without a cluster are skipped.
+
+    Return 0 if nothing differs or the comparison was skipped. Return 1 if something differs, or a file ends early
+    because it misuses etcd/raft or makes it panic. Return 2 for an error in a file or in the Go program.
     """
     try:
         progress = ProgressBar(sum(len(list(trace_files(path))) for path in paths), sys.stderr)
@@ -95,7 +98,7 @@ def _pipe(process: subprocess.Popen[str]) -> IO[str]:
 
 
 def _read_events(lines: Iterable[str]) -> Iterator[_Reported]:
-    """Read what the Go program writes; see stateTrace there."""
+    """Parse the Go program's output (written by its stateTrace) into one `_Reported` per file."""
     reported: _Reported | None = None
     for line in lines:
         found = json.loads(line)
@@ -114,7 +117,7 @@ def _read_events(lines: Iterable[str]) -> Iterator[_Reported]:
 
 
 class _Comparison:
-    """Counts, and prints what differs."""
+    """Compares the files one by one, printing the differences and keeping totals."""
 
     def __init__(self) -> None:
         self.files = 0
@@ -123,7 +126,7 @@ class _Comparison:
         self.cut = 0
 
     def compare(self, reported: _Reported) -> None:
-        """Run one file here as far as the reference got, and compare."""
+        """Run one file in pyraft up to the line that etcd/raft reached, and compare the events."""
         self.files += 1
         if reported.end is not None:
             self.cut += 1
@@ -141,7 +144,7 @@ class _Comparison:
         self.differing += shown.differing
 
     def summary(self) -> str:
-        """One line for all files."""
+        """Return a one-line summary of all files."""
         cut = f", {self.cut} ended early" if self.cut else ""
         return f"{self.events} events in {self.files} files: {self.differing} differ from the reference{cut}"
 
@@ -155,7 +158,7 @@ def _run(reported: _Reported) -> Iterator[tuple[Outcome, list[str]]]:
 
 
 class _Shown:
-    """Prints the differences of one file, up to a limit, and counts all."""
+    """Counts all differences in one file, and prints them up to a limit."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -164,7 +167,7 @@ class _Shown:
         self._here = 0
 
     def command(self, outcome: Outcome, there: list[str], here: list[str]) -> None:
-        """Compare one command's events. A pair that differs counts once."""
+        """Compare one command's events in etcd/raft (`there`) and pyraft (`here`). A differing pair counts once."""
         if outcome.crashed:
             self.fault(_place(self.path, outcome.directive) + ": fails here: " + outcome.actual)
         if there != here:
@@ -180,12 +183,12 @@ class _Shown:
         self._here += len(here)
 
     def fault(self, text: str) -> None:
-        """Print a difference that is no event's, and count it."""
+        """Print and count a failure that does not belong to an event, such as a crash."""
         self._say(text)
         self.differing += 1
 
     def rest(self) -> None:
-        """Say how much more there is than was shown."""
+        """Print the total number of differences if the print limit was reached."""
         if self.differing >= _SHOWN:
             print(f"{self.path}: {self.differing} in all")
 

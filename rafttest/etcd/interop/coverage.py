@@ -1,4 +1,4 @@
-"""Coverage: the events that the groups of one release must have had before silence means anything."""
+"""The events that the runs against one etcd/raft release must cover for a pass to be meaningful."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from raftpb.enums import (
 )
 
 ENOUGH: Final = 50
-"""Number of groups of a release after which all of it must have been reached."""
+"""Number of runs against one release after which every coverage point must have been reached."""
 
 _BETWEEN: Final[tuple[MessageType, ...]] = (
     MSG_PROP,
@@ -42,7 +42,7 @@ _BETWEEN: Final[tuple[MessageType, ...]] = (
     MSG_PRE_VOTE,
     MSG_PRE_VOTE_RESP,
 )
-"""Messages that each library must have got from the other."""
+"""Message types that each library must have received from the other."""
 _OF_EACH: Final = (
     "elections won by {}",
     "snapshots installed by {}",
@@ -70,12 +70,12 @@ _OF_ALL: Final = (
 
 
 def crossing(type: MessageType, library: str) -> str:
-    """Name the messages of `type` that nodes of `library` got from the other one."""
+    """Return the name of the counter for messages of `type` that `library` received from the other library."""
     return f"{type} to {library} from the other"
 
 
 def unseen(counts: Mapping[str, int], libraries: tuple[str, str]) -> list[str]:
-    """Name what groups of both `libraries` have not been through, by what they have counted."""
+    """Return the required coverage points for the two `libraries` that `counts` does not include."""
     owed = [*_OF_ALL]
     for library in libraries:
         owed += [name.format(library) for name in _OF_EACH]

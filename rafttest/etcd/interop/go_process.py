@@ -1,6 +1,4 @@
-"""Go process: runs the program with the nodes of go.etcd.io/raft, and exchanges frames with it: see
-`go/main.go`.
-"""
+"""Runs the Go program that hosts the etcd/raft nodes (`go/main.go`), and exchanges JSON frames with it."""
 
 from __future__ import annotations
 
@@ -35,7 +33,7 @@ _HEAD: Final = struct.Struct(">I")
 
 
 class GoProcessError(Exception):
-    """Failure of the program: it has ended, or answers nonsense. The text has its last output."""
+    """The Go program has exited or sent an invalid response. The message includes its last output."""
 
 
 def build(folder: str, release: str) -> str:
@@ -54,12 +52,12 @@ def build(folder: str, release: str) -> str:
 
 
 def library_of(release: str) -> str:
-    """Name the other library, for people."""
+    """Return the display name of an etcd/raft release."""
     return f"etcd raft {release}"
 
 
 class GoProcess:
-    """Running program. Use it in a `with` block, at whose end it stops."""
+    """The running Go program. Use it as a context manager, which stops the program on exit."""
 
     def __init__(self, program: str, release: str) -> None:
         self.release = release
@@ -82,7 +80,7 @@ class GoProcess:
         self._last_words()
 
     def seed(self, seed: int) -> None:
-        """Forget all nodes, and draw from `seed` on."""
+        """Discard all nodes, and reseed the Go program's random number generator."""
         self.ask({"Do": "seed", "Seed": seed})
 
     def ask(self, request: Mapping[str, object]) -> dict[str, object]:
@@ -116,7 +114,7 @@ class GoProcess:
 
 
 class GoNode:
-    """Node in the program; see `MixedNode`."""
+    """A `MixedNode` that forwards each call to an etcd/raft node in the Go program."""
 
     def __init__(self, process: GoProcess) -> None:
         self._process = process

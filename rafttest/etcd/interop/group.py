@@ -1,7 +1,7 @@
-"""Group: the nodes of both libraries, the network between them, and the events that come by chance.
+"""A simulated group of pyraft and etcd/raft nodes, with its network and its random events.
 
-There is no clock: one event follows another, each drawn from the seed, so that ticks, deliveries and pieces of storage
-work come in any order and at any rate. Messages are bytes; each may be lost, delayed, repeated and overtaken.
+There is no clock. Events are chosen at random, one after another, so ticks, deliveries and storage work occur in any
+order and at any rate. Messages travel as bytes, and may be lost, delayed, duplicated or reordered.
 """
 
 from __future__ import annotations
@@ -23,17 +23,15 @@ from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.sim.core.checker import oracle
 
 FEWEST_VOTERS: Final = 3
-"""Smallest number of voters. The reference answers the reads of a lone voter at once, also right after a restart."""
+"""Minimum number of voters, because a sole etcd/raft voter answers reads at once, even right after a restart."""
 _MOST_UNDER_WAY: Final = 300
 _MOST_PIECES: Final = 2000
-"""Largest number of pieces of work, or messages, in one round."""
+"""Maximum number of work and delivery steps in one call of `tick_all`."""
 _KEPT_EVENTS: Final = 40
 
 
 class Group:
-    """Group of nodes, by id; not all of them are members at first. `start`: the snapshot that the founding members
-    begin with.
-    """
+    """The nodes of one run, by id, some of which are not members at first. `start` is the initial members' snapshot."""
 
     def __init__(
         self, random: Random, peers: dict[int, MixedNode], start: Snapshot, settings: dict[int, MixedSettings]
@@ -50,19 +48,19 @@ class Group:
         self.repeat = 0.0
         self.is_fifo = False
         self.has_leases = False
-        """True if nodes of this library answer reads by lease.
+        """True if the pyraft nodes serve lease reads.
 
-        Then all nodes tick together, a message takes no time, and no node of the other library restarts or campaigns on
-        request: those forget what they have promised.
+        In that case all nodes tick together and messages take no time. etcd/raft nodes are never restarted or told to
+        campaign, because they would forget their lease promises.
         """
         self.answered: set[int] = set()
         """Nodes that have answered a read since faults ended."""
         self.stopped: set[int] = set()
-        """Nodes whose messages, from and to them, are lost for good."""
+        """Stopped nodes. All messages from and to them are lost."""
         self.events = 0
         self.counts: dict[str, int] = {}
         self.owed: set[int] = set()
-        """Nodes that have sent a snapshot from before its receiver joined, and owe the group a newer one."""
+        """Nodes that must take a new snapshot, because they sent one that predates the receiver's joining."""
         self.recent: list[str] = []
         self._hash = hashlib.blake2b(digest_size=16)
         self._proposed = 0
@@ -86,17 +84,17 @@ class Group:
             self.counts[what] = self.counts.get(what, 0) + many
 
     def trace_hash(self) -> str:
-        """Hash of every event and its result."""
+        """Return a hash of all events so far and their results."""
         return self._hash.hexdigest()
 
     def _take(self, id: int, event: str, call: Callable[[], Answer], is_delivery: bool = False) -> None:
-        """Let an event happen at node `id`, judge its answer, and send what it wants sent. Raises LawError."""
+        """Run one event on node `id`, check the invariants on its answer, and queue its messages. Raises LawError."""
         self.events += 1
         try:
             answer = call()
         except GoProcessError:
             raise
-        except Exception as error:  # a node of this library: as a panic is of the other
+        except Exception as error:  # Treat a pyraft exception like an etcd/raft panic.
             answer = Answer(panic=f"{type(error).__name__}: {error}")
         line = (
             f"{event} {id}: {answer.panic or answer.error or 'ok'} role={answer.role} term={answer.term} "
@@ -119,7 +117,7 @@ class Group:
             if m.to in self.peers:
                 self.wire.append((id, m.to, data))
             if m.snapshot is not None and m.to not in oracle.members_of(m.snapshot.metadata.conf_state):
-                self.owed.add(id)  # the receiver will ignore it: a newer one has to be made
+                self.owed.add(id)  # The receiver will ignore this snapshot, so a newer one is needed.
         while len(self.wire) > _MOST_UNDER_WAY:
             self._lose(self.random.randrange(len(self.wire)))
 
@@ -155,7 +153,7 @@ class Group:
         self.arrive(from_, to, data)
 
     def arrive(self, from_: int, to: int, data: bytes) -> None:
-        """Let node `to` take a message."""
+        """Deliver an encoded message to node `to`."""
         m, peer = decode_message(data), self.peers[to]
         if m.type is MSG_SNAP:
             self.finish_work(to)
@@ -174,14 +172,14 @@ class Group:
             self._take(from_, "unreachable", lambda: self.peers[from_].report_unreachable(to))
 
     def finish_work(self, id: int) -> None:
-        """Do what the storage threads of a node have still to do: a received snapshot must not overtake an apply."""
+        """Finish a node's pending append and apply work, because a received snapshot must not overtake an apply."""
         while self.shown[id].append_work or self.shown[id].apply_work:
             self.work_once(id)
 
-    # -- what happens
+    # -- random events
 
     def happen(self) -> None:
-        """Let one event happen, by chance."""
+        """Run one randomly chosen event."""
         self._pay_snapshots()
         kinds, weights = zip(*(_WITH_LEASES if self.has_leases else _HAPPENINGS), strict=True)
         kind: Callable[[Group], None] = self.random.choices(kinds, weights)[0]
@@ -193,30 +191,30 @@ class Group:
         self.owed.clear()
 
     def anybody(self) -> int:
-        """Choose a node."""
+        """Return the id of a random node."""
         return self.random.choice(list(self.peers))
 
     def one_to_upset(self) -> int:
-        """Choose a node that may restart or campaign; 0: none."""
+        """Return a random node that is allowed to restart or campaign, or 0 if there is none."""
         able = [id for id, peer in self.peers.items() if not self.has_leases or isinstance(peer, PythonNode)]
         return self.random.choice(able) if able else 0
 
     def leader(self) -> int:
-        """Leader of the highest term; any node if none leads."""
+        """Return the leader with the highest term, or a random node if there is no leader."""
         return self.latest_leader() or self.anybody()
 
     def latest_leader(self) -> int:
-        """Leader of the highest term among the nodes that are not stopped; 0: none leads."""
+        """Return the leader with the highest term among the running nodes, or 0 if there is none."""
         leading = [(one.term, id) for id, one in self.shown.items() if one.role == LEADER and id not in self.stopped]
         return max(leading)[1] if leading else 0
 
     def tick(self) -> None:
-        """Let a tick pass at some node."""
+        """Tick a random node."""
         id = self.anybody()
         self._take(id, "tick", self.peers[id].tick)
 
     def work(self) -> None:
-        """Let some node do a piece of its work."""
+        """Run one step of pending work on a random busy node."""
         busy = self._busy()
         if busy:
             self.work_once(self.random.choice(busy))
@@ -225,7 +223,7 @@ class Group:
         return [id for id, one in self.shown.items() if one.has_ready or one.append_work or one.apply_work]
 
     def work_once(self, id: int) -> None:
-        """Let a node handle a Ready, or do a piece of the storage threads' work."""
+        """Run one step of node `id`'s pending work: a Ready, an append or an apply."""
         answer, peer = self.shown[id], self.peers[id]
         choices: list[tuple[str, Callable[[], Answer]]] = []
         if answer.has_ready:
@@ -250,11 +248,11 @@ class Group:
         self._take(id, "propose", lambda: self.peers[id].propose(data))
 
     def read(self) -> None:
-        """Ask for a read."""
+        """Send a ReadIndex request to the leader or to a random node."""
         self.read_at(self.leader() if self.random.random() < 0.5 else self.anybody())
 
     def read_at(self, id: int) -> None:
-        """Ask node `id` for a read, with a context unlike all others, of any length that is allowed."""
+        """Send a ReadIndex request to node `id`, with a unique context of a random valid length."""
         self._read += 1
         number = self._read.to_bytes(1 + self._read.bit_length() // 8)
         length = self.random.choice((1, 2, 7, 8, 9, 16, 64, 255, 256))
@@ -293,12 +291,12 @@ class Group:
         self._take(id, f"transfer to {to}", lambda: self.peers[id].transfer(to))
 
     def campaign(self) -> None:
-        """Let a node stand for election."""
+        """Make a random node campaign."""
         if id := self.one_to_upset():
             self._take(id, "campaign", self.peers[id].campaign)
 
     def forget_leader(self) -> None:
-        """Let a node forget its leader, as if that were dead."""
+        """Make a random node forget its leader, as if the leader had died."""
         id = self.anybody()
         self._take(id, "forget leader", self.peers[id].forget_leader)
 
@@ -319,11 +317,11 @@ class Group:
         return answer
 
     def compact(self) -> None:
-        """Let a node make a snapshot and compact its log."""
+        """Make a random node take a snapshot and compact its log."""
         self.make_snapshot(self.anybody())
 
     def make_snapshot(self, id: int) -> None:
-        """Let node `id` make a snapshot of all that it has applied, unless there is one already."""
+        """Make node `id` take a snapshot at its applied index, unless it already has one there."""
         record = self.laws.records[id]
         applied = min(self.shown[id].applied, record.applied)
         if record.applied != applied or applied <= record.base.metadata.index or record.state.commit < applied:
@@ -352,26 +350,24 @@ class Group:
         self.count("partitions")
 
     def heal(self) -> None:
-        """Mend the network."""
+        """Remove the network partition."""
         self.cut = set()
 
     # -- rounds
 
     def calm_down(self) -> None:
-        """End all faults; every message arrives, in the order of sending."""
+        """End all faults, so that every message arrives, in the order sent."""
         self.heal()
         self.loss = self.repeat = 0.0
         self.is_fifo = True
         self.answered.clear()
 
     def stop_strangers(self) -> None:
-        """Stop the nodes that are no members."""
+        """Stop the nodes that are not members."""
         self.stopped = {*self.peers} - {*oracle.members_of(self.laws.conf)}
 
     def tick_all(self) -> None:
-        """Let a tick pass at all nodes, then do all work and deliver all messages until nothing is left, within a
-        bound.
-        """
+        """Tick all running nodes, then process work and messages until none remain or `_MOST_PIECES` steps have run."""
         for id, peer in self.peers.items():
             if id not in self.stopped:
                 self._take(id, "tick", peer.tick)
@@ -415,4 +411,4 @@ _WITH_LEASES: Final[tuple[tuple[Callable[[Group], None], float], ...]] = (
     (Group.partition, 4),
     (Group.heal, 2),
 )
-"""Events and their weights where nodes read by lease."""
+"""The events and their weights for runs with lease reads."""

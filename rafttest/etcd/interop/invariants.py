@@ -1,12 +1,12 @@
-"""Laws: the rules that hold at each event of a mixed group, whichever library the nodes are of.
+"""The invariants that must hold after each event in a mixed group, for the nodes of both libraries.
 
-one leader      a term has one leader at most
-log matching    entries of one index and term are the same, and so are those before them
+one leader      a term has at most one leader
+log matching    entries with the same index and term are identical, and so are all entries before them
 completeness    a leader's log holds every entry that was committed in an earlier term
-state machines  entries are applied in order, the same everywhere, and not replaced; equal indexes have equal states
-promises        term and commit index of a node do not fall; nor do term, vote and commit index on its disk
-membership      a change leads to the same configuration on every node, the one that the definitions demand
-reads           an answer is not older than what was known to be committed when it was asked for
+state machines  all nodes apply the same entries in order and never replace them; equal indexes have equal states
+promises        a node's term and commit index never decrease; nor do its stored term, vote and commit index
+membership      a change leads to the same, correct configuration on every node
+reads           a read index is at least the commit index that was known when the read was requested
 health          no node panics, suspects a lost log, or refuses a message of the other library
 liveness        without faults: one leader, a write commits, reads are answered, all states are equal (`run`)
 """
@@ -29,17 +29,17 @@ DELIVERED: Final = (
     "raft proposal dropped",
     "raft: cannot step as peer not found",
 )
-"""Beginnings of the refusals of a message that a healthy group has: a forwarded proposal is dropped, or an answer comes
-from a node that is not a member here.
+"""Prefixes of the errors that delivering a message may cause in a healthy group: a forwarded proposal is dropped, or a
+response comes from a node that the receiver does not know as a member.
 """
 CALLED: Final = (*DELIVERED, "CampaignRefusal.", "TransferRefusal.")
-"""Beginnings of the refusals of a call that a healthy group has."""
+"""Prefixes of the errors that an API call may return in a healthy group."""
 
 Content = tuple[int, int, bytes]
 
 
 class LawError(Exception):
-    """Broken law; `law` is its name."""
+    """An invariant was violated. `law` is the invariant's name."""
 
     def __init__(self, law: str, text: str) -> None:
         super().__init__(f"{law}: {text}")
@@ -49,7 +49,7 @@ class LawError(Exception):
 
 
 class GroupHistory:
-    """History of one node, as the laws need it. A crash sets `applied` and all it stands for back to the snapshot."""
+    """The checker's record of one node. A crash resets `applied` and the applied state to the node's snapshot."""
 
     def __init__(self, snapshot: Snapshot | None, answers_once: bool) -> None:
         self.answers_once = answers_once
@@ -61,13 +61,13 @@ class GroupHistory:
         self.begin()
 
     def begin(self) -> None:
-        """Begin a process, whose application starts from the snapshot."""
+        """Reset the volatile state for a process start: the application restarts from the snapshot."""
         metadata = self.base.metadata
         self.term, self.commit = self.state.term, 0
         self.applied, self.digest, self.conf = metadata.index, self.base.data, metadata.conf_state
 
     def install(self, snapshot: Snapshot) -> None:
-        """Put a snapshot in place of the log on the disk, and of the application's state."""
+        """Record that a snapshot has replaced the node's stored log and its application state."""
         self.base = snapshot
         self.terms = {}
         metadata = snapshot.metadata
@@ -76,7 +76,7 @@ class GroupHistory:
 
 
 class Laws:
-    """Judge of each answer of each node."""
+    """Checks every answer of every node against the invariants."""
 
     def __init__(self, start: Snapshot) -> None:
         self.records: dict[int, GroupHistory] = {}
@@ -85,12 +85,14 @@ class Laws:
         self.truth: dict[int, Content] = {}
         """Committed entries, by index."""
         self.committed_in: dict[int, int] = {}
-        """Term of the node that applied an entry first: it was committed in this term or before."""
+        """For each index, the term of the node that first applied it. The entry was committed in that term or
+        earlier.
+        """
         self.complete: set[int] = set()
-        """Terms whose leader is known to hold what it must."""
+        """Terms whose leader has already been checked for leader completeness."""
         base = start.metadata
         self.states: dict[int, tuple[int, bytes]] = {base.index: (base.term, start.data)}
-        """Term, and state of the application, at each index that was applied."""
+        """For each applied index: the entry's term and the digest of the application state."""
         self.confs: dict[int, ConfState] = {base.index: base.conf_state}
         self.conf = base.conf_state
         self.highest = base.index
@@ -99,23 +101,24 @@ class Laws:
         self.reads = 0
 
     def join(self, id: int, snapshot: Snapshot | None, answers_once: bool) -> None:
-        """Add node `id`, on an empty disk or one with `snapshot`.
+        """Add node `id`, whose disk is empty or holds `snapshot`.
 
-        `answers_once`: it answers each read once, and none of an earlier life; the reference answers copies too.
+        `answers_once` means that the node answers each read once, and never one from before a restart. etcd/raft also
+        answers duplicates.
         """
         self.records[id] = GroupHistory(snapshot, answers_once)
 
     def asks(self, id: int, context: bytes) -> None:
-        """Note that node `id` is asked for a read."""
+        """Record a read request at node `id`, together with the highest commit index so far."""
         self.asked[context] = (id, self.highest)
 
     def crashed(self, id: int) -> None:
-        """Note that node `id` has lost its memory."""
+        """Record that node `id` has crashed and lost its volatile state."""
         self.records[id].begin()
         self.asked = {context: one for context, one in self.asked.items() if one[0] != id}
 
     def judge(self, id: int, answer: Answer, is_delivery: bool = False) -> None:
-        """Judge the answer of node `id`, to a message if `is_delivery`. Raises LawError."""
+        """Check an answer of node `id`. `is_delivery` is True if it responds to a message. Raises LawError."""
         record = self.records[id]
         if answer.panic:
             raise LawError("health", f"node {id} died: {answer.panic}")
@@ -156,7 +159,9 @@ class Laws:
             raise LawError("state machines", f"node {id} replaces entry {index}, which it has applied")
 
     def _completed(self, id: int, record: GroupHistory, first: Entry) -> None:
-        """Check the `first` entry that node `id` writes as a leader: all entries before it are on its disk by now."""
+        """Check leader completeness when node `id` writes its `first` entry as leader: all earlier ones are stored by
+        then.
+        """
         self.complete.add(first.term)
         for index in range(record.base.metadata.index + 1, first.index):
             if index in self.truth and self.committed_in[index] < first.term:
@@ -223,7 +228,7 @@ class Laws:
 
 
 def same(one: ConfState, other: ConfState) -> bool:
-    """True if both have the same members, in whatever order."""
+    """Return True if the two configurations are equal, ignoring the order of their members."""
 
     def named(conf: ConfState) -> tuple[object, ...]:
         lists = (conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next)
@@ -233,6 +238,6 @@ def same(one: ConfState, other: ConfState) -> bool:
 
 
 def digest_after(digest: bytes, entry: Entry) -> bytes:
-    """Hash of the application's state after one more entry."""
+    """Return the digest of the application state after applying `entry` to the state with `digest`."""
     content = b"%d %d %d " % (entry.index, entry.term, int(entry.type)) + entry.data
     return hashlib.blake2b(digest + content, digest_size=16).digest()
