@@ -2,7 +2,7 @@
 
 snapshot   "host" | crc | length | members and sessions, as JSON | the store (`store.first_format`)
 entry      1 | node | nonce | low | (number | length | command) ...
-change     one step; its context is JSON: [index of the change before, URLs, learners to promote, who asked]
+change     one step; its context is JSON: [index of the previous change, URLs, learners to promote, requester]
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MAX_SESSIONS: Final = 256
 _UNREADABLE: Final = (ValueError, KeyError, TypeError, AttributeError, struct.error, DecodeError)
 
 _Sessions = dict[tuple[int, int], tuple[int, set[int]]]
-"""By node and nonce, the least recently used first: the lowest number still waited for, and those that were applied."""
+"""Maps (node, nonce) to (lowest pending request number, applied numbers), least recently used first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class OldMembers:
     changed_at: int = 0
     voters: frozenset[int] = frozenset()
     urls: Mapping[int, str] = field(default_factory=dict)
-    """Of all members."""
+    """The URL of every member, by id."""
     promote: frozenset[int] = frozenset()
     removed: frozenset[int] = frozenset()
 
@@ -63,7 +63,9 @@ def _members_in_snapshot(old: OldDirectory) -> OldMembers:
 
 
 def _changed(before: OldMembers, entry: Entry) -> OldMembers | None:
-    """Return the members after a change; None if it was refused: a retry, overtaken, or the end of the last voter."""
+    """Return the members after a change; None if it was refused as a retry, as stale, or for removing the last
+    voter.
+    """
     change = decode_change(entry).as_v2()
     (step,) = change.changes
     follows, urls, promote, _ = json.loads(change.context)
@@ -82,7 +84,7 @@ def _changed(before: OldMembers, entry: Entry) -> OldMembers | None:
 
 
 def replay_store(old: OldDirectory) -> Store:
-    """Return the store after the last entry. A request that is in the log twice counts once. Raises ConversionError."""
+    """Replay the log into a new store, applying duplicate requests once. Raises ConversionError."""
     store = Store()
     sessions: _Sessions = {}
     try:
@@ -108,7 +110,7 @@ def _apply(store: Store, entry: Entry, sessions: _Sessions) -> None:
 
 
 def _new_commands(data: bytes, sessions: _Sessions) -> Iterator[bytes]:
-    """Yield the commands of an entry that were neither applied before nor given up by their sender."""
+    """Yield an entry's commands, skipping those already applied or abandoned by their sender."""
     _, node, nonce, sent_low = _BATCH.unpack_from(data)
     low, done = sessions.pop((node, nonce), (0, set()))
     low = max(low, sent_low)
@@ -126,6 +128,6 @@ def _new_commands(data: bytes, sessions: _Sessions) -> Iterator[bytes]:
 
 
 def _split(snapshot: bytes) -> tuple[Any, bytes]:
-    """Return the header of a snapshot, and the state machine's part. Its row had a checksum already."""
+    """Split a snapshot into header and state machine data. The database row's checksum was already verified."""
     end = _SNAPSHOT.size + _SNAPSHOT.unpack_from(snapshot)[2]
     return json.loads(snapshot[_SNAPSHOT.size : end]), snapshot[end:]

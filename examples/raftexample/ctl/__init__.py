@@ -1,15 +1,15 @@
-"""`raftexample ctl`: the store and its cluster from the shell.
+"""`raftexample ctl`: a command-line client for the store and its cluster.
 
 Its modules:
 
     arguments        the command line
-    commands         what each command does with the cluster
-    local_commands   those that need no cluster
+    commands         commands that talk to the cluster
+    local_commands   commands that need no cluster
     status           the state of each member, and whether one may be stopped
     formats          raising the format, and skipping revisions
-    backups          all keys in a file, and back
-    backup_file      that file
-    cluster          Cluster: any node that serves, and writes that count once
+    backups          backup and restore
+    backup_file      the backup file format
+    cluster          Cluster: failover between nodes, and exactly-once writes
     output           tables and JSON
 """
 
@@ -38,13 +38,13 @@ from .output import Output
 EXIT_NO: Final = 1
 """The key is absent, or the condition does not hold."""
 EXIT_REFUSED: Final = 3
-"""Nothing was changed: refused, or nobody serves."""
+"""Exit status: nothing changed, because the request was refused or no node is serving."""
 EXIT_UNKNOWN: Final = 4
-"""It may have happened, or may yet."""
+"""Exit status: the request may have taken effect, or may still do so."""
 
 
 def main(arguments: list[str]) -> int:
-    """Carry out one command; return the status to exit with."""
+    """Run one command and return the exit status."""
     options = parse(arguments)
     if options.command in LOCAL_COMMANDS:
         return LOCAL_COMMANDS[options.command](options)
@@ -72,11 +72,11 @@ def main(arguments: list[str]) -> int:
         return _complain(f"the outcome is unknown: {error}", EXIT_UNKNOWN)
     except KeyboardInterrupt:
         return 130
-    except BrokenPipeError:  # whoever read this, such as `head`, has enough
+    except BrokenPipeError:  # the reader, such as `head`, closed the pipe
         with suppress(OSError):
             sys.stdout.close()
         return 0
-    except OSError as error:  # a file of a backup, or that of the authority
+    except OSError as error:  # from a backup file or the CA file
         return _complain(f"{error.filename}: {error.strerror}" if error.filename else error, EXIT_REFUSED)
 
 

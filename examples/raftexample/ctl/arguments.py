@@ -27,7 +27,7 @@ AddCommand = Callable[..., argparse.ArgumentParser]
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
-    """Return the options; exit with status 2 if they make no sense."""
+    """Parse the options; exit with status 2 if they are invalid."""
     parser = argparse.ArgumentParser(
         prog="raftexample ctl",
         description="Reads, writes and administers a running store, by way of any of its nodes.",
@@ -37,7 +37,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     anywhere = argparse.ArgumentParser(add_help=False)
     for flag, about in _common_options().items():
         parser.add_argument(flag, **about)
-        # After the command, too. Without a default there, which would replace what was given before the command.
+        # Also accept the option after the command. A default there would override a value given before it.
         anywhere.add_argument(flag, **{**about, "default": argparse.SUPPRESS, "help": argparse.SUPPRESS})
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
@@ -157,7 +157,7 @@ def _add_members(command: AddCommand) -> None:
 
 
 def _add_local(command: AddCommand) -> None:
-    """Add the commands that ask no node."""
+    """Add the commands that contact no node."""
     recover = command("recover", "let a stopped node continue alone after a quorum is lost for good")
     recover.add_argument("directory", type=argument(typed_path), help="the data directory of the node")
     recover.add_argument("--yes", action="store_true", help="do it; without this, only print what may be lost")
@@ -176,7 +176,7 @@ def _add_local(command: AddCommand) -> None:
 
 
 def _url(text: str) -> str:
-    """Return the URL of a node. Raises ValueError."""
+    """Normalize and validate a node's URL. Raises ValueError."""
     scheme, _, rest = text.rpartition("://")
     url = f"{scheme.lower() or 'http'}://{rest}".rstrip("/")
     with suppress(ValueError):

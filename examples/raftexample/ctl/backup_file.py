@@ -1,11 +1,11 @@
-"""The file of a backup: one line of JSON for each key, in order of the keys.
+"""The backup file format: one JSON line per key, in key order.
 
     {"key": "a", "value": "1", "place": 1, "backup": {"version": 2, "revision": 18, "keys": 2, "sha256": "..."}}
     {"key": "b", "value": "2", "place": 2}
 
-The backup of an empty store is one line with `backup` alone. The checksum is of the revision, the keys and the values,
-so it also holds if the file was saved with other line ends or in another encoding. `place` shows that a line belongs to
-a checked backup even if the first one is lost. Version 1 has neither field, and its readers ignore both.
+The backup of an empty store is one line with `backup` alone. The checksum covers the revision, keys and values, so it
+survives a change of line endings or encoding. `place` shows that a line belongs to a checksummed backup even if the
+first line is lost. Version 1 has neither field, and its readers ignore both.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ Pair = tuple[bytes, bytes]
 
 
 class Backup(NamedTuple):
-    """Keys with their values, and the revision of their store; None if the file has version 1 and was not checked."""
+    """A backup's key-value pairs and store revision. `revision` is None for a version 1 file, which is unchecked."""
 
     pairs: Sequence[Pair]
     revision: int | None
 
 
 def write(path: Path, revision: int, values: Mapping[bytes, bytes]) -> None:
-    """Replace the file at `path` in one step, and sync it. Raises OSError, which names `path`; InputError."""
+    """Atomically replace the file at `path` and fsync it. Raises InputError, or OSError naming `path`."""
     if path.exists() and not path.is_file():
         raise InputError("expected the name of a regular file", str(path))
     target = path.resolve()
@@ -101,7 +101,7 @@ def read(path: Path) -> Backup:
 
 
 def _checked_revision(abouts: Sequence[Any], pairs: Sequence[Pair], place: str) -> int:
-    """Return the revision of a backup that is whole. Raises InputError."""
+    """Verify a backup's key count and checksum, and return its revision. Raises InputError."""
     match abouts:
         case [{"version": int(version)}] if version > VERSION:
             raise InputError(f"a backup of version {version}: use a newer raftexample", place)

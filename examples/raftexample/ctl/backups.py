@@ -1,4 +1,4 @@
-"""Backups: all keys in a file, and back."""
+"""The `backup` and `restore` commands."""
 
 from __future__ import annotations
 
@@ -29,18 +29,18 @@ from .output import Output, readable
 
 _BATCH_KEYS: Final = 100
 _BATCH_CHARACTERS: Final = 1 << 18
-"""Of the JSON of one transaction; a longer pair is written by itself."""
+"""Maximum JSON size of one transaction. A larger key-value pair is written alone."""
 
 
 async def backup(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Write all keys, as of one revision, to a file that is complete or not there."""
+    """Write all keys, as of one revision, to a file atomically."""
 
     async def read(node: int) -> tuple[int, dict[bytes, bytes]]:
-        with suppress(BadRequestError):  # Release 0.4 and those before it have only pages.
+        with suppress(BadRequestError):  # Releases up to 0.4 have no export; fall back to pages.
             return await cluster.client.export(node)
         try:
             return await cluster.client.read_all(node)
-        except HistoryLostError as error:  # to be tried again
+        except HistoryLostError as error:  # make it retryable
             raise UnavailableError("the store changes more quickly than it can be read") from error
 
     revision, values = await cluster.ask(read)
@@ -50,7 +50,7 @@ async def backup(cluster: Cluster, options: Namespace, output: Output) -> bool:
 
 
 async def restore(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Check a backup, then write its keys; other keys stay. It can be repeated if it was cut short."""
+    """Verify a backup, then write its keys, leaving other keys alone. Safe to repeat after an interruption."""
     saved = backup_file.read(options.file)
     batches = list(_batches(saved.pairs))
     if saved.revision is None and not saved.pairs:
@@ -76,12 +76,12 @@ async def _write(cluster: Cluster, pairs: dict[bytes, bytes], node: int, once: O
     if len(pairs) > 1:
         await cluster.client.transact(node, write_all(pairs), once=once)
         return
-    for key, value in pairs.items():  # a value of the largest size is too large for a transaction
+    for key, value in pairs.items():  # use a plain put: the largest values do not fit in a transaction
         await cluster.client.put(node, key, value, once=once)
 
 
 async def _leave_revisions_behind(cluster: Cluster, saved: backup_file.Backup) -> None:
-    """Advance a store that would otherwise use revisions again that clients know from the store of the backup."""
+    """Advance the store's revision if it would otherwise reuse revisions of the backed-up store."""
     now = await present_revision(cluster)
     if saved.revision is not None and now < saved.revision:
         try:
@@ -103,8 +103,8 @@ def _warn(text: str) -> None:
 
 
 def _batches(pairs: Iterable[backup_file.Pair]) -> Iterator[dict[bytes, bytes]]:
-    """Return as many pairs at a time as go into a transaction. Raises RefusedError for one that no store takes."""
-    from ..api import MAX_KEY_BYTES, MAX_VALUE_BYTES  # it takes a while to load, and no other command needs it
+    """Yield batches that fit in one transaction. Raises RefusedError for a pair outside the size limits."""
+    from ..api import MAX_KEY_BYTES, MAX_VALUE_BYTES  # slow to import, and no other command needs it
 
     batch: dict[bytes, bytes] = {}
     size = 0

@@ -1,4 +1,4 @@
-"""Cluster: the nodes that a command may ask, of which one that serves is enough."""
+"""Cluster: sends a request to each node in turn until one serves it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ..client import (
 T = TypeVar("T")
 
 _ATTEMPT_SECONDS: Final = 7.0
-"""A node gives up after 5, and says why."""
+"""Timeout per attempt. Longer than a node's own 5 s, so that the node's error message arrives first."""
 _LEAST_ATTEMPT_SECONDS: Final = 1.0
 _PAUSE_SECONDS: Final = 0.2
 _OF_THE_NODE: Final = (UnauthorizedError, ForbiddenError, BadRequestError)
@@ -33,20 +33,20 @@ _OF_THE_NODE: Final = (UnauthorizedError, ForbiddenError, BadRequestError)
 
 
 class Effect(Enum):
-    """The effect of a request that is sent to one node after the other."""
+    """A request's side effects, which decide whether it may be retried on another node."""
 
     NONE = auto()
-    """It reads, or leaves behind what does no harm."""
+    """The request only reads, or has harmless side effects."""
     ONCE = auto()
-    """It has a number (`Once`), and counts once."""
+    """The request is numbered (`Once`), so it is applied only once."""
     REPEATED = auto()
-    """It may happen each time, which does no harm."""
+    """Each attempt may take effect, but repeating it is harmless."""
     UNSAFE = auto()
-    """It must not be sent again if it may have happened."""
+    """The request must not be retried once it may have taken effect."""
 
 
 class Cluster:
-    """Asks one node after the other, for `seconds`. `urls`: those given first, and members that were met."""
+    """Retries requests across nodes for up to `seconds`. `urls` holds the endpoints, then discovered members."""
 
     def __init__(
         self, endpoints: Sequence[str], seconds: float, *, token: str = "", authority: Path | None = None
@@ -56,7 +56,7 @@ class Cluster:
         attempt = min(max(seconds, _LEAST_ATTEMPT_SECONDS), _ATTEMPT_SECONDS) if seconds > 0 else _ATTEMPT_SECONDS
         self.client = Client(self.urls, seconds=attempt, token=token, authority=authority)
         self.has_changed = False
-        """A request with an effect was done: a later failure does not mean that nothing was changed."""
+        """True once a modifying request has succeeded, so a later failure cannot report "nothing changed"."""
         self._seconds = seconds
         self._last = 0
         """The node that has answered last."""
@@ -73,10 +73,10 @@ class Cluster:
         await self.client.__aexit__(kind, error, trace)
 
     async def ask(self, ask: Callable[[int], Awaitable[T]], effect: Effect = Effect.NONE) -> T:
-        """Return the first answer; `ask` may come to several nodes.
+        """Call `ask` for one node after another, and return the first answer.
 
-        Raises UnavailableError if nobody serves, UnknownOutcomeError if one of the attempts may have an effect; all
-        other errors of a node at once.
+        Raises UnavailableError if no node serves, or UnknownOutcomeError if an attempt may have taken effect. Any other
+        error from a node is raised immediately.
         """
         unknown: UnknownOutcomeError | None = None
         reasons: dict[int, str] = {}
@@ -107,9 +107,9 @@ class Cluster:
         raise unknown or UnavailableError(self._why_nobody_serves(reasons))
 
     async def ask_all(self, ask: Callable[[int], Awaitable[T]]) -> dict[int, T | None]:
-        """Return the answer of each member by its id; None if it does not give one."""
+        """Call `ask` for every member; return the answers by member id, with None for no answer."""
         said = (await self.ask(self.client.describe))["members"]
-        first = -1 - len(self.urls)  # endpoints have numbers from 0 on, so members need others
+        first = -1 - len(self.urls)  # members get negative keys, since endpoints are numbered from 0
         urls = {one["id"]: one["client_url"] for one in said}
         self.urls.update({first - id: url for id, url in urls.items() if url})
 
@@ -132,7 +132,7 @@ class Cluster:
         return lines[0] if len(lines) == 1 else "\n  ".join(["no node serves this now:", *lines])
 
     async def _turns(self) -> AsyncIterator[int]:
-        """Yield the nodes again and again, the one that has answered last first, until the time is over."""
+        """Cycle through the nodes until the timeout, starting with the node that answered last."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds
         while True:
@@ -143,7 +143,7 @@ class Cluster:
             await asyncio.sleep(_PAUSE_SECONDS)
 
     async def write(self, write: Callable[[int, Once], Awaitable[T]]) -> T:
-        """Have a write applied once, however many nodes have to be asked. Raises as `ask`."""
+        """Apply a write exactly once, even if it is retried on several nodes. Raises the same errors as `ask`."""
         if not self._session:
             self._session = await self.ask(self.client.register)
         self._writes += 1

@@ -1,4 +1,4 @@
-"""Commands: what each does with the cluster. False stands for "no": an absent key."""
+"""The commands that talk to the cluster. Each returns False for a negative result, such as an absent key."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .status import status
 
 _PAGE_KEYS: Final = 1000
 _CONFIRM_SECONDS: Final = 2.0
-"""An operator needs the list of members most when there is no quorum, so `members` does not wait long for one."""
+"""How long `members` waits for a quorum. Short, since operators need the list most when there is none."""
 
 Command = Callable[[Cluster, Namespace, Output], Awaitable[bool]]
 
@@ -57,7 +57,7 @@ async def compare_and_set(cluster: Cluster, options: Namespace, output: Output) 
 
 
 async def transact(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Carry out a transaction as it is written."""
+    """Run the transaction given as JSON on the command line."""
     try:
         transaction = parse_json(options.transaction)
     except ValueError as error:
@@ -103,7 +103,7 @@ async def scan(cluster: Cluster, options: Namespace, output: Output) -> bool:
 
 
 async def watch(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Print changes; when a node is lost, go on at the next one."""
+    """Print changes as they happen, resuming on the next node if one fails."""
     since, left = options.since, options.count if options.count is not None else sys.maxsize
 
     lines = 0
@@ -120,7 +120,7 @@ async def watch(cluster: Cluster, options: Namespace, output: Output) -> bool:
                     return
 
     async def follow_if_it_serves(node: int) -> None:
-        """Return once the stream has ended. Raises UnavailableError if it has not begun."""
+        """Follow the stream until it ends. Raises UnavailableError only if no line was received."""
         before = lines
         try:
             await follow(node)
@@ -141,7 +141,7 @@ def _show_changes(revision: int, changes: Mapping[bytes, bytes | None], output: 
 
 
 async def members(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Print the members as a quorum confirms them; without one, the newest list that an endpoint has."""
+    """Print the quorum-confirmed member list or, without a quorum, the newest list that any endpoint has."""
     client = cluster.client
     lists = [await cluster.ask(client.members)]
 
@@ -174,13 +174,13 @@ def _show_members(said: Mapping[str, Any], output: Output) -> None:
 
 
 async def add(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Let a node join."""
+    """Add a node to the cluster."""
     role = "learners" if options.learner else "add"
     return await _change_members(cluster, options, output, **{role: {options.id: options.url}})
 
 
 async def replace(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Let members leave, and others join."""
+    """Remove members, and add any replacements in the same change."""
     joining = getattr(options, "joining", {})
     return await _change_members(cluster, options, output, add=joining, remove=options.ids, force=options.force)
 
@@ -188,7 +188,7 @@ async def replace(cluster: Cluster, options: Namespace, output: Output) -> bool:
 async def _change_members(cluster: Cluster, options: Namespace, output: Output, **change: Any) -> bool:
     """Change the members, and print them."""
     change["version"] = options.version
-    # A change with a version has another one afterwards, so it cannot be asked for twice.
+    # A successful change alters the version, so a change that checks the version cannot be retried.
     effect = Effect.REPEATED if options.version is None else Effect.UNSAFE
     await cluster.ask(lambda node: cluster.client.change_members(node, **change), effect)
     try:
@@ -199,14 +199,14 @@ async def _change_members(cluster: Cluster, options: Namespace, output: Output, 
 
 
 async def transfer(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Let another member lead."""
+    """Transfer leadership to another member."""
     leader = await cluster.ask(lambda node: cluster.client.transfer(node, options.id), Effect.REPEATED)
     output.show({"leader": leader}, f"node {leader} leads")
     return True
 
 
 async def snapshot(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Have each member that answers make a snapshot."""
+    """Take a snapshot on every reachable member."""
     indexes = await cluster.ask_all(cluster.client.snapshot)
     output.show(indexes, table(("ID", "SNAPSHOT"), [(id, _shown(index)) for id, index in indexes.items()]))
     return all(isinstance(index, int) for index in indexes.values())

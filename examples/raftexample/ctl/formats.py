@@ -1,4 +1,4 @@
-"""Formats and revisions: the steps of a store that cannot be undone."""
+"""Irreversible store operations: raising the format and skipping revisions."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from .cluster import Cluster, Effect
 from .output import Output
 
 _FIRST_FORMAT: Final = 3
-"""That of versions whose status does not name one."""
+"""The format assumed for old releases whose status does not report one."""
 _SKIPPING_FORMAT: Final = 5
 
 
 async def upgrade(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Lift the store to the newest format that all members can read. Raises RefusedError if one does not answer."""
+    """Upgrade the store to the newest format that all members support. Raises RefusedError if any does not answer."""
     now, to = await _raise_format(cluster)
     output.show({"format": to, "before": now}, f"format {to}" if to > now else f"at format {now} already")
     return True
 
 
 async def advance_revision(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Skip the revisions that lost writes may have had."""
+    """Skip the revisions that lost writes may have used."""
     revision = await skip_revisions(cluster, await present_revision(cluster))
     output.show({"revision": revision}, f"revision {revision}")
     return True
@@ -38,7 +38,7 @@ async def present_revision(cluster: Cluster) -> int:
 
 
 async def skip_revisions(cluster: Cluster, known: int) -> int:
-    """Advance the store beyond all revisions of a history that is known up to `known`; return its revision."""
+    """Advance the store past any revision that may have followed `known`, and return the new revision."""
     if (await cluster.ask(cluster.client.describe)).get("format", _FIRST_FORMAT) < _SKIPPING_FORMAT:
         now, to = await _raise_format(cluster)
         if to < _SKIPPING_FORMAT:
@@ -50,8 +50,8 @@ async def skip_revisions(cluster: Cluster, known: int) -> int:
 
 
 async def _raise_format(cluster: Cluster) -> tuple[int, int]:
-    """Return the format before and after. Raises RefusedError unless all members answer and have the same newest."""
-    await present_revision(cluster)  # the node that answers this knows the present members, and is asked for them
+    """Raise the format; return (old, new). Raises RefusedError unless all members report the same newest format."""
+    await present_revision(cluster)  # finds an up-to-date node, which `ask_all` then asks for the members
     states = await cluster.ask_all(cluster.client.describe)
     known = {id: state for id, state in states.items() if state is not None and state["id"] == id}
     if silent := states.keys() - known.keys():
@@ -69,7 +69,7 @@ async def _raise_format(cluster: Cluster) -> tuple[int, int]:
     if to > now:
         await cluster.ask(lambda node: cluster.client.raise_format(node, to), Effect.REPEATED)
         with suppress(UnavailableError):
-            await cluster.ask_all(cluster.client.snapshot)  # a version before refuses to start with it
+            await cluster.ask_all(cluster.client.snapshot)  # so that an older release refuses to start on this data
     return now, to
 
 

@@ -1,4 +1,4 @@
-"""Commands that ask no node: they work with the files of this machine."""
+"""Commands that work on local files and contact no node."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ Whoever has ca.key can pose as any node: keep it where no node runs."""
 
 
 def certs(options: Namespace) -> int:
-    """Create an authority, a certificate for each node, and tokens for clients."""
-    # Its library takes a while to load, and no other command needs it.
+    """Create a CA, a certificate for each node, and client tokens."""
+    # Imported late: its library is slow to load, and no other command needs it.
     from ..security.authority import LOCAL_HOSTS, make
 
     hosts = [*LOCAL_HOSTS, *typed_list(options.hosts)]
@@ -41,7 +41,7 @@ def certs(options: Namespace) -> int:
 
 
 def recover(options: Namespace) -> int:
-    """Let the node of a directory continue alone, as `python -m pyraft.host recover` does."""
+    """Recover a data directory as a single-node cluster, as `python -m pyraft.host recover` does."""
     from pyraft.__main__ import main as change_directory
 
     return change_directory(["recover", str(options.directory), *(["--yes"] if options.yes else [])])

@@ -10,17 +10,17 @@ from typing import Final
 from pyraft.user_input import for_terminal, printable, printable_lines
 
 _LONGEST: Final = 60
-"""Characters of a value in a table."""
+"""Maximum characters of a value shown in a table."""
 
 
 class Output:
-    """Prints what a command has found, in one of two ways."""
+    """Prints command results as text or JSON."""
 
     def __init__(self, *, is_json: bool) -> None:
         self.is_json = is_json
 
     def show(self, said: object, text: str = "") -> None:
-        """Print `said` as a line of JSON, or `text` if that was not asked for and there is any."""
+        """Print `said` as one line in JSON mode; otherwise print `text`, if any."""
         if self.is_json:
             print(json.dumps(said), flush=True)
         elif text:
@@ -29,7 +29,7 @@ class Output:
     def rows(
         self, names: Sequence[str], rows: Sequence[Sequence[object]], said: Iterable[object], *, is_first: bool
     ) -> None:
-        """Print a part of a long table, with its names above the first; or `said`, a line of JSON for each row."""
+        """Print one page of a table, with the header if `is_first`. In JSON mode, print one line per item of `said`."""
         if self.is_json:
             for one in said:
                 self.show(one)
@@ -38,7 +38,7 @@ class Output:
         print("\n".join(lines if is_first else lines[1:]))
 
     def value(self, said: object, value: bytes) -> None:
-        """Print a value and the end of the line: just as it is, unless a terminal would obey it."""
+        """Print a value and a newline. Control characters are escaped only if stdout is a terminal."""
         if self.is_json:
             self.show(said)
         else:
@@ -47,7 +47,7 @@ class Output:
 
 
 def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
-    """Return rows with aligned columns below their names."""
+    """Format `rows` as aligned columns under the headers `names`."""
     cells = [list(names), *(["" if cell is None else printable(str(cell)) for cell in row] for row in rows)]
     widths = [max(len(row[place]) for row in cells) for place in range(len(names))]
     return "\n".join(
@@ -56,5 +56,5 @@ def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
 
 
 def readable(data: bytes) -> str:
-    """Return bytes for a terminal: without control characters, and cut if they are many."""
+    """Format bytes for a terminal: escape control characters and truncate long data."""
     return printable(data, _LONGEST)

@@ -27,13 +27,13 @@ _COLUMNS: Final = (
 )
 
 _WORDING: Final = {"snapshot": "makes no snapshots", "differs": "may be wrong", "differs_from_quorum": "is wrong"}
-"""By the code of a problem, what is said of the member; for any other code, that it is not fit."""
+"""How each problem code is phrased for a member. Other codes print as "is unhealthy"."""
 
 State = dict[str, Any]
 
 
 async def status(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Print the state of each member; False unless each one follows the leader and has caught up."""
+    """Print each member's state. Return False unless all members are healthy and have caught up with the leader."""
     states = await cluster.ask_all(partial(_examine, cluster.client))
     known = [state for state in states.values() if state is not None]
     urls = {one["id"]: one["client_url"] for state in known for one in state["members"]}
@@ -57,12 +57,12 @@ async def status(cluster: Cluster, _: Namespace, output: Output) -> bool:
 
 
 async def _examine(client: Client, node: int) -> State:
-    """Return the state of a node, with `is_caught_up`: it has answered a linearizable read.
+    """Return a node's state plus `is_caught_up`, which is True if the node served a linearizable read.
 
-    Indexes cannot show that: under writes they always differ, and without writes those of a node that is cut off are
-    equal. The read needs an answer of the leader, and all that was committed before.
+    Comparing indexes would not work: under writes they always differ, and without writes even a partitioned node's
+    match. The read needs a reply from the leader and every entry committed before it.
     """
-    await client.describe(node)  # a node that hangs is waited for only once
+    await client.describe(node)  # fail here, so that a hung node costs only one timeout
     try:
         await client.find(node, b"ctl status")
         is_caught_up = True
@@ -72,7 +72,7 @@ async def _examine(client: Client, node: int) -> State:
 
 
 def _problem(id: int, states: Mapping[int, State | None]) -> str:
-    """Return why the others cannot count on a member; empty if they can."""
+    """Return why member `id` is unhealthy, or "" if it is healthy."""
     state = states[id]
     if state is None:
         return "does not answer"
@@ -92,7 +92,7 @@ def _problem(id: int, states: Mapping[int, State | None]) -> str:
 
 
 def _own_problems(state: State) -> Iterator[str]:
-    """Yield the problems that a member lists, and that bar stopping another one."""
+    """Yield the problems that a member reports which make it unsafe to stop another member."""
     if "problems" in state:
         found = [(one["code"], one["text"]) for one in state["problems"] if one["bars_stopping"]]
     else:  # Release 0.4 and those before it send no list.
@@ -103,7 +103,7 @@ def _own_problems(state: State) -> Iterator[str]:
 
 
 def _role(state: State) -> str:
-    """Return the role of a member that has described itself. In Raft itself, learners are followers."""
+    """Return a member's role from its status. The Raft core itself reports learners as followers."""
     if any(one["id"] == state["id"] and one["role"] == "learner" for one in state["members"]):
         return "learner"
     return "candidate" if state["role"] == "PreCandidate" else str(state["role"]).lower()

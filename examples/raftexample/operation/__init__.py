@@ -1,8 +1,8 @@
-"""Watching and steering a node while it runs: `pyraft.admin`, and what the store adds to it.
+"""Monitoring of a running node: the store's additions to `pyraft.admin`.
 
-traffic     Traffic: counts requests, and how long they take
-events      Events: what the store does when something happens to its group
-metrics     the store's figures, for Prometheus
-overview    what the dashboard shows of this node, and of all
-endpoints   which path is whose
+traffic     Traffic: request counts and latencies
+events      Events: the store's listener for group events
+metrics     the store's Prometheus metrics
+overview    dashboard data for this node and the cluster
+endpoints   maps paths to handlers
 """

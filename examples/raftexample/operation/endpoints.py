@@ -1,4 +1,4 @@
-"""Operation: all that watches one node, and the paths below `/-/` where it is asked."""
+"""Operation: a node's health, metrics and dashboard endpoints under `/-/`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .overview import describe_store
 from .traffic import Traffic
 
 MAX_AGE_SECONDS: Final = 5.0
-"""A node whose state may be older than that is not ready."""
+"""A node reports not ready if its state may be staler than this."""
 
 
 class Operation:
@@ -37,5 +37,5 @@ class Operation:
         }
 
     async def close(self) -> None:
-        """Stop asking other nodes."""
+        """Stop polling other nodes for the overview."""
         await self._overview.close()

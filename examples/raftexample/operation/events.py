@@ -1,4 +1,4 @@
-"""Events: what the store does when something happens to its group."""
+"""The store's listener for events of its Raft group."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..store import Store
 
 
 class Events(Listener):
-    """Has the watches look again when the state was replaced by the leader's."""
+    """Wakes the watches after a snapshot is installed, and reports when this node becomes leader."""
 
     def __init__(self, store: Store, leads: Callable[[], None]) -> None:
         """Call `leads` whenever this node has become the leader."""
@@ -18,9 +18,9 @@ class Events(Listener):
         self._leads = leads
 
     def leader_started(self, term: int) -> None:
-        """See Listener."""
+        """Call the `leads` callback."""
         self._leads()
 
     def snapshot_installed(self, index: int) -> None:
-        """See Listener."""
+        """Wake the watches, since the state was replaced."""
         self._store.on_change()

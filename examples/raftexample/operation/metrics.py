@@ -1,5 +1,4 @@
-"""Metrics: the figures of the store and its clients. `/-/metrics` has them after those of `pyraft.admin`, as
-docs/metrics.md lists them.
+"""Store and client metrics, served at `/-/metrics` after those of `pyraft.admin`. See docs/metrics.md.
 
 Each row of a table below is a metric: name, help, labels, and the function that reads its values.
 """
@@ -27,7 +26,7 @@ PREFIX: Final = "raftexample_"
 
 @dataclass
 class Sources:
-    """The parts of a node that have figures. `certificates`: by use, when each ends, in seconds since 1970."""
+    """The objects that metrics are read from. `certificates` maps each use to its expiry, in Unix time."""
 
     store: Store
     traffic: Traffic
@@ -63,13 +62,13 @@ COUNTERS: Final[tuple[Row, ...]] = (
 
 
 class NodeCollector(Collector):
-    """Reads these metrics at each scrape."""
+    """Prometheus collector for the store and client metrics."""
 
     def __init__(self, sources: Sources) -> None:
         self._sources = sources
 
     def collect(self) -> Iterator[Metric]:
-        """See Collector."""
+        """Yield the current metrics for one scrape."""
         yield from metric_families(PREFIX, GAUGES, COUNTERS, {(): self._sources})
         help = "Time to answer a request, without watches."
         http = HistogramMetricFamily(f"{PREFIX}http_request_duration_seconds", help, labels=("method", "path"))

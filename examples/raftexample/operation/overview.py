@@ -1,4 +1,4 @@
-"""Overview: `/-/overview`, what the dashboard shows. To that of `pyraft.admin` it adds the store and its traffic."""
+"""`/-/overview`, the dashboard's data: adds store and traffic fields to the overview of `pyraft.admin`."""
 
 from __future__ import annotations
 
@@ -13,5 +13,5 @@ __all__ = ["Overview", "describe_store"]
 
 
 def describe_store(store: Store, traffic: Traffic) -> Mapping[str, object]:
-    """Return the fields that the page shows for a store."""
+    """Return the store's fields for the dashboard."""
     return {"keys": len(store), "bytes": store.size, "limit_bytes": store.max_bytes, "traffic": traffic.summary()}

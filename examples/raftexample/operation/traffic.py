@@ -11,7 +11,7 @@ from typing import Final
 from aiohttp import web
 
 LIMITS: Final = (0.0005, 0.001, 0.002, 0.003, 0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
-"""Seconds. Requests are counted by the first of them that they did not exceed."""
+"""Upper bounds of the latency histogram's buckets, in seconds."""
 
 KEY: Final = "/KEY"
 OTHER: Final = "/-/OTHER"
@@ -26,7 +26,7 @@ _READS: Final = frozenset({("GET", KEY), ("HEAD", KEY), ("GET", "/-/keys")})
 
 
 class Durations:
-    """Times that requests took: a count for each of LIMITS, one for all that took longer, and the sum."""
+    """A latency histogram: one count per bucket of LIMITS, an overflow count, and the total seconds."""
 
     __slots__ = ("counts", "seconds")
 
@@ -35,19 +35,19 @@ class Durations:
         self.seconds = 0.0
 
     def add(self, other: Durations) -> None:
-        """Count what `other` has counted, too."""
+        """Merge the counts of `other` into this histogram."""
         self.counts = [one + more for one, more in zip(self.counts, other.counts, strict=True)]
         self.seconds += other.seconds
 
 
 class Traffic:
-    """All requests since the node began."""
+    """Counts and latencies of all requests since the node started."""
 
     def __init__(self) -> None:
         self.paths: frozenset[str] = frozenset()
-        """Those below `/-/` whose requests are counted by themselves."""
+        """The paths under `/-/` that are counted separately."""
         self.answers: dict[tuple[str, str, int], Durations] = {}
-        """By method, path and status."""
+        """Latency histograms by (method, path, status)."""
 
     @web.middleware
     async def middleware(
@@ -64,9 +64,7 @@ class Traffic:
             self.note(request.method, request.raw_path, status, time.perf_counter() - began)
 
     def note(self, method: str, path: str, status: int, seconds: float) -> None:
-        """Count a request that was answered. Clients choose paths and methods, so only known ones are counted by
-        themselves.
-        """
+        """Count an answered request. Clients can send any path or method, so unknown ones share one label."""
         if path.startswith("/-/"):
             path = path.partition("?")[0]
             path = path if path in self.paths else OTHER
@@ -80,7 +78,7 @@ class Traffic:
         durations.seconds += seconds
 
     def durations(self) -> Mapping[Kind, Durations]:
-        """Return how long requests took, without watches: these last for as long as their clients want."""
+        """Return latencies by method and path, excluding watches, which last as long as their clients want."""
         found: defaultdict[Kind, Durations] = defaultdict(Durations)
         for (method, path, _), durations in self.answers.items():
             if path != _WATCH:
@@ -88,7 +86,7 @@ class Traffic:
         return found
 
     def summary(self) -> Mapping[str, object]:
-        """Return reads and writes of data by duration, and how many requests failed here."""
+        """Return the read and write latency histograms, and the number of 5xx responses."""
         reads, writes = Durations(), Durations()
         for kind, durations in self.durations().items():
             if kind in _READS:

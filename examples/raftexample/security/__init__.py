@@ -1,6 +1,6 @@
-"""Security: clients and nodes are known, and each may do what its role says. Tokens and access are `pyraft.admin`'s.
+"""Authentication of clients and nodes, and role-based access. Tokens and access checks come from `pyraft.admin`.
 
-roles          Role, and the one that each request needs
+roles          Role, and the role that each request needs
 credentials    certificates and tokens of a node, read at its start
-authority      a small authority for a first try
+authority      a small CA for trying things out
 """

@@ -1,6 +1,6 @@
-"""`ctl certs`: a small authority for a first try, with a certificate for each node and a token for each role.
+"""`ctl certs`: a small trial CA, with a certificate for each node and a token for each role.
 
-ca.pem  ca.key          the authority; nodes need ca.pem alone, so keep ca.key elsewhere
+ca.pem  ca.key          the CA; nodes need only ca.pem, so keep ca.key elsewhere
 node-1.pem  node-1.key  for other nodes (it names the node), and for clients (it names the hosts)
 tokens                  readers', writers' and administrators' tokens
 """
@@ -33,8 +33,9 @@ _CLOCKS_DIFFER: Final = timedelta(hours=1)
 
 
 def make(directory: Path, nodes: Sequence[int], hosts: Sequence[str] = LOCAL_HOSTS, days: int = 365) -> None:
-    """Make all files. Hosts may be called `node-1` and so on: each such name is in the certificate of its node alone,
-    or else every node could pose as every other one. Raises FileExistsError, OSError.
+    """Create the CA, certificates and tokens. Raises FileExistsError, OSError.
+
+    A host name like `node-1` goes only into that node's certificate; otherwise any node could pose as any other.
     """
     shared = [host for host in hosts if not _OF_NODE.fullmatch(host)]
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -54,7 +55,7 @@ def make(directory: Path, nodes: Sequence[int], hosts: Sequence[str] = LOCAL_HOS
 
 
 class _Authority:
-    """Signs certificates for as long as it is in memory."""
+    """An in-memory CA that signs certificates."""
 
     def __init__(self, days: int) -> None:
         self._begins = datetime.now(UTC) - _CLOCKS_DIFFER
