@@ -1,4 +1,4 @@
-"""Answers in JSON. Errors are `{"error": "for people", "code": "for programs"}`."""
+"""JSON responses of the admin port. An error is `{"error": "text for people", "code": "code for programs"}`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-stor
 
 
 class ProblemError(Exception):
-    """A request that is answered with an error."""
+    """Raised by a handler to send an error response with this HTTP status, error code and reason."""
 
     def __init__(self, status: int, code: str, reason: str) -> None:
         super().__init__(reason)

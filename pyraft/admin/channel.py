@@ -1,4 +1,4 @@
-"""AdminChannel: requests to admin ports. Each failure becomes an error that says if anything may have happened."""
+"""AdminChannel sends HTTP requests to admin ports. Its errors say whether a request may have taken effect."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 _CONNECT_SECONDS: Final = 5.0
 _ELSEWHERE: Final = ("not_served", "removed", "no_group")
-"""Nothing has happened, and another node may serve the request."""
+"""Error codes which mean that the request had no effect and can be retried on another node."""
 
 
 class _Problem(msgspec.Struct):
@@ -29,8 +29,10 @@ class _Problem(msgspec.Struct):
 
 
 class NodeConnector(aiohttp.TCPConnector):
-    """Connects to admin ports. With an `authority`, a port's certificate must be for the host that was asked for, or be
-    a node's: any other one of the authority, such as a client's, must not get an administrator's token.
+    """An aiohttp connector that checks the names in an admin port's certificate.
+
+    With a custom CA, the certificate must be issued for the requested host or for a node. Other holders of the CA's
+    certificates, such as clients, must not receive an administrator's token.
     """
 
     def __init__(self, context: ssl.SSLContext, node_name: str) -> None:
@@ -39,7 +41,7 @@ class NodeConnector(aiohttp.TCPConnector):
         self._node_name = node_name
 
     async def connect(self, req: aiohttp.ClientRequest, *more: Any, **named: Any) -> aiohttp.connector.Connection:
-        """See TCPConnector."""
+        """Connect, and raise RefusedError if the server's certificate is for neither the host nor a node."""
         connection = await super().connect(req, *more, **named)
         if req.is_ssl() and self._checks_names:
             transport = connection.transport
@@ -51,13 +53,13 @@ class NodeConnector(aiohttp.TCPConnector):
 
 
 def make_context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None = None) -> ssl.SSLContext:
-    """Return the context for a NodeConnector. `pair`: the certificate to show, and its key. Raises OSError."""
+    """Return an SSL context for a NodeConnector. `pair` is the client certificate and its key. Raises OSError."""
     return renewing_context(partial(_context, authority, pair), *filter(None, (authority, *(pair or ()))))
 
 
 def trusting_context(tls: TlsFiles) -> ssl.SSLContext:
-    """Return the context for a NodeConnector that trusts the authority of `tls`, and shows no certificate."""
-    if type(tls) is TlsFiles:  # a file may have forms that `cadata` does not take
+    """Return an SSL context for a NodeConnector that trusts the CA of `tls` and presents no client certificate."""
+    if type(tls) is TlsFiles:  # load from the file, whose format `cadata` may not accept
         return make_context(tls.authority)
 
     def make() -> ssl.SSLContext:
@@ -71,7 +73,7 @@ def trusting_context(tls: TlsFiles) -> ssl.SSLContext:
 
 
 def no_context() -> ssl.SSLContext:
-    """Return a context that trusts nobody, for ports without TLS: to load the system's authorities takes long."""
+    """Return an SSL context that trusts no CA, for ports without TLS. This avoids the slow load of the system CAs."""
     return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
@@ -84,7 +86,7 @@ def _context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None) ->
 
 
 class AdminChannel:
-    """The connections of one client."""
+    """The HTTP session through which one `AdminClient` talks to admin ports."""
 
     def __init__(self, token: str | None, context: ssl.SSLContext, node_name: str) -> None:
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
@@ -100,7 +102,7 @@ class AdminChannel:
     async def ask(
         self, url: str, request: str, answer: type[T], seconds: float, query: Mapping[str, object], body: object = None
     ) -> T:
-        """Send `request`, a method and a path, and return the answer as the type `answer`. Raises AdminError."""
+        """Send `request`, such as "GET /-/status", and decode the response as type `answer`. Raises AdminError."""
         changes = not request.startswith("GET ")
         async with self.open(url, request, seconds, query, body, changes=changes) as response:
             return msgspec.json.decode(await response.read(), type=answer)
@@ -109,7 +111,7 @@ class AdminChannel:
     async def open(
         self, url: str, request: str, seconds: float, query: Mapping[str, object], body: object, *, changes: bool
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Yield a successful response. The node may be silent for `seconds` at a time. Raises AdminError."""
+        """Send a request and yield its successful response. `seconds` limits each read. Raises AdminError."""
         if self._session is None:
             self._session = aiohttp.ClientSession(connector=self._make_connector(), headers=self._headers)
         method, path = request.split()

@@ -1,8 +1,9 @@
-"""AdminClient: operates a cluster through the admin port of any of its nodes.
+"""AdminClient operates a cluster through the admin port of any of its nodes.
 
-    the given addresses ─> their states ─> the admin ports that they know ─> their states ─> ClusterStatus
+    query the given addresses ─> discover the other admin ports ─> query those too ─> ClusterStatus
 
-Each call begins so, and then asks a node that has the group; if nothing has happened there, it asks the next.
+A call first builds this status, and then sends its request to a node that hosts the group. If the request fails there
+without effect, the next node is tried.
 """
 
 from __future__ import annotations
@@ -32,13 +33,18 @@ logger = logging.getLogger(__name__)
 
 _GIVEN_SECONDS: Final = 5.0
 _LEARNED_SECONDS: Final = 2.0
-"""A node has so long to show that it is alive: one whose address was given, and one that another has named."""
+"""Seconds to wait for a node's health check: `_GIVEN_SECONDS` if the caller gave its address, `_LEARNED_SECONDS` if
+another node reported it.
+"""
 _GRACE_SECONDS: Final = 10.0
-"""A node that is told to wait for some seconds has this much more to say why it has failed."""
+"""Seconds that the client waits beyond a request's timeout, so that the node can report why the request failed."""
 _VERSION_ATTEMPTS: Final = 5
 _CONFIRM_SECONDS: Final = 2.0
 _GLANCE_SECONDS: Final = 0.1
-"""A node waits so long for a quorum before it lists what it has: the first one, and the others if none leads."""
+"""Seconds that a node waits for a quorum before it returns a stale listing.
+
+`_CONFIRM_SECONDS` is the normal limit. `_GLANCE_SECONDS` applies after the first node if there is no leader.
+"""
 
 
 class AdminClient:
@@ -128,7 +134,7 @@ class AdminClient:
         """Close all connections."""
         await self._channel.close()
 
-    # -- looking
+    # -- status
 
     async def status(self, *groups: str) -> ClusterStatus:
         """Return the nodes, groups and problems of the cluster. This works as long as one node answers.
@@ -174,13 +180,16 @@ class AdminClient:
         return status
 
     async def _state(self, url: str, groups: Sequence[str], patience: float) -> NodeState | AdminError:
-        """Ask a node, which may need long for thousands of groups, but not to show that it is alive."""
+        """Fetch a node's state, or return the error.
+
+        Only the initial health check has the short timeout `patience`, since describing thousands of groups is slow.
+        """
         patience = min(patience, max(self._seconds, _LEARNED_SECONDS))
         try:
             try:
                 await self._channel.ask(url, "GET /-/health", Any, patience, {})
             except AdminError as error:
-                if error.code != "protocol":  # a host that has failed says so in its status
+                if error.code != "protocol":  # a failed host answers 503 here, and its status says why
                     raise
             query = {"group": groups[0]} if len(groups) == 1 else {}
             state = await self._channel.ask(url, "GET /-/status", NodeState, max(self._seconds, patience), query)
@@ -189,9 +198,10 @@ class AdminClient:
         return replace(state, groups=[one for one in state.groups if not groups or one.name in groups])
 
     def _others(self, states: Mapping[str, NodeState], failures: Collection[int]) -> dict[int, str]:
-        """Return the admin ports that nodes have named and that are still to be asked, by id.
+        """Return the discovered admin URLs that have not been queried yet, by node id.
 
-        Credentials that were meant for https go to no other port, and a distant node names no port of this machine.
+        A URL is skipped if it would send HTTPS credentials over plain HTTP, or if a remote node names a loopback
+        address.
         """
         done = {state.id for state in states.values()}.union(failures)
         others = {}
@@ -201,7 +211,7 @@ class AdminClient:
                     others[id] = peer.admin
         return others
 
-    # -- the data of a service
+    # -- listings of a service's keys, locks and jobs
 
     async def keys(
         self, prefix: str = "", *, values: bool = False, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
@@ -292,7 +302,7 @@ class AdminClient:
         return await self._list("jobs", Listing[JobRow], query)
 
     async def _list(self, what: str, answer: type[Listing[T]], query: Mapping[str, object]) -> Listing[T]:
-        """Ask one node after the other for an answer that a quorum has confirmed; else return the newest view."""
+        """Ask each node in turn for a quorum-confirmed listing. If none has one, return the newest stale listing."""
         status = await self.status()
         nodes = sorted((one for one in status.nodes if one.admin), key=lambda one: one.id not in status.asked)
         query = {**query, "seconds": min(self._seconds, _CONFIRM_SECONDS)}
@@ -312,13 +322,13 @@ class AdminClient:
                 if listing.is_linearizable or query["stale"]:
                     return listing
                 views.append(listing)
-                if not any(group.leader for group in status.groups):  # the others would wait as long in vain
+                if not any(group.leader for group in status.groups):  # without a leader, waiting is pointless
                     query["seconds"] = _GLANCE_SECONDS
         if not views:
             raise errors[0]
         return max(views, key=lambda view: view.applied)
 
-    # -- changing
+    # -- changes to the cluster
 
     async def change(
         self,
@@ -370,7 +380,7 @@ class AdminClient:
             attempts = _VERSION_ATTEMPTS if version is None else 1
             now = version
             if now is None and set(remove) & set(found.learners):
-                now = found.version  # A read would not be answered while a failed request waits for that learner.
+                now = found.version  # Skip the read: it would block while a failed request waits for that learner.
             while True:
                 if now is None:
                     now = (await self._ask(url, "GET /-/members", Changed, query)).version
@@ -648,7 +658,7 @@ class AdminClient:
 
 
 def only_group(groups: list[GroupSummary], way_out: str) -> GroupSummary:
-    """Return the only one of `groups`. Raises RefusedError, UnavailableError."""
+    """Return the single group in `groups`. Raises UnavailableError if there is none, and RefusedError for several."""
     if not groups:
         raise UnavailableError("no node that answers has an open group", "no_group")
     if len(groups) > 1:
@@ -657,15 +667,17 @@ def only_group(groups: list[GroupSummary], way_out: str) -> GroupSummary:
 
 
 def _agrees_with_quorum(replica: Replica, voters: list[int]) -> bool:
-    """Return False if the voters from which it is not known to differ are too few for a quorum."""
+    """Return False if the replica's state is known to differ from so many voters that the rest are not a quorum."""
     return not replica.differing or 2 * len(set(voters).difference(replica.differing)) > len(voters)
 
 
 async def _at_any(
     group: GroupSummary, ask: Callable[[str], Awaitable[T]], last: Collection[int] = (), doubtful: Collection[int] = ()
 ) -> T:
-    """Ask the nodes that have `group` until one serves; `last` and those that are no members come last.
-    Among members, the `doubtful` ones come after all others.
+    """Call `ask` with the admin URL of each replica of `group`, until one serves the request.
+
+    Nodes in `last`, and nodes that are joining or removed, are tried late. Among members, those in `doubtful` are tried
+    after all others.
     """
     able = [one for one in group.replicas if one.admin]
     able.sort(key=lambda one: (one.node in last, one.role in ("joining", "removed")))
@@ -678,7 +690,7 @@ async def _at_any(
         except UnavailableError as error:
             errors.append(error)
             if not group.has_quorum and error.code == "not_served":
-                raise _without_quorum(group, error) from None  # the others would take as long to say the same
+                raise _without_quorum(group, error) from None  # the other nodes would time out the same way
     raise next((error for error in errors if error.code == "not_served"), errors[0])
 
 
@@ -694,7 +706,7 @@ def _url(address: str, uses_tls: bool) -> str:
     scheme, host, port = split(address)
     if scheme == "http" and uses_tls:
         raise ValueError(f"{address} is not at https, but certificates are given, or a secret")
-    if is_wildcard(host):  # as a node's own setting has it
+    if is_wildcard(host):  # accept a node's listen address, such as 0.0.0.0
         host = "::1" if ":" in host else "127.0.0.1"
     return f"{scheme or ('https' if uses_tls else 'http')}://{join_address(host, port)}"
 
@@ -709,12 +721,15 @@ def _may_follow(source: str, named: str) -> bool:
 
 
 def _is_same_cluster(one: NodeState, other: NodeState) -> bool:
-    """A node that waits to be added has no cluster id yet."""
+    """Return whether two nodes are in the same cluster. A node that waits to be added has no cluster id to compare."""
     return one.cluster == other.cluster and len({one.cluster_id, other.cluster_id} - {""}) <= 1
 
 
 def _one_cluster(answers: Mapping[str, NodeState | AdminError]) -> dict[str, NodeState]:
-    """Return the states among `answers`, each node once. Raises AdminError if there is none, or they do not fit."""
+    """Return the node states among `answers`, without duplicate nodes.
+
+    Raises AdminError if no node answered, or if the nodes belong to different clusters.
+    """
     states: dict[str, NodeState] = {}
     for url, state in answers.items():
         if isinstance(state, AdminError):

@@ -1,4 +1,4 @@
-"""The subcommands of `pyraft` for running nodes: their arguments. This module loads without the extra."""
+"""Argument parsers for the `pyraft` subcommands that act on running nodes. Importable without the `admin` extra."""
 
 from __future__ import annotations
 
@@ -205,12 +205,12 @@ def _limit(text: str) -> int:
 
 
 def _prefix(text: str) -> str:
-    text.encode()  # raises for bytes that are no text
+    text.encode()  # raises if the argument contained undecodable bytes
     return text
 
 
 def _node(text: str) -> int | str:
-    """Read an id, or the address at which nodes reach a member."""
+    """Parse a NODE argument: a node id, or the HOST:PORT at which peers reach the member."""
     return normalize_address(typed_text(text)) if ":" in text else _number(text, "HOST:PORT or the id of a node", 1)
 
 

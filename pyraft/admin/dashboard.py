@@ -1,6 +1,6 @@
-"""Dashboard: `/-/dashboard`, one page that has all it needs in it, and asks this node for the rest.
+"""The self-contained web page at `/-/dashboard`, which fetches its data from the node that served it.
 
-The page may run its own script, by its hash, and speak to the node that it came from; nothing else is allowed to it.
+Its Content Security Policy allows only the page's own script, identified by hash, and requests to that node.
 """
 
 from __future__ import annotations

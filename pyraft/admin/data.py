@@ -1,4 +1,4 @@
-"""Keys, locks and jobs as they travel in JSON, and what a service gives its admin port to show them."""
+"""The JSON forms of keys, locks and jobs, and the interface through which a service lists them for its admin port."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ T = TypeVar("T")
 
 
 class KeyRow(msgspec.Struct, frozen=True):
-    """A key. `size`: of its value, in bytes. `seconds_left`: None without a `ttl`. `value`: in its JSON form, if values
-    were asked for.
+    """One key in a listing.
+
+    `size` is the size of the value in bytes. `seconds_left` is None if the key has no `ttl`. `value` is the value in
+    JSON form, and is set only if values were requested.
     """
 
     name: str
@@ -25,7 +27,7 @@ class KeyRow(msgspec.Struct, frozen=True):
 
 
 class Claimant(msgspec.Struct, frozen=True):
-    """One who holds a lock or waits for it. `who`: empty if not known. `seconds_left`: of its lease."""
+    """A lock's holder or waiter. `who` names it, or is empty if unknown. `seconds_left` is its remaining lease time."""
 
     token: int
     who: str
@@ -33,7 +35,7 @@ class Claimant(msgspec.Struct, frozen=True):
 
 
 class LockRow(msgspec.Struct, frozen=True):
-    """A lock that is held. `waiting`: how many wait for it; `waiters`: the first ten of them."""
+    """A held lock in a listing. `waiting` is the number of waiters, and `waiters` lists the first ten."""
 
     name: str
     holder: Claimant
@@ -42,7 +44,11 @@ class LockRow(msgspec.Struct, frozen=True):
 
 
 class TurnRow(msgspec.Struct, frozen=True):
-    """A turn of a job. Times are seconds since 1970, by the clock of `who`. `error`: None except for administrators."""
+    """One run (turn) of a job.
+
+    Times are seconds since 1970 on the clock of the runner, `who`. `error` is None unless the caller is an
+    administrator.
+    """
 
     number: int
     token: int
@@ -54,8 +60,10 @@ class TurnRow(msgspec.Struct, frozen=True):
 
 
 class JobRow(msgspec.Struct, frozen=True):
-    """A job. `due_in`: seconds. `last`: None if the last turn has left no note. `last_failure`: the last turn that has
-    failed or was lost.
+    """One job in a listing.
+
+    `due_in` is the time until its next run, in seconds. `last` is the latest run, or None if that run left no record.
+    `last_failure` is the latest run that failed or was lost.
     """
 
     name: str
@@ -68,26 +76,28 @@ class JobRow(msgspec.Struct, frozen=True):
 
 
 class Listing(msgspec.Struct, Generic[T], frozen=True):
-    """A page of keys, locks or jobs, in the order of their names."""
+    """One page of keys, locks or jobs, sorted by name."""
 
     items: list[T]
     next: str | None
-    """The `after` of the next page; None if this is the last."""
+    """The cursor to pass as `after` for the next page, or None on the last page."""
     node: int
     applied: int
     level: int
     is_linearizable: bool
-    """False: it is the view of `node`, which may lack acknowledged writes."""
+    """True if a quorum confirmed the listing. Otherwise it is the local view of `node`, and may miss acknowledged
+    writes.
+    """
     why_stale: str = ""
-    """Why no quorum has confirmed it; empty if none was asked."""
+    """Why no quorum confirmed the listing. Empty if it was confirmed, or if a stale listing was requested."""
 
 
 class ServiceData(Protocol):
-    """The state of a service on this node. Each method returns rows and `Listing.next`."""
+    """Lists a service's local state for the admin port. Each method returns the rows and the next page's cursor."""
 
     @property
     def group(self) -> Group:
-        """The group that has the state."""
+        """The Raft group that replicates the service's state."""
         ...
 
     def keys(self, wanted: Wanted, *, has_values: bool) -> tuple[list[KeyRow], str | None]:
@@ -108,5 +118,5 @@ class HasHints(Protocol):
     """A `ServiceData` that also has advice for operators."""
 
     def hints(self) -> list[str]:
-        """Return what `pyraft status` prints about this node without failing the check."""
+        """Return hints about this node. `pyraft status` prints them, but they do not make `--check` fail."""
         ...

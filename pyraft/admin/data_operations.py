@@ -1,4 +1,4 @@
-"""DataOperations: what the admin port does for `/-/keys`, `/-/locks` and `/-/jobs`."""
+"""The admin port's handler for `/-/keys`, `/-/locks` and `/-/jobs`."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ class _Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     stale: bool = False
     seconds: Annotated[float, msgspec.Meta(gt=0, le=366 * 86400)] = 2.0
     group: str | None = None
-    """The dashboard names it in each request. A service has only one."""
+    """Accepted because the dashboard sends it with every request, but ignored: a service has only one group."""
 
 
 class DataOperations:
-    """The handler. `data`: None on a host that is no service."""
+    """Serves listings of keys, locks and jobs. `data` is None if the host does not run a service."""
 
     def __init__(self, host: Host, data: ServiceData | None) -> None:
         self._host = host
         self._data = data
 
     async def serve(self, request: web.Request, caller: Caller) -> web.Response:
-        """Answer one who may read with a page. Raises ProblemError, msgspec.ValidationError."""
+        """Return one page to a caller who has read access. Raises ProblemError or msgspec.ValidationError."""
         data, node, is_administrator = self._data, self._host.node, caller.role >= Role.ADMIN
         if data is None:
             reason = f"node {node} runs no pyraft.service, so it has no keys, locks or jobs to show"
@@ -66,7 +66,7 @@ class DataOperations:
 
 
 async def _confirm(group: Group, seconds: float) -> str:
-    """Wait until the state here has all acknowledged writes; if that fails, return why."""
+    """Wait until the local state has all acknowledged writes. Return "" on success, or else the reason for failure."""
     try:
         async with asyncio.timeout(seconds):
             await group.read()

@@ -1,7 +1,7 @@
-"""Directory: where the admin ports of the other nodes are.
+"""Discovery of the other nodes' admin ports.
 
-Each node announces its URL in its groups, as the name of a feature. So one address is enough for an operator, and no
-node needs a list. A port on loopback is announced only in a cluster that is on loopback too.
+Each node announces its admin URL in its groups, encoded as a feature name. So an operator needs only one address, and
+nodes need no configured list. A loopback URL is announced only if the node's peer address is on loopback too.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ _GROUPS_A_TURN: Final = 100
 
 
 async def in_turns(groups: Iterable[Group]) -> AsyncIterator[Group]:
-    """Yield `groups`, and let the event loop run in between: thousands of them must not delay the heartbeats."""
+    """Yield `groups`, pausing for the event loop after each batch so that thousands of groups cannot delay
+    heartbeats.
+    """
     for count, group in enumerate(list(groups), 1):
         yield group
         if count % _GROUPS_A_TURN == 0:
@@ -43,7 +45,7 @@ def admin_urls(group: Group) -> dict[int, str]:
 
 
 async def announce(host: Host, url: str) -> None:
-    """Announce `url` in all groups, also in those that are opened later, until this is cancelled."""
+    """Announce the admin port's `url` in all current and future groups, until the task is cancelled."""
     scheme, name, port = split(url)
     own = split(host.address)[1]
     if is_loopback(name) and not is_loopback(own):
@@ -65,5 +67,5 @@ async def announce(host: Host, url: str) -> None:
 
 
 def _announce(group: Group, feature: str, level: int) -> None:
-    with suppress(NotServedError):  # it has been closed
+    with suppress(NotServedError):  # the group has been closed
         group.announce(feature, level)

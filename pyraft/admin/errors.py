@@ -1,4 +1,4 @@
-"""Errors of AdminClient. They say whether anything may have happened."""
+"""The errors that `AdminClient` raises. Their class says whether the request may have taken effect."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""PortGuard: who may ask what at the admin port.
+"""PortGuard authenticates and authorizes requests to the admin port.
 
-no credentials are set up   whoever reaches the port, which is on loopback; no web page of another origin
-a token                     its role decides
-a certificate               it must have an administrator's name, and no node's
+no credentials configured   the port is on loopback and open to all, except cross-origin web pages
+a token                     the token's role decides what is allowed
+a client certificate        it must carry an administrator's name, and must not carry a node's name
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from pyraft.user_input import StrPath, as_path
 
 
 class PortGuard:
-    """The credentials of one port. Raises ValueError, TypeError, OSError if they cannot be used."""
+    """Checks requests against one admin port's credentials.
+
+    The constructor raises ValueError, TypeError or OSError if the credentials cannot be used.
+    """
 
     def __init__(
         self,
@@ -49,17 +52,20 @@ class PortGuard:
         self._administrators = {name.lower() for name in names}
         self._node_name = tls.node_name if tls is not None else ""
         self.context: ssl.SSLContext | None = None
-        if tls is not None:  # health checks have no certificate, nor have those with a token
+        if tls is not None:  # client certificates are optional: health checks and token users have none
             self.context = tls.renewing_context(is_server=True, needs_certificate=False)
         self.has_credentials = self._tokens is not None or tls is not None
 
     def check(self, request: web.Request, needed: Role, url: str) -> Caller:
-        """Return who has sent `request` to the port at `url`. Raises AccessRefusedError."""
+        """Return the caller of `request` if it has the role `needed`, or raise AccessRefusedError.
+
+        `url` is the admin port's own URL.
+        """
         if self.context is None or (self._tokens is not None and "Authorization" in request.headers):
             return Access(self._tokens, url, is_public=False, option="").check(request.headers, needed)
         if needed is Role.NOBODY:
             return Caller("nobody", Role.NOBODY)
-        check_origin(request.headers)  # a browser shows its certificate whichever page has asked
+        check_origin(request.headers)  # a browser sends its certificate even for cross-site requests
         certificate = request.get_extra_info("peercert")
         if not certificate:
             wanted = "a token or an administrator's certificate" if self._tokens else "an administrator's certificate"

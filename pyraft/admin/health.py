@@ -1,4 +1,4 @@
-"""Health: `/-/health`, for whoever would restart the node, and `/-/ready`, for whoever sends it requests."""
+"""The liveness probe `/-/health`, for supervisors, and the readiness probe `/-/ready`, for load balancers."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ from pyraft.admin.problems import group_problems, node_problems
 from pyraft.host import Group, Host, NotServedError, RemovedError
 
 _ANSWER_SECONDS: Final = 1.0
-"""Load balancers do not wait for longer."""
+"""Timeout of the readiness probe's read, in seconds. Load balancers do not wait longer."""
 
 _MOST_READS: Final = 16
-"""With more groups nothing is read, since each check would wake them all; the list of problems alone decides."""
+"""The most groups for which the readiness probe does a read.
+
+With more groups it checks only the known problems, because every probe would otherwise wake all groups.
+"""
 
 _MOST_COUNTED: Final = 100
-"""Groups with a problem that are counted besides the first: a host that starts thousands has no time to look at all."""
+"""The probe stops counting unready groups beyond this number: a host starting thousands has no time to check all."""
 
 
 class Health:
@@ -72,7 +75,7 @@ class Health:
             return self._problem() or await _why_not_serving(self._group, self._max_age)
         for problem in node_problems(self._host, self._problem()):
             if problem.bars_serving:
-                # A probe needs no credentials, so it is not told the error.
+                # Probes are unauthenticated, so do not reveal the error.
                 return "this node has failed" if problem.code == "failed" else problem.text
         groups = [group for group in self._host.groups.values() if not group.is_removed]
         if len(groups) > _MOST_READS:
@@ -101,8 +104,10 @@ def _first_problem(group: Group) -> str:
 
 
 async def _why_not_serving(group: Group, max_age: float) -> str:
-    """Return the first problem that bars serving. A read comes first: it shows a member how far its leader is, and
-    fails as soon as the quorum is gone, which the list shows only after a timeout.
+    """Return the first problem that keeps the group from serving, or an empty string.
+
+    A read is tried first. It tells this member how far ahead the leader is, and it fails as soon as the quorum is lost,
+    which `group_problems` reports only after a timeout.
     """
     unconfirmed = ""
     try:

@@ -1,12 +1,13 @@
-"""HttpPort: the connections of an HTTP server, with the guards of the ports for nodes and clients.
+"""HttpPort limits the connections of an HTTP server, with the same protections as the peer and client ports.
 
-`TcpServer` accepts them, limits TLS handshakes, and keeps the sockets from forked children. This module limits what
-comes after that. Each connection needs a file descriptor, and a node that has none left cannot write its log.
+`TcpServer` accepts connections, limits TLS handshakes, and keeps the sockets from forked children. This module limits
+established connections, because each needs a file descriptor and a node without free descriptors cannot write its log.
 
-- A connection is a *stranger's* until a request on it has passed the access check (`admit`). Strangers get the places
-  that known callers leave free, and a few more; beyond that the one that was silent for longest is closed.
-- An idle connection of a known caller is closed only for another known caller. If all are busy, new ones wait.
-- Connections that are silent, or do not read their answers, are closed after a timeout.
+- A connection is unauthenticated (a *stranger*) until one of its requests passes the access check (`admit`). Strangers
+  get the slots that authenticated connections leave free, plus a few spare ones. Beyond that, the stranger that has
+  been idle longest is closed.
+- An idle authenticated connection is evicted only for another authenticated one. If all are busy, new ones wait.
+- Connections that are idle, or do not read their responses, are closed after a timeout.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from aiohttp.http_exceptions import HttpProcessingError
 from pyraft.host.support import QuietLog, TcpServer, abort, report_crash
 
 _SPARE: Final = 64
-"""Places for strangers when known callers have all others, at most: a new caller needs one to show its token."""
+"""The most extra slots for unauthenticated connections on a full port. A new caller needs one to present its token."""
 _SWEEP_SECONDS: Final = 1.0
 _CLOSE_SECONDS: Final = 1.0
 MAX_UNREAD_BYTES: Final = 256 << 20
-"""Answers that may wait to be read, all together, and a quarter more for a moment."""
+"""Limit on the bytes of unread responses, over all connections. It can briefly be exceeded by a quarter."""
 
 
 class HttpPort:
@@ -46,8 +47,10 @@ class HttpPort:
         read_seconds: float = 300.0,
         logger: logging.Logger | None = None,
     ) -> None:
-        """Take up to `most` connections. Close those that send no request for `idle_seconds`, or take nothing of an
-        answer for `read_seconds`.
+        """Allow up to `most` connections.
+
+        A connection is closed if it sends no request for `idle_seconds`, or reads nothing of a pending response for
+        `read_seconds`.
         """
         self._clock = asyncio.get_running_loop().time
         self._most = most
@@ -58,19 +61,21 @@ class HttpPort:
         self._logger = logger or logging.getLogger("pyraft.admin")
         self._log = QuietLog(self._logger)
         self.is_leaving = False
-        """Each connection ends with its next answer."""
+        """True during shutdown, when each connection is closed after its next response."""
         self._busy: set[object] = set()
         """Connections whose requests are being answered."""
         self._known: dict[object, float] = {}
-        """Connections of known callers, and when they were served last; the one that was silent for longest first."""
+        """Authenticated connections and the time of their last activity, the longest idle first."""
         self._strangers: dict[object, float] = {}
-        """All others, likewise."""
+        """Unauthenticated connections and the time of their last activity, the longest idle first."""
         self._ends: dict[object, tuple[asyncio.WriteTransport, asyncio.WriteTransport]] = {}
-        """The transport of each connection, and the one below its TLS. aiohttp and asyncio forget those that they
-        close, though unread answers or a caller that does not end TLS keep them open.
+        """Each connection's transport, and the raw transport beneath its TLS layer.
+
+        aiohttp and asyncio drop their references on close, but unread responses or an unfinished TLS shutdown can keep
+        the socket open.
         """
         self._answered = 0
-        """Bytes of answers since unread ones were counted last."""
+        """Response bytes written since the last check of `MAX_UNREAD_BYTES`."""
         self._is_full = False
         self._is_free = asyncio.Event()
         self._make: Callable[[], web.RequestHandler]
@@ -210,7 +215,7 @@ class HttpPort:
         return next((one for one in connections if one not in self._busy), None)
 
     def _pause_if_full(self) -> None:
-        """Leave new connections in the system's queue for as long as every place is busy."""
+        """Pause accepting while all slots are busy, which leaves new connections in the listen backlog."""
         self._is_full = len(self._known) >= self._most and self._first_idle(self._known) is None
         for server in self._servers:
             server.pause(self._is_full)
@@ -227,9 +232,9 @@ class HttpPort:
             below.abort()
 
     async def _sweep(self) -> None:
-        """Hang up on clients that are silent for too long, or do not read their answers."""
+        """Periodically close connections that are idle for too long, or do not read their responses."""
         seen: dict[object, tuple[int, float]] = {}
-        """By connection, the bytes that wait, and since when it is that many."""
+        """For each connection: its number of unread bytes, and the time when that number last changed."""
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             unread, now = self._unread(), self._clock()
@@ -246,7 +251,7 @@ class HttpPort:
         return {one: size for one, (transport, _) in self._ends.items() if (size := unread_bytes(transport))}
 
     def _limit_unread(self, unread: Mapping[object, int]) -> None:
-        """Hang up on those that have most to read, until the others may keep what they have."""
+        """Close the connections with the most unread bytes, until the total is within `MAX_UNREAD_BYTES`."""
         total = sum(unread.values())
         for one, size in sorted(unread.items(), key=itemgetter(1), reverse=True):
             if total <= MAX_UNREAD_BYTES:
@@ -260,7 +265,7 @@ class HttpPort:
 
 
 class HttpConnection(web.RequestHandler):
-    """A connection of the aiohttp server `manager` that `port` counts. `options` are those of its base class."""
+    """An aiohttp connection that counts towards the limits of `port`. `options` go to `web.RequestHandler`."""
 
     __slots__ = ("_port",)
 
@@ -269,13 +274,13 @@ class HttpConnection(web.RequestHandler):
         self._port = port
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See `asyncio.Protocol`."""
+        """Register the new connection with the port."""
         super().connection_made(transport)
         assert self.transport is not None
         self._port.add(self, self.transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """See `asyncio.Protocol`. If aiohttp only waits for the rest of a body that was refused, it stops."""
+        """Unregister the connection. If no request is active, cancel aiohttp's wait for the rest of a refused body."""
         task = None if self._port.is_busy(self) else self._task_handler
         self._port.remove(self)
         super().connection_lost(exc)
@@ -284,7 +289,7 @@ class HttpConnection(web.RequestHandler):
 
 
 class _HttpLog(logging.LoggerAdapter[logging.Logger]):
-    """For aiohttp, which logs a traceback for each stranger who speaks no HTTP."""
+    """A logger for aiohttp that logs client errors at debug level, instead of a traceback for each invalid request."""
 
     def exception(self, msg: object, *args: object, **more: object) -> None:
         error = more.get("exc_info")
@@ -296,15 +301,16 @@ class _HttpLog(logging.LoggerAdapter[logging.Logger]):
 
 
 def _below_tls(transport: asyncio.WriteTransport) -> asyncio.WriteTransport | None:
-    """Return the transport that carries the encrypted bytes. asyncio has no public name for it, and uvloop none."""
+    """Return the raw transport beneath a TLS transport, or None. It is private in asyncio and hidden in uvloop."""
     return getattr(getattr(transport, "_ssl_protocol", None), "_transport", None)
 
 
 def unread_bytes(transport: asyncio.WriteTransport) -> int:
-    """Return how many bytes wait for a client. With TLS, most of them wait in a second transport. uvloop counts them
-    from the moment when the system takes no more.
+    """Return the number of bytes buffered for sending to a client.
+
+    With TLS, most are in the underlying raw transport. uvloop counts them only once the OS accepts no more data.
     """
-    if getattr(transport, "_ssl_protocol", transport) is None:  # asyncio lets go of it if it is closed twice
+    if getattr(transport, "_ssl_protocol", transport) is None:  # asyncio clears it when a transport is closed twice
         return 0
     below = _below_tls(transport)
     return transport.get_write_buffer_size() + (below.get_write_buffer_size() if below is not None else 0)

@@ -1,7 +1,7 @@
-"""Metrics: the figures of a host for Prometheus, as docs/metrics.md lists them.
+"""A host's Prometheus metrics, as listed in docs/metrics.md.
 
-Each row of a table below is a metric: name, help, labels, and the function that reads its values.
-Nothing is kept here: what counts, counts where it happens, and a scrape reads it.
+Each row of the tables below defines a metric: name, help text, labels, and the function that reads its values. This
+module keeps no counters. They live where the events happen, and each scrape reads them.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ from pyraft.host.support import disk_space
 T = TypeVar("T")
 
 Values = Iterable[tuple[tuple[str, ...], float]]
-"""Labels, and what is measured under them."""
+"""The samples of one metric, as pairs of label values and a number."""
 
 Row = tuple[str, str, tuple[str, ...], Callable[[T], "Values | float"]]
 
 MOST_GROUPS: Final = 100
-"""With more groups than that, only the sums are given: each group would add some thirty series."""
+"""The most groups with per-group metrics, at about thirty series each. With more groups, only totals are exported."""
 
 
 class _Moment:
-    """The figures of one scrape."""
+    """The values collected from the host for one scrape."""
 
     def __init__(self, host: Host, groups: list[GroupStatus], size: int) -> None:
         self.host = host
@@ -185,8 +185,10 @@ def metric_families(
     sources: Mapping[tuple[str, ...], T],
     labels: tuple[str, ...] = (),
 ) -> Iterator[Metric]:
-    """Yield a metric for each row: name, help, labels, and a function that reads a source. It returns a number, or
-    pairs of label values and a number. `sources`: by their values of `labels`; `{(): source}` for a single one.
+    """Yield a Prometheus metric family for each row in `gauges` and `counters`.
+
+    A row is (name, help, labels, read), where `read(source)` returns a number, or pairs of label values and a number.
+    `sources` maps the values of `labels` to each source. For a single source, pass `{(): source}`.
     """
     for make, rows in ((GaugeMetricFamily, gauges), (CounterMetricFamily, counters)):
         for name, help, own, read in rows:
@@ -257,7 +259,7 @@ class Metrics(Collector):
 
 
 def _times(prefix: str, figures: Mapping[str, int]) -> Iterator[Metric]:
-    """Yield the durations."""
+    """Yield the timing metrics: log syncs, tick delays and request durations."""
     sync = SummaryMetricFamily(f"{prefix}log_sync_duration_seconds", "Time for the log to be durable on the disk.")
     sync.add_metric((), figures["log_syncs"], figures["log_sync_microseconds"] / 1e6)
     yield sync
@@ -286,7 +288,7 @@ def _request_durations(prefix: str, figures: Mapping[str, int]) -> Metric:
 
 
 def _size(directory: Path | None) -> int:
-    """Return the bytes of the files in `directory`, which come and go meanwhile."""
+    """Return the total size in bytes of the files under `directory`, skipping any that vanish during the scan."""
     total = 0
     for folder, _, names in os.walk(directory) if directory else ():
         for name in names:

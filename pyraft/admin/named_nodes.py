@@ -1,4 +1,4 @@
-"""Nodes that a command names by their addresses: ids that were drawn at random are hard to know and to type."""
+"""Resolve node addresses on the command line to ids, because random ids are hard to remember and type."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ def resolve_addresses(options: Namespace, status: ClusterStatus) -> None:
 
 
 def _leaving(status: ClusterStatus, named: int | str, but: Collection[int] = ()) -> int:
-    """Return the member at an address, or else one that was removed there: a command may be repeated.
+    """Return the id of a node to remove. `named` is an id or an address.
 
-    `but`: successors, which may have the same address.
+    If no member has the address, return a node that was removed from there, so that the command can be repeated. `but`
+    lists ids to ignore: replacement nodes, which may have the same address.
     """
     if isinstance(named, int):
         return named
@@ -45,7 +46,7 @@ def _at(named: int | str) -> str:
 
 
 def _id(status: ClusterStatus, named: int | str) -> int:
-    """Return the member at an address, or else the node there that has answered and waits to be added."""
+    """Resolve an id or address to an id. A member at the address is preferred to a node that waits to be added."""
     if isinstance(named, int):
         return named
     node = _member_at(status, named) or next((node for node in status.nodes if node.address == named), None)

@@ -1,4 +1,4 @@
-"""Operations: what the admin port does for each request. docs/reference/operations.md lists them."""
+"""The admin port's request handlers. docs/reference/operations.md lists the requests."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from pyraft.host import (
 from pyraft.user_input import quoted
 
 _TRANSFER_SECONDS: Final = 10.0
-"""A leader gives a transfer up after one election timeout; to wait much longer is of no use."""
+"""Longest wait for a leadership transfer, in seconds. The leader aborts one after an election timeout anyway."""
 _POLL_SECONDS: Final = 0.2
 _RECOVER: Final = "if voters are down, start them; if a majority is lost for good, see `pyraft recover`"
 
@@ -37,7 +37,7 @@ _Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The parameters in a URL. `group`: may be left out on a node that has only one."""
+    """The query parameters of an admin request. `group` is optional on a node that has only one group."""
 
     group: str | None = None
     seconds: Annotated[float, msgspec.Meta(gt=0, le=366 * 86400)] = 5.0
@@ -49,7 +49,7 @@ class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Operations:
-    """The handlers. Each raises ProblemError, or what the host raises."""
+    """The handlers for admin requests. They raise ProblemError, or let the host's errors propagate."""
 
     def __init__(
         self, host: Host, refuse_changes: str, problem: Callable[[], str] = str, listed: Collection[str] = ()
@@ -73,24 +73,25 @@ class Operations:
         return group
 
     async def status(self, _: web.Request, query: Query, url: str) -> web.Response:
-        """Answer with what this node knows, also without a quorum. `url`: where the admin port listens."""
+        """Respond with this node's local view, which needs no quorum. `url` is the admin port's own URL."""
         names = () if query.group is None else [query.group]
         state = await describe(self._host, names, self.problem(), url, self.listed)
         return answer_json(msgspec.structs.replace(state, hints=self.hints()))
 
     async def members(self, _: web.Request, query: Query) -> web.Response:
-        """Answer with the members, as a quorum has confirmed them."""
+        """Respond with the group's members, after a linearizable read."""
         group = self.group(query)
         await _read(group, query)
         return _members(group.members, changed=False)
 
     async def change(self, request: web.Request, query: Query) -> web.Response:
-        """Change the members, unless that is done already: then any version will do."""
+        """Apply a membership change. If it is already in effect, succeed without checking the membership version."""
         if self._refuse_changes:
             raise ChangeRefusedError(self._refuse_changes)
         group = self.group(query)
         change = msgspec.json.decode(await request.read(), type=Change)
-        # A failed request that waits for an absent learner blocks reads until `Group.change` gives that learner up.
+        # Skip the read if a failed request is waiting for an absent learner. That request blocks reads until
+        # `Group.change` gives up on the learner.
         if not (group.members.learners.intersection(change.remove) and group.status().why_waiting):
             await _read(group, query)
         members = group.members
@@ -108,7 +109,7 @@ class Operations:
                 learners=change.learners,
                 remove=change.remove,
                 priorities=change.priorities,
-                version=None if is_wanted else change.version,  # each step of a goal raises it
+                version=None if is_wanted else change.version,  # each step of a change in progress bumps the version
                 force=query.force,
                 wait=query.wait,
                 seconds=query.seconds,
@@ -126,7 +127,7 @@ class Operations:
         return bool(group.leader) and 2 * len(voters & self._host.reachable()) > len(voters)
 
     def _check_addresses(self, members: Members, addresses: Mapping[int, str]) -> None:
-        """Raise ChangeRefusedError if a member is said to be where it is not: that would change nothing."""
+        """Raise ChangeRefusedError if an existing member is given a different address, which would have no effect."""
         for id, address in addresses.items():
             now = self._host.addresses_of(id).address
             if id in members.ids and address and now and _normal(address) not in (now, members.addresses.get(id)):
@@ -136,21 +137,22 @@ class Operations:
                 )
 
     async def transfer(self, _: web.Request, query: Query) -> web.Response:
-        """Let the voter `to` lead, or else another one than now."""
+        """Transfer leadership to the voter `query.to`, or to any other voter if that is 0."""
         group, node = self.group(query), self._host.node
         await _read(group, query)
         to, before, voters = query.to, group.leader, group.members.voters
         if to in voters and to not in self._host.reachable():
             raise ChangeRefusedError(f"node {to} cannot be reached from node {node}")
-        if not to and before != node:  # only the leader knows whose log is longest; this one has just caught up
+        if not to and before != node:  # only the leader knows the longest log, so prefer this node: it just caught up
             others = (voters & self._host.reachable()) - {before}
             to = node if node in others else min(others, default=0)
         leader = await group.transfer(to, seconds=min(query.seconds, _TRANSFER_SECONDS))
         return answer_json({"leader": leader})
 
     async def drain(self, _: web.Request, query: Query) -> web.Response:
-        """Hand over all leaderships, and wait until the groups can do without this node; answer with those that have
-        no other voter.
+        """Transfer all leaderships away, and wait until the groups no longer need this node.
+
+        Respond with the groups that it still leads because they have no other voter.
         """
         loop = asyncio.get_running_loop()
         end = loop.time() + query.seconds
@@ -164,7 +166,7 @@ class Operations:
         return answer_json({"kept": kept})
 
     def _need(self, group: Group) -> str:
-        """Return why a group of three or more voters would stop without this node; empty if it would not."""
+        """Return why a group of three or more voters would lose its quorum without this node, or "" if it would not."""
         voters, node = group.members.voters, self._host.node
         if len(voters) < 3 or node not in voters or group.is_removed or group.closed:
             return ""
@@ -195,14 +197,18 @@ class Operations:
             raise ProblemError(HTTPStatus.CONFLICT, "snapshot_failed", reason) from None
 
     async def upgrade(self, _: web.Request, query: Query) -> web.Response:
-        """Put version `to` into force, or else the newest that any member knows, and the level that all know."""
+        """Activate state machine version `query.to`.
+
+        By default, activate the newest version that any member supports, and the highest protocol version that all
+        support.
+        """
         group = self.group(query)
         await _read(group, query)
         versions, before = group.version_status(), group.level_status()
         to = query.to or None
         if versions and to and to < versions.current:
             raise ChangeRefusedError(f"version {versions.current} is active, and a group cannot go back")
-        if versions and not to and _newest(versions) > versions.newest:  # this node is the one that lags
+        if versions and not to and _newest(versions) > versions.newest:  # another member has a newer version
             to = _newest(versions)
         version = await group.upgrade(to)
         raised = ["version"] if versions and version > versions.current else []
@@ -220,7 +226,7 @@ class Operations:
         return answer_json(Upgraded(version, levels.current, raised, lacking))
 
     async def backup(self, request: web.Request, query: Query) -> web.StreamResponse:
-        """Answer with an archive. If it cannot be finished, the connection is cut."""
+        """Stream a backup archive as the response. If the backup fails midway, the connection is cut."""
         group = self.group(query)
         if not query.stale:
             await _read(group, query)
@@ -239,7 +245,7 @@ class Operations:
 
 
 async def _read(group: Group, query: Query) -> None:
-    """Wait until the state here is up to date. Raises NotServedError, RemovedError."""
+    """Wait until the local state is up to date (a linearizable read). Raises NotServedError or RemovedError."""
     if not group.members.ids and not group.leader:
         reason = "this node has received nothing of the group; if it waits to be added, ask a member"
         raise NotServedError(reason, may_still_happen=False)
@@ -262,7 +268,10 @@ def _holds(change: Change, voters: frozenset[int], learners: frozenset[int]) -> 
 
 
 def _has_nothing_else(change: Change, members: Members) -> bool:
-    """Return True if the priorities are as asked for, and no stranger is named: `Group.change` refuses those."""
+    """Return True if the requested priorities are already set, and `change` removes or ranks only known nodes.
+
+    Unknown nodes must reach `Group.change`, which refuses them.
+    """
     has_priorities = all(members.priorities.get(id, 0) == priority for id, priority in change.priorities.items())
     return has_priorities and (members.ids | members.removed).issuperset([*change.remove, *change.priorities])
 

@@ -1,8 +1,9 @@
-"""Overview: `/-/overview`, what the dashboard shows of this node; with `all=true`, of every member of a group.
+"""`/-/overview`: the dashboard's data about this node or, with `all=true`, about every member of a group.
 
     browser ─> this node ─> each member's /-/overview, with the browser's own token
 
-One node is enough to see all: an operator may reach it alone, through a tunnel. Dashboards share what was asked lately.
+One node collects everything, because an operator may reach only that node, for example through a tunnel. Recent results
+are cached and shared between dashboards.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Overview:
         self._more = more
         self._session: aiohttp.ClientSession | None = None
         self._answers: dict[str, tuple[float, asyncio.Task[Mapping[str, object]]]] = {}
-        """By group: when the members were asked, and their answer."""
+        """A cache by group name: when the members were queried, and the task that collects their responses."""
         self._is_closed = False
 
     async def close(self) -> None:
@@ -90,7 +91,7 @@ class Overview:
         core, lags = status.core, lags_of(status)
         followers = {
             id: {
-                "lag": lags.get(id),  # None: it has not answered yet
+                "lag": lags.get(id),  # None if the follower has not responded yet
                 "is_active": one.recent_active,
                 "state": str(one.state).removeprefix("State"),
             }
@@ -121,7 +122,7 @@ class Overview:
         return describe_members(self._host, group)
 
     async def _ask_all(self, group: Group, token: str | None, *, is_secret: bool) -> Mapping[str, Any]:
-        """Ask every member; a token that has come here by https goes to none that is at http."""
+        """Query every member's overview. A token received over HTTPS is never forwarded to a plain HTTP member."""
         members, version = self._members(group), group.members.version
         headers = {"Authorization": token} if token else {}
         scheme = "https://" if token and is_secret else "http"
@@ -140,7 +141,7 @@ class Overview:
     async def _ask(
         self, member: Mapping[str, object], headers: Mapping[str, str], scheme: str, group: str = ""
     ) -> Mapping[str, Any] | None:
-        """Return what a member says of itself; None if it does not answer, or its URL does not begin with `scheme`."""
+        """Fetch a member's overview. Return None if it does not answer, or its URL does not start with `scheme`."""
         if not str(member["client_url"]).lower().startswith(scheme):
             return None
         if self._session is None:
@@ -154,16 +155,16 @@ class Overview:
                 url, params={"group": group}, headers=headers, allow_redirects=False
             ) as answer:
                 said = json.loads(await answer.read()) if answer.status == 200 else None
-        except Exception:  # whatever another node says, of itself or of its address, must not end this one
+        except Exception:  # a peer's bad response or address must not crash this node
             return None
         return said if isinstance(said, dict) and said.get("id") == member["id"] else None
 
 
 class AdminOverview(Overview):
-    """The overview at an admin port: of any group, by way of the other admin ports.
+    """The admin port's overview, which covers any group and queries the other members' admin ports.
 
-    A member whose port cannot be asked, because it is on another machine's loopback or wants a certificate, is shown as
-    this node sees it.
+    A member's port may be inaccessible, because it is on another machine's loopback or requires a certificate. That
+    member is shown as this node sees it.
     """
 
     def __init__(
@@ -205,7 +206,7 @@ class AdminOverview(Overview):
 
 
 def describe_members(host: Host, group: Group) -> list[dict[str, Any]]:
-    """Return the members of `group` as the dashboard takes them: `id`, `url`, `client_url`, `role`, `becomes_voter`."""
+    """Describe each member for the dashboard, as a dict of `id`, `url`, `client_url`, `role` and `becomes_voter`."""
     members = group.members
     goal = members.goal
     addresses = {id: host.addresses_of(id).address or members.addresses.get(id, "") for id in sorted(members.ids)}

@@ -1,7 +1,7 @@
-"""Pages of names, and the cursors between them.
+"""Pagination of sorted names, with cursors.
 
-A name can be too long for a URL. So a cursor is a short start, and how many names from there on are left out; that
-number is 0 unless the page has ended with a long name.
+A name can be too long for a URL. So a cursor holds a start name of limited length, and the number of names to skip from
+there. That number is 0 unless the previous page ended with a long name.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _START_BYTES: Final = 512
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Up to `limit` names with `prefix`: those from `start` on, without the first `skip`. Names are in UTF-8."""
+    """A page request: up to `limit` UTF-8 names with `prefix`, beginning at `start` and skipping the first `skip`."""
 
     prefix: bytes = b""
     limit: int = DEFAULT_ROWS
@@ -28,7 +28,7 @@ class Wanted:
 
     @classmethod
     def after(cls, cursor: str, prefix: str, limit: int) -> Self:
-        """Return the page that follows `cursor`; the first if that is empty. Raises ValueError."""
+        """Return the request for the page after `cursor`, or for the first page if it is empty. Raises ValueError."""
         skip, dot, start = (cursor or "0.").partition(".")
         if not (dot and skip.isdecimal() and len(skip) < 10):
             raise ValueError("no cursor")
@@ -36,11 +36,11 @@ class Wanted:
 
     @property
     def first(self) -> bytes:
-        """No name before this one is wanted."""
+        """The inclusive lower bound for the names on this page."""
         return max(self.prefix, self.start)
 
     def among(self, names: Iterable[bytes]) -> tuple[list[bytes], str | None]:
-        """Return the page of names that are in no order, and the cursor of the next."""
+        """Select this page from the unsorted `names`. Return it and the next page's cursor (None on the last page)."""
         first, end, count = self.first, self.prefix + b"\xff", self.skip + self.limit
         found = heapq.nsmallest(count + 1, [name for name in names if first <= name < end])
         if len(found) <= count:
@@ -55,5 +55,5 @@ class Wanted:
 
 
 def cursor_of(start: bytes, skip: int) -> str:
-    """Return the text that `Wanted.after` reads."""
+    """Encode `start` and `skip` as a cursor, which `Wanted.after` parses."""
     return f"{skip}.{base64.urlsafe_b64encode(start).decode().rstrip('=')}"

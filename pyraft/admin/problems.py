@@ -1,11 +1,11 @@
-"""Problems: the one list of what is wrong with a node. Whoever judges a node only filters it.
+"""The single list of a node's problems. Every health check filters this list by two flags.
 
-    bars serving     this node must get no requests                 `/-/ready`
-    bars stopping    the operator must not stop another member      `status --check`, the dashboard, `ctl status`
+    bars_serving     this node must get no requests                 `/-/ready`
+    bars_stopping    the operator must not stop another member      `status --check`, the dashboard, `ctl status`
     both             the group cannot count on this node            all of these, and `drain`
 
-What is wrong with another member never bars serving here: one bad replica must not take all of them out of service.
-Finding the problems sends nothing, and wakes no group.
+Another member's problem never stops this node from serving, so one bad replica cannot take all of them out of service.
+Listing the problems sends no messages and wakes no group.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ class Problem:
 
     code: str
     text: str
-    """For people."""
+    """A human-readable description of the problem."""
     group: str = ""
-    """Empty if it concerns the whole node."""
+    """The name of the affected group, or empty if the problem concerns the whole node."""
     bars_serving: bool = True
-    """The node is not ready."""
+    """True if the problem makes the node unready to serve requests."""
     bars_stopping: bool = True
-    """No other member should be stopped."""
+    """True if no other member should be stopped while this problem lasts."""
 
 
 def node_problems(host: Host, application: str = "") -> list[Problem]:
-    """Return the problems that belong to no group. `application`: what it says keeps it from serving."""
+    """Return the node-wide problems. `application` is the application's reason for not serving, or empty."""
     problems = judge_node(application, repr(host.failure.result()) if host.failure.done() else "")
     if host.cluster_conflict:
         problems.append(Problem("other_cluster", host.cluster_conflict, bars_serving=False))
@@ -47,7 +47,7 @@ def node_problems(host: Host, application: str = "") -> list[Problem]:
 
 
 def judge_node(application: str, failure: str) -> list[Problem]:
-    """Return the problems that follow from these facts, which nodes of all releases report."""
+    """Return a problem for each non-empty argument. Nodes of all releases report these two values."""
     facts = {"application": application, "failed": failure}
     return [Problem(code, text) for code, text in facts.items() if text]
 
@@ -82,7 +82,7 @@ def group_problems(group: Group) -> list[Problem]:
 
 
 def peer_problems(group: Group, id: int) -> list[Problem]:
-    """Return the problems of another member, as far as this node knows them without asking."""
+    """Return the problems of member `id` that this node knows of, without contacting that member."""
     members, announced = group.members, group.announcements()
     differing = differing_from(id, members.ids, announced.__getitem__)
     against = _quorum_against(group, id) if differing else []
@@ -106,8 +106,10 @@ def judge_member(
     why_waiting: str = "",
     snapshot_problem: str = "",
 ) -> Iterator[Problem]:
-    """Yield the problems that follow from these facts about a member, which nodes of all releases report.
-    `against`: a quorum that agrees on another state, if one is known. `voters` is accepted for earlier callers.
+    """Yield a member's problems, derived from status values that nodes of all releases report.
+
+    `against` lists a quorum that agrees on a different state, if one is known. `voters` is ignored, and is accepted
+    only for compatibility.
     """
     if failure:
         yield Problem("stopped", failure, group)
@@ -115,7 +117,7 @@ def judge_member(
         yield Problem("no_leader", unfit or "no leader is known", group)
     elif unfit:
         yield Problem("unfit", unfit, group)
-    if unfit and why_waiting and not failure:  # On a fit member, each request in flight has such a text.
+    if unfit and why_waiting and not failure:  # A healthy member also sets `why_waiting`, for any request in flight.
         yield Problem("waiting", why_waiting, group)
     if differing:
         text = f"differs from that on {', '.join(map(str, sorted(differing)))}"
@@ -129,8 +131,10 @@ def judge_member(
 
 
 def drift_problems(host: Host, group: Group, listed: Collection[str]) -> list[Problem]:
-    """Return where the members differ from `listed`, the addresses that should have one voter each; empty if no
-    address is listed. The texts are the same on each node that has this list, so that the check says them once.
+    """Return the mismatches between the group's members and `listed`, the addresses that should each have one voter.
+
+    An empty `listed` gives no problems. Nodes with the same list produce identical texts, so the status check prints
+    each problem once.
     """
     members = group.members
     if not listed or host.node not in members.ids or members.goal is not None:
