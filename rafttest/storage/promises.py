@@ -1,12 +1,11 @@
-"""Promises: the data that a log store must have after a crash. They follow from what it acknowledged and what was in
-progress.
+"""The durability guarantees of a log store after a crash, derived from its acknowledged and in-flight batches.
 
-    versions[0]     what the last opening showed
+    versions[0]     the contents when the store was last opened
     versions[i]     the contents after batch i
 
-A synced and acknowledged batch must be there, with everything that its groups had before. Later batches, and batches
-that asked for no sync, may be there or not, each as a whole. The list of nodes is never synced, so an older one may
-come back. Everything that an opening shows must stay, too, because a node answers others with it without another write.
+A synced and acknowledged batch must survive, along with all earlier data of its groups. Later batches and unsynced
+batches may be lost, but each only as a whole. The node list is never synced, so an older list may reappear. Data that
+is visible after an open must also survive, because a node answers its peers from that data without writing it again.
 """
 
 from __future__ import annotations
@@ -22,45 +21,45 @@ from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.model import GroupState, StoreState, read
 
 Part = int | str
-"""A group's id, `nodes`, or `cluster`: what may be lost without the rest where nothing was synced."""
+"""A part of a store that can lose unsynced data independently of the others: a group ID, "nodes" or "cluster"."""
 
 
 @dataclass(frozen=True, slots=True)
 class Promises:
-    """Everything that must be there at one moment."""
+    """The contents that a store must have if it crashes at a given point."""
 
     versions: tuple[StoreState, ...] = (StoreState(),)
     batches: tuple[tuple[Record, ...], ...] = ()
-    """Those that led from one version to the next."""
+    """The committed batches: batch i leads from `versions[i]` to `versions[i + 1]`."""
     owed: Mapping[Part, int] = field(default_factory=dict)
-    """The oldest version that a part may have; 0 where it is not named."""
+    """For each part, the index of the oldest version that it may revert to; 0 for parts not listed."""
     acknowledged: int = 0
     """The newest version that was acknowledged, synced or not."""
     identity: Identity | None = None
-    """The identity that the last opening returned."""
+    """The identity that the store had when it was last opened; None if no open has completed."""
     openings: int = 0
-    """Openings that have begun since."""
+    """The number of opens that have started since the last completed one."""
     may_refuse: bool = False
-    """A sync has failed: the disk may have lost what it holds, and the store may say so."""
+    """True after a failed sync: the disk may have lost data, so the store may refuse to open."""
 
     def opening(self) -> Promises:
-        """Return the promises once another opening has begun."""
+        """Return the guarantees after another open has started."""
         return replace(self, openings=self.openings + 1)
 
     def opened(self, identity: Identity, state: StoreState) -> Promises:
-        """Return the promises of a store that was opened and shows `state`."""
+        """Return the guarantees of a store that has just been opened with the contents `state`."""
         if self.identity == NO_IDENTITY:
-            # A Storage may show compacted entries again at a later opening, so the model must still have them.
+            # Compacted entries may reappear when a Storage is reopened, so the model must keep them.
             state = next(one for one in reversed(self.versions) if self.as_shown(one, state) == state)
         return Promises((state,), identity=identity, may_refuse=self.may_refuse)
 
     def begun(self, batch: Sequence[Record]) -> Promises:
-        """Return the promises while `batch` is under way."""
+        """Return the guarantees while `batch` is in flight."""
         versions = (*self.versions, self.versions[-1].with_batch(batch))
         return replace(self, versions=versions, batches=(*self.batches, tuple(batch)))
 
     def done(self, batch: Sequence[Record]) -> Promises:
-        """Return the promises once `batch`, the last one, is acknowledged."""
+        """Return the guarantees once the latest batch, `batch`, is acknowledged."""
         last = len(self.versions) - 1
         owed = self.owed
         if any(asks_for_sync(record) for record in batch):
@@ -68,18 +67,18 @@ class Promises:
         return replace(self, owed=owed, acknowledged=last)
 
     def after_kill(self) -> Promises:
-        """Return what is owed if only the process has ended: the system still has all that was written."""
+        """Return the guarantees after a process crash, where the OS keeps even unsynced acknowledged writes."""
         parts: list[Part] = ["nodes", "cluster", *self.versions[-1].groups]
         return replace(self, owed={part: max(self.owed.get(part, 0), self.acknowledged) for part in parts})
 
     def after_power_failure(self) -> Promises:
-        """Return what is owed from now on, since what was not synced may be gone."""
+        """Return the guarantees after a power failure, which may have lost unsynced writes."""
         return replace(self, acknowledged=0)
 
-    # -- judged
+    # -- checks
 
     def judge(self, identity: Identity, state: StoreState) -> None:
-        """Compare what a store shows after a crash. Raises BrokenLawError."""
+        """Raise BrokenLawError unless a store's identity and contents after a crash meet the guarantees."""
         self._judge_identity(identity)
         if self.identity is None:
             law, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
@@ -88,13 +87,15 @@ class Promises:
         self.judge_state(state)
 
     def as_shown(self, version: StoreState, found: StoreState) -> StoreState:
-        """Return what a store must show of `version`. Only a Storage chooses how far it compacts: as far as `found`."""
+        """Return the contents expected for `version`. For a Storage, which compacts freely, compact as far as
+        `found`.
+        """
         if self.identity != NO_IDENTITY or version.groups.keys() != found.groups.keys():
             return version
         return replace(version, groups={id: log.compacted_like(found.groups[id]) for id, log in version.groups.items()})
 
     def judge_state(self, state: StoreState) -> None:
-        """Compare the contents alone. Raises BrokenLawError."""
+        """Raise BrokenLawError unless the contents `state` meet the guarantees. The identity is not checked."""
         groups = {group: None for version in (*self.versions, state) for group in version.groups}
         parts: list[Part] = ["cluster", "nodes", *groups]
         possible = {part: self._possible(part, state) for part in parts}
@@ -119,7 +120,7 @@ class Promises:
         )
 
     def _possible(self, part: Part, state: StoreState) -> list[int]:
-        """Return the versions that a part may be in, as it was found."""
+        """Return the indexes of the allowed versions that match `part` of `state`. Raises BrokenLawError if none do."""
         owed = self.owed.get(part, 0)
         allowed = [value(self.as_shown(version, state), part) for version in self.versions[owed:]]
         found = value(state, part)
@@ -127,7 +128,7 @@ class Promises:
         if not possible:
             law = "whole batches" if self._is_half(part, found) else _law_of(part, found, allowed)
             if law == "groups" and self.identity == NO_IDENTITY:
-                law = "hard state"  # A Storage has no groups: it is empty, or should be.
+                law = "hard state"  # A Storage has no groups: it is wrongly empty or wrongly non-empty.
             expected = " or ".join(_brief(one) for one in allowed)
             name = "the storage" if self.identity == NO_IDENTITY else _name(part)
             problem = f"{name}: expected {expected}, got {_brief(found)}{_hidden_difference(found, allowed)}"
@@ -135,7 +136,7 @@ class Promises:
         return possible
 
     def _is_half(self, part: Part, found: object) -> bool:
-        """Return whether a part is as it was in the middle of a batch, and never between two."""
+        """Return whether `found` matches a partly applied batch, but no state between batches."""
         return all(value(version, part) != found for version in self.versions) and any(
             value(state, part) == found
             for before, batch in zip(self.versions, self.batches, strict=False)
@@ -160,12 +161,12 @@ def _states_within(state: StoreState, batch: Sequence[Record]) -> Iterator[Store
 
 
 def compare(found: StoreState, expected: StoreState) -> None:
-    """Compare what a store shows with what it holds. Raises BrokenLawError."""
+    """Raise BrokenLawError unless the contents `found` in a store equal `expected`."""
     Promises((expected,)).judge_state(found)
 
 
 def show(store: LogStore) -> StoreState:
-    """Read `store`. Raises BrokenLawError if a log cannot be read."""
+    """Return the contents of `store`. Raises BrokenLawError if a log cannot be read."""
     try:
         return read(store)
     except BrokenLawError:
@@ -198,7 +199,7 @@ def _name(part: Part) -> str:
 
 
 def _law_of(part: Part, found: object, allowed: Sequence[object]) -> str:
-    """Return the law that `found` breaks: that of the first field which no allowed value has."""
+    """Return the name of the violated invariant, going by the first field of `found` that matches no allowed value."""
     if not isinstance(part, int):
         return "nodes" if part == "nodes" else "identity"
     groups = [one for one in allowed if isinstance(one, GroupState)]
@@ -219,7 +220,7 @@ def _law_of(part: Part, found: object, allowed: Sequence[object]) -> str:
 
 
 def _hidden_difference(found: object, allowed: Sequence[object]) -> str:
-    """Return how `found` differs from an allowed log that `_brief` describes in the same words."""
+    """Describe how `found` differs from an allowed log that has the same `_brief` summary, or return ""."""
     alike = [one for one in allowed if isinstance(one, GroupState) and _brief(one) == _brief(found)]
     if not alike or not isinstance(found, GroupState):
         return ""

@@ -1,4 +1,4 @@
-"""The state machine of `check_storage`: the core must read what the application wrote."""
+"""The Hypothesis state machine of `check_storage`. It checks that the core reads back what the application wrote."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _FIXED_WRITES = 100
 
 
 def check(make: Callable[[], WrittenStorage], options: settings | None) -> None:
-    """Do what `check_storage` says."""
+    """Implement `check_storage`."""
     try_function(make, WrittenStorage)
     machine = type("StorageMachine", (_StorageMachine,), {"new": staticmethod(make)})
     run_state_machine_as_test(machine, settings=chosen(options))
@@ -37,7 +37,7 @@ def check(make: Callable[[], WrittenStorage], options: settings | None) -> None:
 
 
 def _random_writes(machine: _StorageMachine) -> Iterator[Write]:
-    """Yield a long history. Hypothesis begins with short ones, so a few of its examples may miss a kind of write."""
+    """Yield one long history. Hypothesis starts with short ones, so a few examples may miss some kind of write."""
     draw = random.Random(0).randrange
     for _ in range(_FIXED_WRITES):
         yield next_write(machine.expected, draw)
@@ -55,7 +55,7 @@ def _check_fixed_history(machine: _StorageMachine, writes: Iterable[Write]) -> N
 
 
 class _StorageMachine(RuleBasedStateMachine):
-    """One storage beside its model."""
+    """Applies the same writes to a storage and to its model, and compares the two."""
 
     new: Callable[[], WrittenStorage]
 
@@ -68,13 +68,13 @@ class _StorageMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def write(self, data: st.DataObject) -> None:
-        """Write what a Ready may say, or a snapshot of the application."""
+        """Write a random Ready or application snapshot, then check all reads."""
         step = data.draw(steps(lambda draw: Step([next_write(self.expected, draw)])))
         self.write_step(step)
         self.read(random.Random(data.draw(st.integers(0, 99), label="read")))
 
     def write_step(self, step: Step) -> None:
-        """Give the write of `step` to the storage and to the model."""
+        """Apply the write in `step` to the storage and to the model."""
         write = next(record for record in step.records if isinstance(record, Write))
         if is_compaction(write):
             return
@@ -88,7 +88,7 @@ class _StorageMachine(RuleBasedStateMachine):
             demand("entries", got == copy, "a list that the core was given has changed under it")
 
     def _keep(self, write: Write) -> None:
-        """Keep a snapshot. How much of the log goes then is the storage's own affair."""
+        """Store an application snapshot. The storage decides how much of the log to compact."""
         if write.snapshot is None:
             return
         metadata = write.snapshot.metadata
@@ -102,7 +102,7 @@ class _StorageMachine(RuleBasedStateMachine):
         self.expected = self.expected.with_write(Write(1, snapshot=write.snapshot, compact_to=first - 1))
 
     def read(self, chance: random.Random) -> None:
-        """Ask everything that the core may ask."""
+        """Make every kind of read that the core makes, and compare the results with the model."""
         expected, storage = self.expected, self.storage
         bounds = (storage.first_index(), storage.last_index())
         demand("bounds", bounds == (expected.offset + 1, expected.last), f"got {bounds}, expected {_range(expected)}")
@@ -119,7 +119,7 @@ class _StorageMachine(RuleBasedStateMachine):
             self._read_entries(low, low + 1 + chance.randrange(expected.last + 1 - low), chance)
 
     def _read_all(self, low: int, high: int) -> list[Entry]:
-        """Read [low, high) without a limit, and return what the model has there."""
+        """Check a read of [low, high) without a size limit, and return the model's entries in that range."""
         held = list(self.expected.entries[low - self.expected.offset - 1 : high - self.expected.offset - 1])
         got = self.storage.entries(low, high, NO_LIMIT)
         for found, expected in zip_longest(got, held):

@@ -1,9 +1,9 @@
-"""Recordings of the file operations of a log store, and the crash states that follow from them.
+"""Records the file operations of a log store, and derives the points at which it could crash.
 
     Recorder ── live(life) ─> file of events ── replay ─> Disk, Promises ─> Moment, Moment, ...
 
-There is a Moment before each sync and at the end. A power failure at another time can only leave files that are also
-possible at one of these moments, when more is promised.
+There is a crash point (`Moment`) before each sync and at the end. That suffices: any files that a power failure could
+leave at another time are also possible at one of these points, where the guarantees are at least as strong.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _KINDS: Final = (
     "failed synced write",
 )
 KILL, SYNC, FULL = 1, 2, 3
-"""Faults, as in `recorder.c`."""
+"""The kinds of faults that `recorder.c` can inject: a killed process, a failed sync and a full disk."""
 
 
 class RecordingError(Exception):
@@ -56,27 +56,27 @@ class RecordingError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A moment at which the power may fail, with the promises at this time and the events before it."""
+    """A point at which the power may fail, with the guarantees that hold there and the events before it."""
 
     cut: Cut
     promises: Promises
     story: tuple[str, ...]
     life: int
-    """The number of the process that was alive, from 1 on."""
+    """The number of the process run, counted from 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """The numbers of changes and syncs of a life. A fault may happen at any of them."""
+    """The number of file changes and syncs in one process run. A fault can be injected at any of them."""
 
     changes: int = 1
     syncs: int = 1
     opening: int = 1
-    """Changes until the store was open."""
+    """The number of file changes made while opening the store."""
 
 
 class Recorder:
-    """A process that runs lives of stores. It has loaded the library that records what they do to files."""
+    """A helper process that forks the runs of a store. It preloads the library that records their file operations."""
 
     def __init__(self) -> None:
         """Compile the library and start the process. Raises RecordingError."""
@@ -106,11 +106,11 @@ class Recorder:
     @staticmethod
     @cache
     def of_process(_: int) -> Recorder:
-        """Return the recorder of this process, by its number: starting one takes longer than most searches."""
+        """Return the cached recorder for a process ID, because starting one takes longer than most searches."""
         return Recorder()
 
     def live(self, life: Life) -> None:
-        """Let a process live `life`. Raises RecordingError if it failed in a way that no fault explains."""
+        """Run and record the process that `life` describes. Raises RecordingError if it fails other than by a fault."""
         if self._process.stdin is None or self._process.stdout is None:
             raise RuntimeError("the recorder was started without pipes")
         try:
@@ -127,17 +127,17 @@ class Recorder:
             raise RecordingError(f"a process with {life.target} has ended with {code or 'nothing'}; it has said why")
 
     def close(self) -> None:
-        """End the process."""
+        """End the helper process, and remove the compiled library."""
         with suppress(OSError):
             self._process.communicate()
         self._home.cleanup()
 
 
 class Replay:
-    """Reads a record that grows from life to life."""
+    """Reads a recording incrementally, as each process run appends to it."""
 
     def __init__(self, record: Path, root: Path, promises: Promises, *, has_journal: bool) -> None:
-        """Begin with what `root` holds now, which is certain. `has_journal`: as in Disk."""
+        """Start from the current contents of `root`, taken as durable. `has_journal` is passed to `Disk`."""
         self._record = record
         self._root = root
         self._offset = 0
@@ -148,11 +148,11 @@ class Replay:
         self.story: tuple[str, ...] = ()
         self._life = 0
         self.size = Size()
-        """The size of the last life."""
+        """The counts of file changes and syncs in the latest process run."""
         self._may_fail = False
 
     def read(self, fault: int) -> Iterator[Moment]:
-        """Yield the moments of the life that was just recorded, with this `fault`. Raises what `check_crashes` does."""
+        """Yield the crash points of the run just recorded with `fault`. Raises BrokenLawError or RecordingError."""
         self._may_fail = fault in (SYNC, FULL)
         self._life += 1
         data = self._record.read_bytes()
@@ -171,7 +171,7 @@ class Replay:
         return Moment(self.disk.cut(), self.promises, self.story, self._life)
 
     def _compare(self) -> None:
-        """Make sure that everything was seen: the files are as the record says."""
+        """Raise RecordingError if the real files differ from the recording, which means that it missed a change."""
         numbers = {change.number: change.whole for change in self.disk.name_changes}
         for file in self.disk.files.values():
             numbers.update({change.number: change.whole for change in file.changes})
@@ -231,7 +231,7 @@ class Replay:
             file.sync_last(fails=kind.startswith("failed"))
 
     def _name_of(self, inode: int) -> str:
-        """Return the path of a file, for people."""
+        """Return a short path of the file for failure reports."""
         number = self.disk.numbers.get(inode)
         if number == ROOT:
             return "."
@@ -242,7 +242,7 @@ class Replay:
         return "a file without a name"
 
     def _hear(self, mark: Mark) -> None:
-        """Take a remark of the life itself."""
+        """Update the guarantees and the event history from a `Mark` that the recorded process wrote."""
         promises = self.promises
         text = mark.kind
         if mark.kind == "opening":
@@ -253,7 +253,7 @@ class Replay:
             promises.after_kill().judge(mark.identity, mark.state)
             self.promises = promises.opened(mark.identity, mark.state)
         elif mark.kind == "begun":
-            if promises.identity == NO_IDENTITY:  # A Storage knows nothing of the group that stands for it.
+            if promises.identity == NO_IDENTITY:  # The group of a Storage exists only in the adapter, so omit it.
                 text = f"write {len(promises.versions)}: {describe(mark.batch[-1], names_group=False)}"
             else:
                 text = f"commit {len(promises.versions)}: " + "; ".join(describe(record) for record in mark.batch)

@@ -1,7 +1,7 @@
-"""The tour: one fixed history with every kind of write, and with the extremes of every field.
+"""The tour: one fixed history that contains every kind of write and the extreme values of every field.
 
-Random histories meet a rare kind only with some seeds. Every check also plays the tour, and compares after each step.
-A step changes as little as it can, so that no other change hides a write that is skipped or not synced.
+Random histories produce rare kinds of writes only for some seeds, so every check also runs the tour and compares after
+each step. Each step changes as little as possible, so that no other change can hide a skipped or unsynced write.
 """
 
 from __future__ import annotations
@@ -16,15 +16,16 @@ from rafttest.storage.values import CONF_STATES, HIGH, JOINT, PLAIN, entry, nois
 
 GROUP: Final = 1
 _AWKWARD: Final = b"\0 " + bytes(range(256)) + b"\r\n \0\0"
-"""Every byte, with zeros and white space at both ends."""
+"""Data that contains every byte value, with zeros and whitespace at both ends."""
 _LARGE: Final = 2**20 + 1
 _MANY: Final = 1100
 
 
 def writes(large: int = _LARGE) -> Iterator[Write]:
-    """Yield the writes of one group. A snapshot with a hard state is a leader's; one without is the application's.
+    """Yield the fixed sequence of writes for one group.
 
-    `large`: the bytes of the largest entry and snapshots.
+    A snapshot with a hard state comes from a leader, and one without comes from the application. `large` is the size in
+    bytes of the largest entry and snapshots.
     """
     yield from _votes_and_entries()
     yield from _snapshots()
@@ -33,7 +34,7 @@ def writes(large: int = _LARGE) -> Iterator[Write]:
 
 
 def batches(cluster_id: str, large: int = _LARGE) -> Iterator[list[Record]]:
-    """Yield the batches for a new log store of this cluster: the other kinds of records, and then `writes`."""
+    """Yield the fixed batches for a new log store: first the records other than `Write`, then those of `writes`."""
     joined = GroupRecord(MAX_INTEGER, "Gruppe/\u00e4 '\u65e5\U0001f600'", founding=0)
     founded = GroupRecord(joined.group, joined.name, founding=MAX_INTEGER)
     yield [Admission(cluster_id or "admitted")]
@@ -48,7 +49,7 @@ def batches(cluster_id: str, large: int = _LARGE) -> Iterator[list[Record]]:
 
 def _votes_and_entries() -> Iterator[Write]:
     yield Write(GROUP, hard_state=HardState(1, 0, 0))
-    yield Write(GROUP, hard_state=HardState(1, MAX_INTEGER, 0))  # a vote in a term that is known
+    yield Write(GROUP, hard_state=HardState(1, MAX_INTEGER, 0))  # a vote without a change of term
     yield Write(GROUP, hard_state=HardState(3, MAX_INTEGER, 0))  # only the term changes
     mixed = [(kind, data) for data in (b"", bytes(600), _AWKWARD) for kind in EntryType]
     yield Write(GROUP, [entry(kind, 1, index, data) for index, (kind, data) in enumerate(mixed, 1)])
@@ -65,9 +66,9 @@ def _snapshots() -> Iterator[Write]:
     yield Write(GROUP, _plain(4, 14, 20))
     yield Write(GROUP, snapshot=_snapshot(12, 2, PLAIN, b""), compact_to=11)
     yield Write(GROUP, hard_state=HardState(4, 2, 12))
-    yield _received(14, 4, JOINT, HardState(4, 2, 14))  # the log has this index and term, and entries above
+    yield _received(14, 4, JOINT, HardState(4, 2, 14))  # matches an entry's index and term; later entries exist
     yield Write(GROUP, _plain(4, 15, 22), HardState(5, 0, 14))
-    yield _received(16, 5, CONF_STATES[3], HardState(5, 0, 16))  # the log has another term there, and entries above
+    yield _received(16, 5, CONF_STATES[3], HardState(5, 0, 16))  # conflicts with an entry's term; later entries exist
     yield Write(GROUP, _plain(5, 17, 17 + _MANY))
 
 
@@ -80,7 +81,7 @@ def _high_numbers() -> Iterator[Write]:
 
 
 def _large_values(size: int) -> Iterator[Write]:
-    """These come last, because every later step would have to read them again."""
+    """Yield writes with large values. They come last, because every later step would have to read them again."""
     large = Entry(EntryType.EntryNormal, HIGH, HIGH + 1, noise(size))
     yield Write(GROUP, [large], HardState(HIGH, 2**53 + 1, HIGH + 1))
     yield Write(GROUP, snapshot=_snapshot(HIGH + 1, HIGH, JOINT, noise(size, 1)), compact_to=HIGH + 1)

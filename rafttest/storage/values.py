@@ -1,7 +1,7 @@
 """Random values for the fields of a log: ids, terms, indexes, configurations and data, each from its whole range.
 
 A `Draw` returns a number in [0, n): `random.Random(seed).randrange`, or a number that Hypothesis chooses and shrinks.
-The draw 0 gives the plainest value. Every value is one that the core may write, so a storage may decode it.
+Drawing 0 gives the simplest value. Every value is one that the core may write, so a storage may decode it.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from raftpb.integers import MAX_INTEGER
 Draw = Callable[[int], int]
 
 HIGH: Final = MAX_INTEGER - 2**20
-"""The highest term or index that a history jumps to. The rest of the range is left for its further writes."""
+"""The highest term or index that a history jumps to. It leaves room below `MAX_INTEGER` for later writes."""
 _EDGES: Final = (*(2**bits - 2 for bits in (8, 16, 31, 32, 53)), HIGH)
-"""Just below the limits of narrow integers and of floats, so that the next few terms or indexes cross a limit."""
+"""Values just below the limits of narrow integer types and floats, so that the next few terms or indexes cross one."""
 _NODES: Final = (1, 2, 3, 2**16 + 1, 2**31 + 1, 2**32 + 1, 2**53 + 1, MAX_INTEGER)
 _SIZES: Final = (0, 5, 40, 600, 1500)
-"""Bytes of entries and snapshots: within a sector of the disk, and across several."""
+"""Data sizes in bytes for entries and snapshots. Some fit in one disk sector, and some span several."""
 _TYPES: Final = (*[EntryType.EntryNormal] * 4, EntryType.EntryConfChange, EntryType.EntryConfChangeV2)
 
 PLAIN: Final = ConfState([1, 2, 3], [4])
@@ -48,18 +48,18 @@ CONF_STATES: Final = (
 
 
 def node_id(draw: Draw) -> int:
-    """Return the id of a node."""
+    """Return a random node ID, possibly a very large one."""
     return _NODES[draw(len(_NODES))]
 
 
 def above(number: int, draw: Draw) -> int:
-    """Return a higher term or index: mostly the next one, sometimes one that is far away."""
+    """Return a term or index above `number`: usually the next, sometimes one near an integer type's limit."""
     choice = draw(4 * len(_EDGES)) - 3 * len(_EDGES)
     return number + 1 if choice < 0 else max(number + 1, _EDGES[choice])
 
 
 def entries(first: int, last: int, term: int, draw: Draw) -> list[Entry]:
-    """Return entries of `term`, of any type."""
+    """Return the entries from index `first` to `last` in `term`, with random types and data."""
     made = []
     for index in range(first, last + 1):
         kind = _TYPES[draw(len(_TYPES))]
@@ -83,12 +83,12 @@ def snapshot(index: int, term: int, draw: Draw) -> Snapshot:
 
 
 def noise(size: int, seed: int = 0) -> bytes:
-    """Return bytes that are no text and do not repeat."""
+    """Return `size` pseudo-random bytes."""
     return random.Random(seed).randbytes(size)
 
 
 def _data(index: int, term: int, draw: Draw) -> bytes:
-    """Return text, noise or zeros. The first two differ from the data at other indexes and terms."""
+    """Return text, random bytes or zeros, of random size. Text and random bytes depend on `index` and `term`."""
     content, position = divmod(draw(4 * len(_SIZES)), len(_SIZES))
     size = _SIZES[position]
     if content == 3:

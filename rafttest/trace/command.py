@@ -1,10 +1,11 @@
-"""One command of a trace: its name, its arguments, its input, and what each command accepts.
+"""Parses one command of a trace into name, arguments and input, and describes what each command accepts.
 
     deliver-msgs 1 2 type=MsgApp drop=(3, 4)
     name         words   option    option with two values
 
-A word has no value. `key=` and `key=()` both mean one empty value; parentheses nest, and only top-level commas split.
-Whatever a command does not accept is a `CommandError`: the trace is at fault, not the core.
+A word is an argument without a value. `key=` and `key=()` both mean one empty value. Parentheses nest, and only
+top-level commas separate values. Anything that a command does not accept raises `CommandError`, which indicates a
+mistake in the trace, not in the core.
 
 Source: cockroachdb datadriven line_parser.go; each kind of trace declares its commands in a table `COMMANDS`.
 """
@@ -33,12 +34,12 @@ class CommandError(ValueError):
 
 
 class CommandRefusedError(Exception):
-    """A command was understood and refused; the text is its output, as an error of the core would be."""
+    """A valid command was refused. The message becomes the command's output, as an error from the core would."""
 
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """`key`, `key=value` or `key=(value, value)`; a word has no values."""
+    """One argument of a command: `key`, `key=value` or `key=(value, value)`. A bare `key` has no values."""
 
     key: str
     values: tuple[str, ...] = ()
@@ -92,9 +93,9 @@ class Command:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
-    """The arguments that a command accepts: how many words (None: any number more), which options, and whether input.
+    """What a command accepts: the number of words (arguments without a value), the options, and whether it takes input.
 
-    `options` is None where the command itself judges them.
+    `max_words` is None for no limit. `options` is None if the command validates its options itself.
     """
 
     min_words: int = 0
@@ -103,7 +104,7 @@ class Shape:
     takes_input: bool = False
 
     def check(self, command: Command) -> None:
-        """Raise CommandError unless `command` fits."""
+        """Raise CommandError unless this shape accepts the arguments and input of `command`."""
         words = command.words()
         if len(words) < self.min_words:
             raise CommandError(f"{command.name} needs at least {self.min_words} plain argument(s), not {len(words)}")
@@ -124,16 +125,16 @@ class Shape:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Spec(Shape, Generic[E]):
-    """A shape and who answers the command: a function of the environment and the command, which writes its output."""
+    """A command's accepted arguments and its handler, which takes the environment and the command and writes output."""
 
     handler: Callable[[E, Command], None]
     usage: str = ""
-    """The arguments, as the manual shows them."""
+    """The argument syntax, as shown in the manual."""
     summary: str = ""
     """One sentence for the manual."""
 
     def check(self, command: Command) -> None:
-        """Raise CommandError, which ends with the usage, unless `command` fits."""
+        """Validate the arguments and input of `command`, adding the usage to any CommandError."""
         try:
             Shape.check(self, command)
         except CommandError as error:
@@ -143,10 +144,10 @@ class Spec(Shape, Generic[E]):
 
 
 def declare(handler: Callable[[E, Command], None], usage: str, summary: str, *, takes_input: bool = False) -> Spec[E]:
-    """Declare a command. Its shape is read from `usage`, so the manual shows what is accepted.
+    """Declare a command. The accepted arguments are derived from `usage`, so they always match the manual.
 
     `ID` is a required word, `[ID...]` any number of words, and `key=VALUE` or `[key=VALUE]` an option. The handler
-    complains if an option that it needs is missing.
+    itself must check for missing options.
     """
     parts = usage.split()
     required = sum("=" not in part and not part.startswith("[") for part in parts)
@@ -162,34 +163,34 @@ def declare(handler: Callable[[E, Command], None], usage: str, summary: str, *, 
 
 
 def suggest(given: str, known: Iterable[str]) -> str:
-    """The end of an error message that names the nearest of `known`; empty if none is similar."""
+    """Return a "did you mean" suffix with the name in `known` closest to `given`, or "" if none is similar."""
     names = {name.lower(): name for name in known}
     near = difflib.get_close_matches(given[:80].lower(), names, n=1)
     return f"; did you mean {names[near[0]]!r}?" if near else ""
 
 
 def unknown_command(name: str, known: Iterable[str]) -> str:
-    """The error message for a command that does not exist. It names the nearest command, or else all of them."""
+    """Return the error message for an unknown command. It suggests the closest name, or else lists all commands."""
     names = sorted(known)
     return f"unknown command {name!r}" + (suggest(name, names) or f"; the commands are {', '.join(names)}")
 
 
 def parse_command(line: str, input: str = "") -> Command:
-    """Read a command line. Raises CommandError, which names the column, for an empty key or an open parenthesis."""
+    """Parse a command line. Raises CommandError, with the column, for an empty key or an unclosed parenthesis."""
     line = line.strip()
     name, _, _ = line.partition(" ")
     return Command(name, tuple(_LineParser(line, len(name)).arguments()), input.strip())
 
 
 def to_number(text: str) -> int:
-    """A decimal number in [0, 2^63). Raises CommandError for anything else."""
+    """Parse a decimal number in [0, 2^63). Raises CommandError for anything else."""
     if not (text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS) or int(text) > MAX_INTEGER:
         raise CommandError(f"{text!r} is not a number in [0, 2^63)")
     return int(text)
 
 
 def to_bool(text: str) -> bool:
-    """One of 1, t, T, TRUE, true, True, 0, f, F, FALSE, false, False. Raises CommandError for anything else."""
+    """Parse one of 1, t, T, TRUE, true, True, 0, f, F, FALSE, false, False. Raises CommandError for anything else."""
     if text in _TRUE:
         return True
     if text in _FALSE:
@@ -198,7 +199,7 @@ def to_bool(text: str) -> bool:
 
 
 def to_steps(text: str) -> list[ConfChangeSingle]:
-    """The steps of a membership change, `v1 l2 r3`. Raises RefusedError, in the reference's words, if it is none."""
+    """Parse a membership change such as `v1 l2 r3`. Raises CommandRefusedError, with etcd/raft's text, if invalid."""
     try:
         return parse_changes(text)
     except ValueError as error:
@@ -206,7 +207,7 @@ def to_steps(text: str) -> list[ConfChangeSingle]:
 
 
 class _LineParser:
-    """Walks over one line; `at` is the position of the next character."""
+    """Parses the arguments of one command line. `at` is the position of the next character."""
 
     def __init__(self, line: str, at: int) -> None:
         self.line = line
@@ -227,7 +228,7 @@ class _LineParser:
         return found
 
     def _group(self) -> tuple[str, ...]:
-        """The values of a parenthesised list; leaves `at` behind it, where a space or the end must be."""
+        """Parse a parenthesised list of values and move `at` past it. A space or the end of the line must follow."""
         opened = self.at
         self.at += 1
         depth = 1

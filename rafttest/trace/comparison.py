@@ -1,8 +1,7 @@
-"""The comparison of an output with the expected one.
+"""Compares a command's output with the expected output.
 
-Everything counts but three things: log lines, whose texts are each implementation's own; spaces at the ends of lines;
-and `ok`, which stands for an output of nothing but log lines. An expected block without any line is no `ok`: it has
-been forgotten or deleted.
+Log lines are ignored, because their wording differs between implementations, and so are trailing spaces. An output that
+has only log lines equals `ok`. An empty expected block does not equal `ok`, since it was forgotten or deleted.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from typing import Final
 _LOG_LINE: Final = re.compile(r"[ \t]*(?:DEBUG|INFO|WARN|ERROR|FATAL) ")
 
 _MOST_LINES: Final = 1000
-"""The time of difflib grows with the square of the lines."""
+"""The maximum number of lines to diff, because difflib takes quadratic time."""
 
 
 def significant_lines(output: str) -> list[str]:
-    """The lines of `output` that count, as they count."""
+    """Return the lines of `output` to compare, without log lines and trailing spaces. Only log lines give `["ok"]`."""
     if not output:
         return []
     lines = output.split("\n")
@@ -30,7 +29,7 @@ def significant_lines(output: str) -> list[str]:
 
 
 def unified_diff(expected: str, actual: str) -> list[str]:
-    """The difference between the lines that count; of long outputs, only where it begins."""
+    """Return a diff of the compared lines. For long outputs, it covers only the part from the first difference."""
     old, new = significant_lines(expected), significant_lines(actual)
     notes = []
     if max(len(old), len(new)) > _MOST_LINES and old != new:
@@ -42,5 +41,5 @@ def unified_diff(expected: str, actual: str) -> list[str]:
 
 
 def visible(line: str) -> str:
-    """`line` with escapes for what a terminal would not show, or would obey."""
+    """Return `line` with unprintable characters, including terminal control codes, escaped."""
     return "".join([c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in line])

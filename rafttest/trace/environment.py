@@ -1,9 +1,9 @@
-"""Environment: runs the commands of a trace; the part that all kinds of traces share.
+"""The base class that runs trace commands, shared by all kinds of traces.
 
-A command is checked against its shape, run by its handler, and its output is what the handler wrote. An error that
-belongs to the behaviour under test (a dropped proposal, a refused change) is part of the output, in the reference's
-words; an output of nothing is `ok`. A `CommandError` is the trace's fault and leaves. So does what kills a
-node: the reference would have ended the process.
+A command's arguments are validated, and then its handler runs. The output is what the handler wrote, or `ok` if it
+wrote nothing. Errors that belong to the behaviour under test (a dropped proposal, a refused change) become part of the
+output, in etcd/raft's wording. A `CommandError` is a mistake in the trace and propagates. So does an error that is
+fatal to a node, where etcd/raft would have ended the process.
 
 Source: etcd rafttest/interaction_env_handler.go Handle.
 """
@@ -44,14 +44,14 @@ _UNDERSTOOD: Final = (CompactedError, UnavailableError, SnapshotOutOfDateError, 
 
 
 def is_fatal(error: RaftError) -> bool:
-    """True if the node is dead, which is nothing that a script could expect."""
+    """Return True if `error` is fatal to the node, and so can never be the expected output of a trace."""
     if isinstance(error, StorageError):
         return not isinstance(error, _UNDERSTOOD)
     return isinstance(error, (InvariantError, NodeFailedError))
 
 
 def error_text(error: RaftError) -> str:
-    """The text that the reference prints where this library raises `error`."""
+    """Return the message that etcd/raft prints where pyraft raises `error`."""
     for kind, text in _REFERENCE_TEXTS:
         if isinstance(error, kind):
             return text
@@ -59,7 +59,7 @@ def error_text(error: RaftError) -> str:
 
 
 class Environment(ABC):
-    """Runs commands one after the other; what they leave behind is there for the next."""
+    """Runs trace commands in sequence, keeping state from one command to the next."""
 
     def __init__(self) -> None:
         self.output = Output()
@@ -87,7 +87,7 @@ class Environment(ABC):
         return self.execute(parse_command(line, body))
 
     def execute(self, command: Command) -> str:
-        """Run a parsed command; return what it says, or raise as `handle` does."""
+        """Run a parsed command and return its output. Raises the same errors as `handle`."""
         shape = self.shapes().get(command.name)
         if shape is None:
             raise CommandError(unknown_command(command.name, self.shapes()))
@@ -105,8 +105,8 @@ class Environment(ABC):
 
     @abstractmethod
     def shapes(self) -> Mapping[str, Shape]:
-        """The commands there are, and what they accept."""
+        """Return the accepted arguments of every command, by command name."""
 
     @abstractmethod
     def run(self, command: Command) -> None:
-        """Run a command of the right shape, writing to `output`."""
+        """Run a command whose arguments have been validated, writing to `output`."""

@@ -1,13 +1,13 @@
 r"""The format of trace files: commands, each followed by the output expected of it.
 
     # A comment, or nothing.
-    propose-conf-change 1 v1=true        a command; a line that ends in \ goes on in the next
+    propose-conf-change 1 v1=true        a command; a trailing \ continues the line
     v3                                   its input, up to the separator
     ----
     ok                                   the expected output, up to a blank line or the end
 
-An output that has blank lines itself stands between two separators and two more, which a blank line must follow.
-A file is read as a whole before anything runs; the first fault is a `MalformedTraceError` with its place.
+An output with blank lines is enclosed in two separator lines on each side, and a blank line must follow it.
+The whole file is parsed before any command runs. The first error raises `MalformedTraceError` with its location.
 
 Source: cockroachdb datadriven test_data_reader.go.
 """
@@ -25,10 +25,10 @@ from rafttest.trace.command import Command, CommandError, parse_command
 SEPARATOR: Final = "----"
 
 _RECORDING: Final = b"RAFTREC"
-"""The first bytes of a segment of `rafttest.record`, in every version."""
+"""The magic bytes that start a `rafttest.record` segment file, in every format version."""
 
 MAX_FILE_SIZE: Final = 64 << 20
-"""Bytes of the largest file that is taken for a trace; a wrong path must not fill the memory."""
+"""The maximum size of a trace file in bytes, so that a wrong path cannot exhaust memory."""
 
 
 class MalformedTraceError(ValueError):
@@ -47,10 +47,10 @@ class MalformedTraceError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Directive:
-    """One command of a trace and what is expected of it.
+    """One command of a trace and its expected output.
 
-    `line`: the command's, counted from 1. `expected`: whole lines, or nothing. `block`: the lines of the file, counted
-    from 0, that hold the separators and the expected output.
+    `line` is the command's line number, from 1. `expected` consists of complete lines or is empty. `block` is the range
+    of file lines, from 0, that hold the separators and the expected output.
     """
 
     line: int
@@ -62,7 +62,7 @@ class Directive:
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """A trace file: where it came from, its lines, its directives."""
+    """A parsed trace file: its path, its lines, and its commands with their expected outputs."""
 
     path: str
     lines: list[str]
@@ -87,7 +87,7 @@ def read_trace(path: str | os.PathLike[str]) -> Trace:
 
 
 def parse_trace(text: str, path: str = "<trace>") -> Trace:
-    """Parse a trace. Raises MalformedTraceError, with `path` as its place."""
+    """Parse the text of a trace. Raises MalformedTraceError, which names `path` as the file."""
     lines = [line.removesuffix("\r") for line in text.removeprefix("\ufeff").split("\n")]
     if lines[-1] == "":
         lines.pop()
@@ -95,7 +95,7 @@ def parse_trace(text: str, path: str = "<trace>") -> Trace:
 
 
 class _Reader:
-    """Walks over the lines; `at` is the position of the next one."""
+    """Parses the lines of a trace into directives. `at` is the index of the next line."""
 
     def __init__(self, path: str, lines: list[str]) -> None:
         self.path = path
@@ -132,7 +132,7 @@ class _Reader:
         )
 
     def _command_line(self) -> str:
-        """The command line with its continuations; each backslash becomes a space."""
+        """Read a command line and join its continuation lines, replacing each trailing backslash with a space."""
         parts = [self.lines[self.at].strip()]
         self.at += 1
         while parts[-1].endswith("\\"):

@@ -1,6 +1,6 @@
-"""Output: the text of a command, which its handlers write and its nodes log into, with a level and an indentation.
+"""Collects the output of a trace command from its handler and from the nodes' logs, with log levels and indentation.
 
-Lines of the log are `LEVEL text`. At the level NONE everything is silent, what commands print included.
+Log lines have the form `LEVEL text`. The level NONE suppresses all output, including what commands print.
 
 Source: etcd rafttest/interaction_env_logger.go; interaction_env_handler_stabilize.go withIndent.
 """
@@ -13,7 +13,7 @@ from enum import IntEnum
 
 
 class Level(IntEnum):
-    """Levels of the log: lines at the chosen one and above are printed."""
+    """Log levels. Lines at or above the selected level are printed."""
 
     DEBUG = 0
     INFO = 1
@@ -24,32 +24,32 @@ class Level(IntEnum):
 
 
 class Output:
-    """Collects text; also the logger of every node."""
+    """Collects the output of a command, and serves as the logger of every node."""
 
     def __init__(self) -> None:
         self.level = Level.DEBUG
         self._parts: list[str] = []
 
     def is_quiet(self) -> bool:
-        """True if nothing at all is said."""
+        """Return True if all output is suppressed."""
         return self.level is Level.NONE
 
     def write(self, text: str) -> None:
-        """Say `text` as it is."""
+        """Append `text` to the output unchanged, unless output is suppressed."""
         if not self.is_quiet():
             self._parts.append(text)
 
     def text(self) -> str:
-        """All that was said since `clear`."""
+        """Return everything written since the last `clear`."""
         return "".join(self._parts)
 
     def clear(self) -> None:
-        """Forget what was said."""
+        """Discard the collected output."""
         self._parts = []
 
     @contextmanager
     def indented(self) -> Iterator[None]:
-        """Indent by two spaces what is said inside, in whole lines."""
+        """Indent the output of the `with` block by two spaces, and end each of its lines with a newline."""
         outer = self._parts
         self._parts = []
         try:
@@ -79,7 +79,7 @@ class Output:
         self._log(Level.ERROR, msg, args)
 
     def _log(self, level: Level, msg: str, args: tuple[object, ...]) -> None:
-        """One line, whatever the text: only its first line would be known for a line of the log."""
+        """Log the message on a single line, because further lines would not be recognized as log lines."""
         if level >= self.level:
             text = msg % args if args else msg
             self.write(f"{level.name} {text.replace(chr(10), ' ')}\n")

@@ -1,4 +1,4 @@
-"""Finds the trace files in the paths of a command line."""
+"""Finds the trace files under the paths given on the command line."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ class UsageError(Exception):
 
 
 def trace_files(path: str) -> list[str]:
-    """The file itself, or what lies below a folder, sorted by name. Raises UsageError if there is nothing."""
+    """Return `path` if it is a file, or else the files under it, sorted by name. Raises UsageError if there are
+    none.
+    """
     if os.path.isfile(path):
         return [path]
     if not os.path.isdir(path):
@@ -23,7 +25,7 @@ def trace_files(path: str) -> list[str]:
 
 
 def files_below(folder: str) -> Iterator[str]:
-    """Files below a folder, but for those that editors leave behind and for Markdown, which explains traces."""
+    """Yield the files under `folder` recursively, skipping hidden files, editor backups and Markdown documentation."""
     for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
         name = entry.name
         if name.startswith((".", "#")) or name.endswith(("~", ".md")):
