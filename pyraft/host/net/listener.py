@@ -122,7 +122,7 @@ class Listener:
             self._refused(refusal.code)
             if isinstance(refusal, RefusedByPeerError):
                 self._verdict(known, refusal.code)
-            # the asking side handles these
+            # this node sees the same refusal when it dials
             if asker is None or not (refusal.code is Refusal.WAITING or asker == self._nodes.me):
                 self._log.warn(known, f"no connection with {place}: {refusal.text}")
             speaks_http = (name_stranger(connection.peek()) or "").startswith("HTTP")

@@ -164,7 +164,7 @@ class NodeTable:
 
     @property
     def me(self) -> Node:
-        """This node's own record, as sent to peers."""
+        """The record of this node, as sent to peers."""
         return self._me
 
     def get(self, id: int, even_removed: bool = False) -> Node | None:

@@ -1,7 +1,7 @@
-"""Resolver: addresses for names, looked up in threads that nobody waits for.
+"""Resolves host names in daemon threads.
 
-The system's look-up cannot be stopped, and may take minutes. In asyncio's own executor it would hold up whatever else
-works there, and the end of the process.
+The system's lookup cannot be cancelled and may take minutes. In asyncio's default executor, it would delay other jobs
+and the exit of the process.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from pyraft.host.base.arguments import check_type
 from pyraft.host.base.workers import outlive
 
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
-"""A family and an address, as sockets take them."""
+"""An address family and a socket address."""
 
 _MOST_TARGETS: Final = 4
 
 
 class Resolver:
-    """Looks up at most `most` names at a time, each in one thread, whoever asks for it."""
+    """Looks up at most `most` names at a time. Concurrent requests for one name share a thread."""
 
     def __init__(self, most: int) -> None:
         self._most = most
         self._running: dict[tuple[str, int], asyncio.Future[list[Target]]] = {}
 
     async def resolve(self, host: str, port: int) -> list[Target]:
-        """Return where `host` is, at least one and at most four targets. Raises OSError if nobody knows it."""
+        """Return one to four socket addresses for `host`. Raises OSError if it cannot be resolved."""
         with suppress(ValueError):
             number = ip_address(host)
             if number.version == 4:
@@ -49,7 +49,7 @@ class Resolver:
             thread = threading.Thread(target=_look_up, args=(running, host, port), name=f"look-up {host}", daemon=True)
             try:
                 thread.start()
-            except RuntimeError as error:  # the process has as many as it may
+            except RuntimeError as error:  # the thread limit is reached
                 raise OSError(f"cannot look up {host}: {error}") from None
             self._running[key] = running
             running.add_done_callback(lambda done: self._end(key, done))
@@ -58,7 +58,7 @@ class Resolver:
     def _end(self, key: tuple[str, int], done: asyncio.Future[list[Target]]) -> None:
         del self._running[key]
         if not done.cancelled():
-            done.exception()  # there may be nobody left who wants to know
+            done.exception()  # mark the error as retrieved: all waiters may be gone
 
 
 def _look_up(result: asyncio.Future[list[Target]], host: str, port: int) -> None:
@@ -71,7 +71,7 @@ def _look_up(result: asyncio.Future[list[Target]], host: str, port: int) -> None
         failure = socket.gaierror(f"cannot look up {host}: {error}")
     except UnicodeError as error:
         failure = OSError(f"cannot look up {host}: {error}")
-    with suppress(RuntimeError):  # the loop may be gone
+    with suppress(RuntimeError):  # the loop may be closed
         result.get_loop().call_soon_threadsafe(_settle, result, found[:_MOST_TARGETS], failure)
 
 
@@ -85,7 +85,7 @@ def _settle(result: asyncio.Future[list[Target]], found: list[Target], failure: 
 
 
 def is_name(address: str) -> bool:
-    """Return True if the host of `host:port` has to be looked up."""
+    """Return True if the host in `host:port` is a name, not an IP address."""
     host = address.rpartition(":")[0].strip("[]")
     try:
         ip_address(host)
@@ -95,7 +95,7 @@ def is_name(address: str) -> bool:
 
 
 def split_address(listen: str) -> tuple[str, int]:
-    """Return host and port. Raises ValueError."""
+    """Split `host:port` into host and port. Raises ValueError if it is malformed."""
     check_type("an address", listen, str, "text of the form host:port")
     host, _, port = listen.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")

@@ -1,9 +1,9 @@
-"""Secret and Credential: TLS without files of certificates. Both are taken wherever `TlsFiles` is.
+"""`Secret` and `Credential` provide TLS without certificate files. Both are accepted wherever `TlsFiles` is.
 
-who             names in its certificate    may be a server
-a node          node-ID, pyraft             yes
-the commands    admin                       no
-a worker        client                      no
+holder            names in its certificate    may be a server
+a node            node-ID, pyraft             yes
+an admin command  admin                       no
+a client          client                      no
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ _MOST_SECRETS: Final = 8
 
 
 class _InMemory(TlsFiles):
-    """Certificates that `pem` alone gives. No `repr` shows them."""
+    """Base class for certificates that are held in memory and read with `pem`. `repr` never shows them."""
 
-    __setattr__ = object.__setattr__  # TlsFiles is frozen, and these follow a file
+    __setattr__ = object.__setattr__  # TlsFiles is frozen, but these objects reload from a file
 
     def __init__(self) -> None:
         super().__init__(_NO_FILE, _NO_FILE, _NO_FILE)
@@ -48,7 +48,7 @@ class _InMemory(TlsFiles):
         load_pem(context, *self.pem())
 
     def _made_of(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
-        """Return a call that makes an equal object."""
+        """Return the callable and arguments that recreate this object."""
         raise NotImplementedError
 
     def __reduce__(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
@@ -65,7 +65,7 @@ class _InMemory(TlsFiles):
 
 
 class _OfText(_InMemory):
-    """What a client makes its certificates of: a text, which may be that of a file."""
+    """Base class for certificates that are derived from a text, which may come from a file."""
 
     _KIND: ClassVar[str]
 
@@ -78,9 +78,9 @@ class _OfText(_InMemory):
 
     @classmethod
     def from_file(cls, path: StrPath) -> Self:
-        """Read the text from a file. New connections use the file as it is then. Raises ValueError, OSError."""
+        """Read the text from a file. New connections pick up changes to the file. Raises ValueError or OSError."""
         path = as_path(path)
-        if re.search("[0-9a-fA-F]{60}|-----BEGIN", str(path)) and not os.path.exists(path):  # an OSError would show it
+        if re.search("[0-9a-fA-F]{60}|-----BEGIN", str(path)) and not os.path.exists(path):  # an OSError would leak it
             raise ValueError(f"there is no such file; was the {cls._KIND} itself given in place of a path?")
         text = read_secret(path)
         try:
@@ -93,8 +93,9 @@ class _OfText(_InMemory):
     @classmethod
     def from_env(cls, environ: Mapping[str, str] | None = None) -> Self | None:
         """Read PYRAFT_SECRET or PYRAFT_SECRET_FILE; for a credential, PYRAFT_CREDENTIAL or PYRAFT_CREDENTIAL_FILE.
-        Return None if neither is set. Raises ValueError, also for an empty one: a template whose value is missing must
-        not give an open cluster.
+
+        Returns None if neither is set. Raises ValueError if the value is invalid or empty, so that a template with a
+        missing value does not leave the cluster unprotected.
         """
         environ = os.environ if environ is None else environ
         plain = f"PYRAFT_{cls._KIND.upper()}"
@@ -113,11 +114,11 @@ class _OfText(_InMemory):
 
     @property
     def paths(self) -> tuple[Path, ...]:
-        """See TlsFiles."""
+        """The file to watch for changes; empty unless the text was read from a regular file."""
         return () if self._path is None else (self._path,)
 
     def _refresh(self) -> None:
-        """Take up a changed file. Raises ValueError, OSError."""
+        """Reload the file if it has changed. Raises ValueError or OSError."""
         if self._path is not None and read_secret(self._path) != self._text:
             self._take(self.from_file(self._path))
 
@@ -251,7 +252,7 @@ class Secret(_OfText):
 
 
 class _Issued(_InMemory):
-    """The certificates that `secret` gives to `name`."""
+    """The certificate, key and CA certificates that `secret` issues for `name`."""
 
     def __init__(self, secret: Secret, name: str) -> None:
         super().__init__()
@@ -273,11 +274,13 @@ class _Issued(_InMemory):
 
 
 class _OfHost(_Issued):
-    """What `HostOptions` has made of a secret. A copy of the options with another id gets that node's certificate."""
+    """The node certificate that `HostOptions` derives from a secret. Copying the options with another id reissues
+    it.
+    """
 
 
 def tls_of_node(tls: TlsFiles, id: int) -> TlsFiles:
-    """Return what node `id` uses if it was given `tls`."""
+    """Return the certificates of node `id`: issued from `tls` if that is a secret, otherwise `tls` itself."""
     secret = tls.secret if isinstance(tls, _OfHost) else tls
     return _OfHost(secret, f"node-{int(id)}") if isinstance(secret, Secret) else tls
 
@@ -297,7 +300,7 @@ def _authority(key: bytes) -> Any:
 
 
 def _read_keys(text: str) -> tuple[bytes, ...]:
-    """No error shows any part of `text`: a secret with a typo is nearly the secret."""
+    """Parse the secrets in `text`. Errors never quote it, since a mistyped secret is nearly the real one."""
     items = [word for item in typed_list(text) for word in item.lower().split()]
     if not items:
         raise ValueError(f"the secret is empty; {_WAY_OUT}")
@@ -316,7 +319,7 @@ def _read_keys(text: str) -> tuple[bytes, ...]:
 
 
 def _is_weak(digits: str) -> bool:
-    """Fewer than one of 10^15 random secrets is taken for weak."""
+    """Return True if the secret looks guessable. Fewer than one in 10^15 random secrets does."""
     steps = {(after - before) % 256 for before, after in pairwise(bytes.fromhex(digits))}
     repeats = any(digits[period:] == digits[:-period] for period in range(1, 33))
     return repeats or len(set(digits)) < 8 or len(steps) <= 14

@@ -1,7 +1,4 @@
-"""Frames about snapshots: who offers one, which blocks are wanted, and the blocks.
-
-docs/contributing/wire.md has the order.
-"""
+"""Encoding of the frames of a snapshot transfer. docs/contributing/wire.md describes their order."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from pyraft.host.identity import MAX_ID
 from pyraft.host.net.frames import FrameError, Kind, cut_text, encode_frame, readable_text
 
 PIECE_BYTES: Final = 256 * 1024
-"""The most bytes of a block in a frame."""
+"""Maximum number of block bytes in one PIECE frame."""
 
 _OFFER: Final = Struct("!QII")
 _RANGE: Final = Struct("!II")
@@ -24,7 +21,7 @@ _ASK: Final = Struct("!QIQ")
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A snapshot that a node has for another. `message`: the MsgSnap, as raftpb bytes; `manifest`: as it is encoded."""
+    """An offer to send a snapshot, with the MsgSnap as raftpb bytes and the encoded manifest."""
 
     group: int
     founding: int
@@ -34,7 +31,7 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A node has lost its state of a group, and needs a snapshot of `index` or later."""
+    """A request for a snapshot at `index` or later, from a node that has lost its state of a group."""
 
     group: int
     founding: int
@@ -42,7 +39,7 @@ class Ask:
 
 
 def encode_offer(offer: Offer) -> bytes:
-    """Return an OFFER."""
+    """Return an OFFER frame."""
     head = _OFFER.pack(offer.group, offer.founding, len(offer.message))
     return encode_frame(Kind.OFFER, head + offer.message + offer.manifest)
 
@@ -59,7 +56,7 @@ def decode_offer(body: bytes) -> Offer:
 
 
 def encode_want(blocks: Iterable[int]) -> bytes:
-    """Return a WANT of these blocks, given in order."""
+    """Return a WANT frame for `blocks`, which must be sorted."""
     ranges: list[list[int]] = []
     for number in blocks:
         if ranges and sum(ranges[-1]) == number:
@@ -70,7 +67,7 @@ def encode_want(blocks: Iterable[int]) -> bytes:
 
 
 def decode_want(body: bytes, count: int) -> list[range]:
-    """Read the body of a WANT: ranges of blocks, in order. `count`: the number of blocks that there are."""
+    """Decode a WANT body into sorted ranges of block numbers. `count` is the snapshot's number of blocks."""
     if len(body) % _RANGE.size:
         raise FrameError(f"expected ranges of {_RANGE.size} bytes each, got {len(body)}")
     wanted = []
@@ -84,7 +81,7 @@ def decode_want(body: bytes, count: int) -> list[range]:
 
 
 def encode_piece(block: int, offset: int, data: bytes) -> bytes:
-    """Return a PIECE: bytes of a block, from `offset` in it."""
+    """Return a PIECE frame with the bytes of `block` that start at `offset`."""
     return encode_frame(Kind.PIECE, _RANGE.pack(block, offset) + data)
 
 
@@ -97,7 +94,7 @@ def decode_piece(body: bytes) -> tuple[int, int, bytes]:
 
 
 def encode_arrived(block: int) -> bytes:
-    """Return an ARRIVED: the block is on the disk, as the manifest says."""
+    """Return an ARRIVED frame, which confirms that `block` is on disk and matches the manifest."""
     return encode_frame(Kind.ARRIVED, _NUMBER.pack(block))
 
 
@@ -109,17 +106,17 @@ def decode_arrived(body: bytes) -> int:
 
 
 def encode_not_taken(reason: str) -> bytes:
-    """Return a NOT_TAKEN: the other need not go on. `reason`: for people."""
+    """Return a NOT_TAKEN frame, which tells the sender to stop. `reason` is for people."""
     return encode_frame(Kind.NOT_TAKEN, cut_text(reason))
 
 
 def decode_not_taken(body: bytes) -> str:
-    """Read the body of a NOT_TAKEN: the reason, fit for a log."""
+    """Decode a NOT_TAKEN body into the reason, escaped for logging."""
     return readable_text(body)
 
 
 def encode_ask(ask: Ask) -> bytes:
-    """Return an ASK."""
+    """Return an ASK frame."""
     return encode_frame(Kind.ASK, _ASK.pack(ask.group, ask.founding, ask.index))
 
 

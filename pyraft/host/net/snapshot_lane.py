@@ -1,4 +1,4 @@
-"""SnapshotLane: snapshots to one peer, one after the other, each over a connection of its own."""
+"""Sends snapshots to one peer, one at a time, each over its own connection."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from raftpb import EncodeError, Message, encode_message
 
 
 class SnapshotLane:
-    """Snapshots that wait for a peer, and the one on its way. Each is reported exactly once.
+    """The queue of snapshots for one peer. The outcome of each is reported exactly once.
 
-    One that has failed is reported after a pause, which grows: the group sends another at once.
+    A failure is reported only after a growing back-off, because the group then retries at once.
     """
 
     def __init__(self, peer: int, shared: Collaborators) -> None:
@@ -31,11 +31,11 @@ class SnapshotLane:
 
     @property
     def queued(self) -> int:
-        """Snapshots that wait, without the one on its way."""
+        """Number of queued snapshots, excluding the one being sent."""
         return len(self._queue)
 
     def offer(self, group: int, founding: int, message: Message) -> None:
-        """Queue a MsgSnap, or report that it is not sent."""
+        """Queue a MsgSnap, or report a failure if the lane is full or closed."""
         if self._is_closed or len(self._queue) >= self._shared.limits.queued_snapshots:
             self._report(group, False)
             return
@@ -43,7 +43,7 @@ class SnapshotLane:
         self._work.set()
 
     async def run(self) -> None:
-        """Send what comes, for ever."""
+        """Send queued snapshots until cancelled."""
         while True:
             await self._work.wait()
             self._work.clear()
@@ -102,7 +102,7 @@ class SnapshotLane:
         return kind == Kind.TAKEN and not body
 
     def close(self) -> None:
-        """Give up what waits."""
+        """Stop accepting snapshots, and report the queued ones as failed."""
         self._is_closed = True
         while self._queue:
             self._report(self._queue.popleft()[0], False)

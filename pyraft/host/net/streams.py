@@ -1,6 +1,6 @@
-"""Streams: what carries the bytes between nodes. The default is `TcpStreams`; `Host.open(streams=...)` takes another.
+"""The interface for byte streams between nodes. The default is `TcpStreams`; `Host.open(streams=...)` takes another.
 
-Frames, the checks of who is who, retries and the resumption of snapshots lie above this interface.
+Framing, identity checks, retries and the resumption of snapshots are built on top of this interface.
 `rafttest.streams.check_streams` tests an implementation.
 """
 
@@ -18,7 +18,7 @@ _GOODBYE_SECONDS: Final = 1.0
 
 
 class StreamServer(Protocol):
-    """What `Streams.listen` returns."""
+    """A listening server, as returned by `Streams.listen`."""
 
     @property
     def address(self) -> str:
@@ -76,7 +76,7 @@ class Streams(Protocol):
 
 
 def peer_names(transport: asyncio.BaseTransport) -> list[str] | None:
-    """Return the names that the other side has proved; None if the stream is not authenticated."""
+    """Return the peer's verified names, or None if the stream is not authenticated."""
     if (names := transport.get_extra_info("peer_names")) is not None:
         return list(names)
     if certificate := transport.get_extra_info("peercert"):
@@ -85,7 +85,7 @@ def peer_names(transport: asyncio.BaseTransport) -> list[str] | None:
 
 
 def as_os_error(error: Exception) -> OSError:
-    """Return the failure of a stream as the host takes it. Libraries for networks have exceptions of their own."""
+    """Convert a stream's error to OSError, since network libraries raise their own exception types."""
     return error if isinstance(error, OSError) else ConnectionResetError(f"the stream has failed: {error!r}")
 
 

@@ -1,4 +1,4 @@
-"""TcpStreams: streams over TCP, with or without TLS. A host uses them unless it is given others."""
+"""A host's default `Streams`: TCP, with or without TLS."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from pyraft.host.net.tls import TlsFiles, explain
 _BACKLOG: Final = 128
 _ACCEPT_AGAIN_SECONDS: Final = 0.5
 _TURNS_TO_OPEN: Final = 4
-"""Turns of the loop after which it has taken over a connected socket, at the latest."""
+"""Maximum number of iterations that the event loop needs to take over a connected socket."""
 
 
 class TcpStreams:
@@ -106,7 +106,7 @@ class TcpStreams:
             raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}") from error
         server.address = f"{f'[{host}]' if ':' in host else host}:{server.place[1]}"
         bound = f"{server.place[0]}:{server.place[1]}"
-        if is_loopback(bound) and not is_loopback(server.address):  # Debian gives a machine's own name 127.0.1.1
+        if is_loopback(bound) and not is_loopback(server.address):  # Debian maps the hostname to 127.0.1.1
             self._log.warn(
                 0,
                 f"{host} is {server.place[0]} on this machine, so no other machine reaches the port {server.address}. "
@@ -116,10 +116,10 @@ class TcpStreams:
 
 
 class TcpServer:
-    """Listens at one result of `getaddrinfo`, for every port of a node: those for HTTP too. Raises OSError.
+    """A server on one address from `getaddrinfo`, used for all ports of a node, including HTTP. Raises OSError.
 
-    Each connection has `limits.handshake_seconds` for TLS, from before its first byte, and makes way for others if
-    `limits.handshakes` are at that. A forked child keeps none of the sockets. `is_one_family`: `::` is IPv6 only.
+    A connection has `limits.handshake_seconds` from its accept to finish the TLS handshake. With `limits.handshakes` in
+    progress, the oldest is dropped. A forked child keeps none of the sockets. With `is_one_family`, `::` is IPv6 only.
     """
 
     def __init__(
@@ -160,14 +160,14 @@ class TcpServer:
         self._listen()
 
     def pause(self, is_paused: bool) -> None:
-        """Leave new connections in the system's queue, or accept them again."""
+        """Pause or resume accepting. While paused, new connections wait in the listen backlog."""
         if is_paused != self._is_paused and self._socket is not None:
             self._is_paused = is_paused
             asyncio.get_running_loop().remove_reader(self._socket)
             self._listen()
 
     def accept_last(self) -> None:
-        """Accept the connections in the system's queue, and stop listening. Handshakes go on."""
+        """Accept the connections in the listen backlog, then stop listening. Running handshakes continue."""
         for _ in range(2 * _BACKLOG):
             if self._socket is None or not self._accept():
                 break
@@ -195,13 +195,13 @@ class TcpServer:
             self._socket = None
 
     def _accept(self) -> bool:
-        """Take a connection that waits: one a turn, others have theirs. Return False if there is none."""
+        """Accept one connection, so that other work on the loop gets its turn. Return False if none was accepted."""
         assert self._socket is not None
         try:
             end, place = self._socket.accept()
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
             return False
-        except OSError as error:  # no descriptors are left: it would be tried at full speed
+        except OSError as error:  # out of file descriptors: pause to avoid a busy loop
             self._log.warn(0, f"cannot take a connection: {error}")
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._socket)
@@ -210,8 +210,8 @@ class TcpServer:
         end.setblocking(False)
         if self._context is not None and len(self._opening) >= self._limits.handshakes:
             oldest = next(iter(self._opening))
-            del self._opening[oldest]  # it takes some turns to end, and others come meanwhile
-            asyncio.get_running_loop().call_soon(oldest.cancel)  # once it has begun, so that it closes its socket
+            del self._opening[oldest]  # remove it now: cancelling takes a few loop iterations
+            asyncio.get_running_loop().call_soon(oldest.cancel)  # let it start first, so that it closes its socket
             self._log.warn(0, "a connection was given up: it has not said yet what it wants, and others wait")
         task = asyncio.ensure_future(self._open(end, str(place[0])))
         self._tasks.add(task)
@@ -237,8 +237,9 @@ class TcpServer:
 
 
 async def _take_over(opening: Awaitable[object]) -> None:
-    """Wait while the loop takes over a socket. If uvloop is cancelled just then, some versions close a descriptor that
-    the socket closes again: so it is cancelled a few turns later. The socket is closed when this has raised.
+    """Wait while the loop takes over a socket. If this raises, the socket has been closed.
+
+    Cancellation is delayed by a few loop iterations. Some uvloop versions would otherwise close the descriptor twice.
     """
     task = asyncio.ensure_future(opening)
     try:
@@ -248,11 +249,11 @@ async def _take_over(opening: Awaitable[object]) -> None:
         await asyncio.wait([task])
         raise
     finally:
-        del task  # Its error refers to this frame, which would make a cycle.
+        del task  # Avoids a reference cycle: the task's error refers to this stack frame.
 
 
 def cancel_later(task: asyncio.Future[object], turns: int = _TURNS_TO_OPEN) -> None:
-    """Cancel a task that opens a connection once the loop has taken over its socket."""
+    """Cancel a connecting `task`, but only after the loop has had time to take over its socket."""
     if turns and not task.done():
         task.get_loop().call_soon(cancel_later, task, turns - 1)
     else:
@@ -260,16 +261,16 @@ def cancel_later(task: asyncio.Future[object], turns: int = _TURNS_TO_OPEN) -> N
 
 
 def unsent_below_tls(transport: asyncio.Transport) -> int:
-    """Return the encrypted bytes that wait for the socket, which a TLS transport leaves out of its own count; 0 on a
-    loop that does not show them.
-    """
+    """Return the number of unsent encrypted bytes, which a TLS transport does not count; 0 if the loop hides them."""
     below = getattr(getattr(transport, "_ssl_protocol", None), "_transport", None)
     return below.get_write_buffer_size() if isinstance(below, asyncio.Transport) else 0
 
 
 def abort(transport: asyncio.WriteTransport) -> None:
-    """Hang up at once. A TLS transport of asyncio that was closed twice has let go of its connection, which ends by
-    itself; early releases of Python 3.11 raise AttributeError if it is aborted then.
+    """Abort `transport`, unless it is an asyncio TLS transport that was closed twice.
+
+    Such a transport has released its connection, which ends by itself. Aborting it raises AttributeError in early
+    releases of Python 3.11.
     """
     if getattr(transport, "_ssl_protocol", transport) is not None:
         transport.abort()

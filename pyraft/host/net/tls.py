@@ -1,8 +1,7 @@
-"""TLS between hosts: both sides show a certificate that one authority has signed.
+"""Mutual TLS between hosts: both sides present a certificate signed by the same CA.
 
-A certificate names the node that it was made for, and a process that says it is another one is refused: so whoever
-has taken the key of one can pose as that node alone. The authority must be one that signs for this cluster alone,
-because the nodes of others have the same names.
+A certificate names its node, and a process that claims another id is refused. A stolen key can thus impersonate only
+that node. The CA must sign for this cluster only, because nodes of other clusters have the same names.
 """
 
 from __future__ import annotations
@@ -22,17 +21,17 @@ _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "U
 
 @dataclass(frozen=True, slots=True, init=False)
 class TlsFiles:
-    """Files in PEM form, each given as a `str` or a `Path`. New connections use files that were replaced meanwhile."""
+    """The paths of a node's PEM files, each a `str` or a `Path`. New connections pick up replaced files."""
 
     certificate: Path
-    """This node's certificate, and those between it and the authority's."""
+    """The node's certificate, followed by any intermediate certificates."""
     key: Path
-    """Its private key, without a passphrase."""
+    """The node's private key, without a passphrase."""
     authority: Path
-    """The certificate of the authority that has signed those of all nodes: a root, or an intermediate one alone."""
+    """The certificate of the CA that signed all node certificates. It may be a root or just an intermediate CA."""
     node_name: str = "node-{id}"
-    """The DNS name, with `{id}` for the node's id, that a node's certificate has among its subjectAltNames. Empty: none
-    is asked for, and whoever has any certificate of the authority can pose as any node.
+    """The DNS name required in a node certificate's subjectAltNames, with `{id}` for the node id. If empty, any
+    certificate from the CA can impersonate any node.
     """
 
     def __init__(self, certificate: StrPath, key: StrPath, authority: StrPath, node_name: str = "node-{id}") -> None:
@@ -42,21 +41,19 @@ class TlsFiles:
 
     @property
     def paths(self) -> tuple[Path, ...]:
-        """The files to watch for a renewal. A `Secret` or a `Credential` has one, or none."""
+        """The files to watch for a renewal. A `Secret` or a `Credential` has at most one."""
         return self.certificate, self.key, self.authority
 
     def pem(self) -> tuple[bytes, bytes, bytes]:
-        """Return the certificate, the key and the authority as they are now, for libraries that take PEM. Raises
-        OSError.
-        """
+        """Return the current certificate, key and CA certificate in PEM format. Raises OSError."""
         certificate, authority = (read_pem(path, "CERTIFICATE") for path in (self.certificate, self.authority))
         return certificate, read_pem(self.key, "PRIVATE KEY"), authority
 
     def context(self, is_server: bool) -> ssl.SSLContext:
-        """Read the files. Raises OSError, of which SSLError is a kind, if they are missing or do not fit together."""
+        """Build an SSL context from the files. Raises OSError (or SSLError) if they are missing or do not match."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # nodes move, and are known by their ids
+        context.check_hostname = False  # nodes are identified by id, as addresses change
         context.verify_mode = ssl.CERT_REQUIRED
         self._load(context)
         return context
@@ -66,9 +63,10 @@ class TlsFiles:
         load_certificate(context, self.certificate, self.key)
 
     def renewing_context(self, is_server: bool, *, needs_certificate: bool = True) -> ssl.SSLContext:
-        """As `context`, but each new connection uses the files as they are then. Files that are half-written or do not
-        fit together leave the old ones in use, with one warning. Without `needs_certificate`, a server also lets in
-        clients that show none.
+        """Like `context`, but each new connection uses the current files.
+
+        If they are half-written or do not match, the old ones stay in use and one warning is logged. Without
+        `needs_certificate`, a server also accepts clients that have no certificate.
         """
 
         def make() -> ssl.SSLContext:
@@ -80,7 +78,7 @@ class TlsFiles:
         return renewing_context(make, *self.paths)
 
     def check_names(self, names: Collection[str], id: int) -> None:
-        """Raise PeerRefusedError unless a certificate with the DNS names `names` is that of node `id`."""
+        """Raise PeerRefusedError unless the certificate's DNS `names` include the name of node `id`."""
         expected = self.node_name.replace("{id}", str(id))
         if expected and expected not in names:
             said = ", ".join(sorted(names)[:4])[:200] or "no name"
@@ -95,7 +93,7 @@ def check_tls(tls: object) -> None:
 
 
 def explain(error: OSError, uses_tls: bool) -> OSError:
-    """Return the failure of a handshake in words that say what to do, if `error` is one that TLS may have caused."""
+    """Return an error that suggests a remedy if TLS may have caused the handshake `error`; otherwise `error` itself."""
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"its certificate is not from this cluster's CA ({error.verify_message})"
         text += ": compare the secret, credential or CA of both sides"

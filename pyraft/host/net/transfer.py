@@ -1,20 +1,19 @@
-"""Transfer: how a snapshot gets from one node to another, over a connection of its own.
+"""Transfers a snapshot from one node to another, over a dedicated connection.
 
     sender                          receiver
-    OFFER manifest  ─────────────>  is it wanted? which of its blocks are here already?
+    OFFER manifest  ─────────────>  checks whether it is needed, and which blocks are missing
                     <─────────────  WANT blocks
-    PIECE ...       ─────────────>  block complete and as in the manifest: to the disk
+    PIECE ...       ─────────────>  writes each complete block that matches the manifest
                     <─────────────  ARRIVED block
-                                    all there: synced, named, given to the group
+                                    at the end: fsyncs, renames, passes it to the group
                     <─────────────  TAKEN, or NOT_TAKEN with a reason
 
-Few blocks are on their way at a time (`_window`), so that little is sent in vain when a connection breaks. What has
-arrived stays; the next connection goes on from there, also with another sender if the manifest is the same. While one
-block is on its way, the next one is read from the disk, and the one before it is written: none waits for the other.
+Only a few blocks are in flight (`_window`), so little is wasted if the connection breaks. Received blocks are kept, and
+the next connection resumes from there, even from another sender with the same manifest. Reading, sending and writing of
+consecutive blocks overlap. Only a few blocks are in memory, whatever the size of the snapshot.
 
-Whoever is waited for says PING while it works: a peer that says nothing else may not work for longer than the whole
-snapshot may take to arrive, and a block that is on its way has to arrive in any case. So nobody keeps the place of a
-snapshot who does not take one. Memory holds a few blocks, whatever the size of the snapshot.
+A side that keeps the other waiting sends PING. Pings extend the wait to at most the timeout of the whole snapshot, and
+never extend that of a block in flight. So a stalled peer cannot hold a transfer slot forever.
 """
 
 from __future__ import annotations
@@ -55,14 +54,15 @@ T = TypeVar("T")
 _LEAST_WINDOW: Final = 3
 _MOST_WINDOW: Final = 16
 _WINDOW_SHARE: Final = 128
-"""Blocks on their way that have not arrived yet: this part of all, within the two above. A disk or a processor that is
-busy for a moment does not stop a large snapshot, and ten broken connections cost about a tenth of it."""
+"""The window of unacknowledged blocks is 1/128 of all blocks, within the two limits above. A briefly busy disk or CPU
+then does not stall a large snapshot, and ten broken connections waste about a tenth of it.
+"""
 _REPORT_SECONDS: Final = 10.0
 
 
 @dataclass(slots=True, eq=False)
 class SnapshotProgress:
-    """A snapshot on its way. `done`: bytes that have arrived, of `size`; `resumed` of them were there before."""
+    """Progress of a snapshot transfer: `done` of `size` bytes have arrived, `resumed` of them in earlier attempts."""
 
     group: int
     peer: int
@@ -75,7 +75,7 @@ class SnapshotProgress:
     name: str = ""
 
     def add(self, size: int) -> None:
-        """Count a block, and log how far it is now and then."""
+        """Count a block of `size` bytes, and log the progress periodically."""
         self.done += size
         now = asyncio.get_running_loop().time()
         if now - max(self.began, self.reported) >= _REPORT_SECONDS:
@@ -83,7 +83,7 @@ class SnapshotProgress:
             self.report("is on its way")
 
     def report(self, text: str) -> None:
-        """Log how far it is."""
+        """Log the progress, with `text` as the transfer's state."""
         seconds = max(asyncio.get_running_loop().time() - self.began, 0.001)
         way = f"to node {self.peer}" if self.is_outgoing else f"from node {self.peer}"
         rate = (self.done - self.resumed) / seconds / 2**20
@@ -101,7 +101,7 @@ class SnapshotProgress:
 
 @dataclass(slots=True)
 class Transfers:
-    """All snapshots on their way to or from this node, and what they share."""
+    """All snapshot transfers to or from this node, and their shared limits."""
 
     store: SnapshotStore
     workers: Workers
@@ -109,9 +109,11 @@ class Transfers:
     figures: Figures
     active: list[SnapshotProgress] = field(default_factory=list)
     slots: asyncio.Semaphore = field(init=False)
-    """Those that may be sent at a time."""
+    """Limits the number of snapshots sent concurrently."""
     asks: defaultdict[int, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
-    """By node: held while it is asked for a snapshot. A second connection for that would end the first."""
+    """A lock per node, held while requesting a snapshot from it. A second request's connection would close the
+    first.
+    """
     rate_out: Rate = field(init=False)
     rate_in: Rate = field(init=False)
 
@@ -121,8 +123,9 @@ class Transfers:
         self.rate_in = Rate(self.limits.snapshot_bytes_per_second_in)
 
     async def send(self, connection: Connection, peer: int, offer: Offer, reader: SnapshotReader) -> tuple[int, bytes]:
-        """Offer a snapshot, and send what is wanted of it; return the answer, a frame. Raises OSError, FrameError,
-        SnapshotDamagedError.
+        """Offer a snapshot, send the requested blocks, and return the receiver's final frame.
+
+        Raises OSError, FrameError or SnapshotDamagedError.
         """
         connection.write(encode_offer(offer))
         blocks = Blocks(reader.manifest)
@@ -149,8 +152,9 @@ class Transfers:
     async def receive(
         self, connection: Connection, peer: int, group: int, manifest: Manifest, judge: Callable[[], None]
     ) -> Snapshot:
-        """Receive the blocks that are missing of a snapshot; return what the log shall name. `judge` raises if it is
-        not wanted any more. Raises OSError, FrameError.
+        """Receive the missing blocks of a snapshot, and return the Snapshot that refers to the files.
+
+        `judge` raises if the snapshot is no longer needed. Raises OSError or FrameError.
         """
         partial = await self.work(connection, self.workers.open(lambda: self.store.receive(group, manifest)))
         size, missing = manifest.size, partial.missing_bytes
@@ -173,7 +177,7 @@ class Transfers:
     async def _receive_blocks(
         self, connection: Connection, partial: Partial, progress: SnapshotProgress, judge: Callable[[], None]
     ) -> None:
-        """Receive what is missing; one block is written while the next one comes."""
+        """Receive the missing blocks, writing each while the next arrives."""
         missing = partial.missing.copy()
         writing: asyncio.Future[None] | None = None
         try:
@@ -185,7 +189,7 @@ class Transfers:
                     await writing
                 writing = asyncio.ensure_future(self._write_block(connection, partial, progress, number, data))
         finally:
-            if writing is not None:  # in any case: another connection may go on with these files
+            if writing is not None:  # even on failure: another connection may resume these files
                 await writing
 
     async def _write_block(
@@ -217,7 +221,7 @@ class Transfers:
             return number, bytes(block)
 
     async def _read_piece(self, connection: Connection, limit: asyncio.Timeout) -> tuple[int, int, bytes]:
-        """Read a piece as fast as this node may; the time for which it holds the peer back is added to `limit`."""
+        """Read a piece within the rate limit, and extend the timeout `limit` by the time spent throttled."""
         kind, body = await self.read(connection)
         if kind != Kind.PIECE:
             raise FrameError(f"expected a piece of a block, got a frame of kind {kind}")
@@ -227,9 +231,7 @@ class Transfers:
         return piece
 
     async def read(self, connection: Connection, size: int = BLOCK_BYTES) -> tuple[int, bytes]:
-        """Return the next frame that is more than a sign of life; a peer that gives such signs may take as long as for
-        `size` bytes. Raises TimeoutError.
-        """
+        """Return the next frame other than PING. Raises TimeoutError after the time allowed for `size` bytes."""
         async with asyncio.timeout(self.limits.block_seconds(size)):
             while True:
                 async with asyncio.timeout(self.limits.block_seconds(BLOCK_BYTES)):
@@ -238,7 +240,7 @@ class Transfers:
                     return kind, body
 
     async def work(self, connection: Connection, work: Awaitable[T]) -> T:
-        """Do something that may take long, and let the other side know that it goes on."""
+        """Await `work`, and send PING meanwhile to keep the peer waiting."""
         task = asyncio.ensure_future(work)
         try:
             while not (await asyncio.wait([task], timeout=self.limits.ping_seconds))[0]:
@@ -249,7 +251,7 @@ class Transfers:
 
 
 class _Sender:
-    """Sends blocks while it hears what has arrived."""
+    """Sends blocks while it reads the receiver's acknowledgements."""
 
     progress: SnapshotProgress
 
@@ -260,17 +262,17 @@ class _Sender:
         self._blocks = blocks
         self._window = min(max(blocks.count // _WINDOW_SHARE, _LEAST_WINDOW), _MOST_WINDOW)
         self._on_way: dict[int, int] = {}
-        """Blocks that have not arrived yet, and their sizes."""
+        """The sizes of the unacknowledged blocks, by block number."""
         self._heard = asyncio.Event()
-        """A block has arrived; or, if none is on its way, the receiver has said anything."""
+        """Set when a block is acknowledged or, if none is in flight, on any sign of life from the receiver."""
 
     async def run(self, wanted: list[range]) -> tuple[int, bytes]:
-        """Return what the receiver says at the end, or before that."""
+        """Send the `wanted` blocks, and return the receiver's final frame, which may come early."""
         tasks = [asyncio.ensure_future(self._listen()), asyncio.ensure_future(self._send(wanted))]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             if tasks[1].done():
-                tasks[1].result()  # what went wrong: it does not end otherwise
+                tasks[1].result()  # raises: `_send` ends only with an error
             return tasks[0].result()  # type: ignore[return-value]
         finally:
             for task in tasks:
@@ -289,7 +291,7 @@ class _Sender:
                 self._heard.set()
 
     async def _send(self, wanted: list[range]) -> None:
-        """Send what is wanted; then wait until the receiver has had its time."""
+        """Send the `wanted` blocks, then time out unless the receiver finishes first."""
         shared = self._shared
         numbers = list(chain.from_iterable(wanted))
         reading = self._read(numbers[0]) if numbers else None
@@ -307,11 +309,11 @@ class _Sender:
         while self._on_way:
             await self._wait()
         async with asyncio.timeout(shared.limits.block_seconds(self._reader.manifest.size)):
-            while True:  # it makes all of it durable
+            while True:  # the receiver is syncing the files
                 await self._wait()
 
     def _read(self, number: int) -> asyncio.Future[bytes]:
-        """Begin to read a block from the disk; if it is damaged, that is for whoever waits for it, if anybody does."""
+        """Start reading a block from disk. A read error surfaces only if the result is awaited."""
         file, block = self._blocks.find(number)
         reading = asyncio.ensure_future(self._shared.workers.run(lambda: self._reader.block(file, block)))
         reading.add_done_callback(lambda read: read.cancelled() or read.exception())
@@ -328,7 +330,7 @@ class _Sender:
             await self._connection.drain()
 
     async def _wait(self) -> None:
-        """Wait until something is heard. Raises TimeoutError."""
+        """Wait for progress from the receiver. Raises TimeoutError."""
         self._heard.clear()
         limits = self._shared.limits
         seconds = limits.block_seconds(BLOCK_BYTES)
