@@ -9,6 +9,6 @@
 Read the modules in this order: `slots`, `meta` (the map), `shard` (the pairs), `moves`. `meta` and `shard` are state
 machines: they depend only on the log of their group, and use no clock and no network.
 
-Source: the protocol is that of eraft's online migration. The order of entries in the receiving group's log makes it
-safe.
+Source: the protocol is that of eraft's online migration. Its safety rests on the order of entries in the receiving
+group's log.
 """

@@ -21,7 +21,7 @@ from pyraft.command import run_command
 
 
 def main(arguments: list[str]) -> int:
-    """Do what the first word says; return the status to exit with."""
+    """Run the subcommand named by the first argument and return the exit status."""
     if arguments and arguments[0] in ("backup", "verify", "restore"):
         return int(importlib.import_module(".backup_commands", __package__).main(arguments))
     if not arguments or arguments[0] not in ("local", "ctl", "chaos", "load", "fill", "serve"):
@@ -32,7 +32,7 @@ def main(arguments: list[str]) -> int:
 
 
 def cli() -> int:
-    """Be the installed command."""
+    """Run the installed `shardkv` command."""
     return run_command("shardkv", main)
 
 

@@ -1,6 +1,4 @@
-"""Credentials of a node: its certificates and its clients' tokens, read before anything is opened. Renewed
-certificates and changed tokens are read again.
-"""
+"""A node's certificates and client tokens, read before anything is opened and reloaded when the files change."""
 
 from __future__ import annotations
 
@@ -18,28 +16,28 @@ from pyraft.pem_files import Reloading, client_context, load_certificate, read_p
 from ..settings import Settings
 
 _TOKENS_SECONDS: Final = 0.5
-"""The file of tokens is read so often at most: for each request that would take too long."""
+"""Minimum interval between reads of the tokens file. Reading it per request would be too slow."""
 
 
 @dataclass(frozen=True)
 class Credentials:
-    """The certificates that a node shows, and what it asks for; None where there is nothing of it."""
+    """A node's TLS settings and client tokens. A field is None if it is not configured."""
 
     clients: ssl.SSLContext | None
     """TLS for clients."""
     tokens: TokenFile | None
-    """Those that clients need."""
+    """The tokens that clients must present."""
     peers: TlsFiles | None
     stream: TlsFiles | None
-    """For programs at the stream port."""
+    """TLS files for clients of the stream port."""
     others: ssl.SSLContext
-    """TLS with other nodes' ports for clients."""
+    """TLS context for connecting to other nodes' client ports."""
     ends: Mapping[str, Reloading[float]]
-    """By use, when the certificates that this node shows end, in seconds since 1970."""
+    """Expiry of each of this node's certificates, by use, in Unix time."""
 
 
 def read_credentials(settings: Settings) -> Credentials:
-    """Read all files. Raises ValueError, which says what is wrong with which."""
+    """Read all credential files. Raises ValueError naming the file and the problem."""
     certificate, key = settings.cert_file, settings.key_file
     peers = _files(settings.peer_cert_file, settings.peer_key_file, settings.peer_trusted_ca_file)
     stream = _files(certificate, key, settings.stream_trusted_ca_file)
@@ -67,7 +65,7 @@ def read_credentials(settings: Settings) -> Credentials:
 
 
 def _for_clients(certificate: Path, key: Path) -> ssl.SSLContext:
-    """Raises OSError; ValueError if anybody may change the key."""
+    """Build the TLS context for the client port. Raises OSError, or ValueError if the key is world-writable."""
     check_secret(key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -80,8 +78,8 @@ def _files(certificate: Path | None, key: Path | None, authority: Path | None) -
 
 
 def _end(certificate: Path, load: Callable[[], ssl.SSLContext]) -> float:
-    """Return when the certificate ends. Raises as `load` does: one that cannot be loaded is not shown."""
-    from cryptography import x509  # takes a while, and most first tries need none
+    """Return the certificate's expiry in Unix time. Raises if `load` does, since it would then not be served."""
+    from cryptography import x509  # slow to import, and most trial setups do not need it
 
     load()
     return x509.load_pem_x509_certificate(read_pem(certificate, "CERTIFICATE")).not_valid_after_utc.timestamp()

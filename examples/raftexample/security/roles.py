@@ -1,4 +1,4 @@
-"""Roles of clients: each may do what those before it may, and more."""
+"""Client roles. Each role includes the permissions of the lower ones."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from pyraft.admin import Role
 __all__ = ["ROLES", "Role", "needed_role"]
 
 ROLES: Final = {role.name.lower(): role for role in Role if role}
-"""By name, as in the file of tokens."""
+"""Roles by the name used in the tokens file."""
 
 _OPEN: Final = frozenset({"/-/health", "/-/ready", "/-/dashboard"})
 _WRITES: Final = frozenset({"/-/txn", "/-/sessions"})
-_READ: Final = Role.READ  # up to Python 3.11 a member that is looked up in its class takes long
+_READ: Final = Role.READ  # cached: enum member lookup is slow up to Python 3.11
 _WRITE: Final = Role.WRITE
 
 
 def needed_role(method: str, path: str, is_member: bool) -> Role:
-    """Return the role that a request needs. `path`: as the API reads it; `is_member`: it acts on a member.
+    """Return the role that a request needs. Unrecognized requests need the admin role.
 
-    What is not known here is for administrators.
+    `path` is the path as the API parses it. `is_member` is True if the request adds or removes a member.
     """
     if path in _OPEN:
         return Role.NOBODY

@@ -1,9 +1,9 @@
-"""Settings of a node: from the command line, the environment and a file, which all know the same options.
+"""A node's settings. The command line, the environment and a file all accept the same options.
 
-table      Settings: every option, once
+table      Settings: the definition of every option
 values     how each kind of value is read from text
-sources    the three sources, and which of them counts
-checks     what does not go together
+sources    the three sources, and their precedence
+checks     conflicting and derived settings
 """
 
 from __future__ import annotations

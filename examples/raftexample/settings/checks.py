@@ -1,4 +1,4 @@
-"""Checks: settings that do not go together, and those that follow from others."""
+"""Rejects conflicting settings and fills in derived ones."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def join_by_cluster(settings: Settings) -> Settings:
 
 
 def complete(settings: Settings) -> Settings:
-    """Fill in what follows from other settings. Raises ValueError if they do not go together."""
+    """Fill in the derived settings. Raises ValueError if settings conflict."""
     if settings.join and settings.cluster:
         raise ValueError(
             "--cluster is for nodes that bootstrap a cluster, --join for those that join one; give one of them"
@@ -53,7 +53,7 @@ def complete(settings: Settings) -> Settings:
     if settings.client_url is None:
         is_known = settings.port and settings.bind not in ("0.0.0.0", "::")
         settings.client_url = f"{scheme}://{join_address(settings.bind, settings.port)}" if is_known else ""
-    elif settings.client_url:  # paths are added to it: one slash too many would make another key
+    elif settings.client_url:  # paths are appended to it, and a doubled slash would name another key
         has_scheme = "://" in settings.client_url
         settings.client_url = f"{'' if has_scheme else f'{scheme}://'}{settings.client_url}".rstrip("/")
     settings.data_dir = settings.data_dir or Path(f"raftexample-{settings.id}")
@@ -71,7 +71,7 @@ def _check_files(settings: Settings) -> None:
 
 
 def _check_reach(settings: Settings) -> None:
-    """Raise ValueError if a port that knows nobody can be reached from elsewhere."""
+    """Raise ValueError if an unauthenticated port would be reachable from other machines."""
     if settings.insecure:
         return
     if not is_loopback(settings.bind) and not (settings.cert_file and settings.tokens_file):

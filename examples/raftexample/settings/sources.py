@@ -1,8 +1,8 @@
-"""The three sources of settings: the command line, then the environment, then a file, then the defaults.
+"""Reads settings. In order of precedence: the command line, the environment, a file, the defaults.
 
     --snapshot-count 5000       RAFTEXAMPLE_SNAPSHOT_COUNT=5000       snapshot-count = 5000
 
-Each value becomes text, and the table says how that is read. What no source may say is refused with the nearest name.
+Every value is turned into text and parsed as `Settings` specifies. An unknown option is rejected with a suggestion.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from .values import flag
 
 PREFIX: Final = "RAFTEXAMPLE_"
 OF_CTL: Final = frozenset({"RAFTEXAMPLE_ENDPOINTS", "RAFTEXAMPLE_TOKEN_FILE", "RAFTEXAMPLE_CA_FILE"})
-"""Variables that `ctl` reads; a node lets them be."""
+"""Environment variables of `ctl`, which a node ignores."""
 
 _OF_KUBERNETES: Final = re.compile(
     r"\w+_(SERVICE_(HOST|PORT(_\w+)?)=.*|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*|PORT=(tcp|udp|sctp)://.*)"
 )
-"""NAME=VALUE of the variables that each pod gets for a Service whose name begins with raftexample."""
+"""Matches the NAME=VALUE variables that Kubernetes sets in each pod for a Service named raftexample*."""
 
 _FIELDS: Final[Mapping[str, Field[Any]]] = {one.name.replace("_", "-"): one for one in fields(Settings)}
 
@@ -42,14 +42,14 @@ _SECTIONS: Final[Mapping[str, str]] = {
     "cert-file": "security",
     "snapshot-count": "operation",
 }
-"""The sections of the help, by the first option of each."""
+"""Section titles for --help, keyed by each section's first option."""
 
 Given = dict[str, tuple[str, str]]
-"""By option: where it was given, for people, and its text."""
+"""Maps an option's name to (its source, for error messages; its text)."""
 
 
 def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str] | None = None) -> Settings:
-    """Return the settings; exit with status 2 if they make no sense."""
+    """Parse the settings; exit with status 2 if they are invalid."""
     parser = _parser()
     options, unknown = parser.parse_known_args(_with_two_dashes(sys.argv[1:] if arguments is None else arguments))
     environment = os.environ if environment is None else environment
@@ -70,12 +70,12 @@ def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str]
 
 
 def _with_two_dashes(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with `--id` for `-id`, and so for the other flags of etcd's raftexample: Go takes both."""
+    """Rewrite `-id` as `--id`, and likewise the other flags of etcd's raftexample, since Go accepts both forms."""
     return [f"-{one}" if one.partition("=")[0] in ("-id", "-cluster", "-port", "-join") else one for one in arguments]
 
 
 def _take_join_flag(given: Given) -> bool:
-    """Remove `join` from `given` if it is true or false, and not a list of addresses; return whether it was true."""
+    """Remove `join` from `given` if it is a boolean rather than an address list; return whether it was true."""
     try:
         is_set = flag(given["join"][1])
     except (KeyError, ValueError):
@@ -90,7 +90,7 @@ def _from_flags(options: argparse.Namespace) -> Given:
 
 
 def _from_environment(environment: Mapping[str, str]) -> Given:
-    """Raises ValueError for a variable that is none of the options."""
+    """Read options from the environment. Raises ValueError for an unknown RAFTEXAMPLE_ variable."""
     names = {PREFIX + name.replace("-", "_").upper(): name for name in _FIELDS}
     given = {}
     for variable, text in environment.items():
@@ -104,7 +104,7 @@ def _from_environment(environment: Mapping[str, str]) -> Given:
 
 
 def _from_file(path: Path) -> Given:
-    """Raises ValueError if the file cannot be read, or has a key that is none of the options."""
+    """Read options from a TOML file. Raises ValueError if it is unreadable or has an unknown key."""
     try:
         said = parse_toml(read_text(path), str(path))
     except InputError as error:
@@ -118,7 +118,7 @@ def _from_file(path: Path) -> Given:
 
 
 def _text(value: object) -> str:
-    """Return a value of TOML as it would stand on the command line."""
+    """Convert a TOML value to its command-line form."""
     if isinstance(value, bool):
         return str(value).lower()
     return ",".join(map(str, value)) if isinstance(value, list) else str(value)

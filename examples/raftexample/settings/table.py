@@ -1,4 +1,4 @@
-"""Settings: every option of a node, once. Flags, variables and keys of the file are made from this table.
+"""Settings: defines every option of a node. Flags, environment variables and file keys derive from it.
 
 A field `data_dir` is `--data-dir`, `RAFTEXAMPLE_DATA_DIR` and `data-dir`.
 """
@@ -30,7 +30,7 @@ DEFAULT_CLUSTER: Final = "http://127.0.0.1:9021"
 LOGS: Final = ("segments", "sqlite", "rocksdb")
 _MOST: Final = (1 << 63) - 1
 _LATER: Final[Any] = None
-"""The default of what follows from other settings (`checks.complete`)."""
+"""Placeholder default for settings that `checks.complete` derives from others."""
 
 
 def _about(read: Callable[[str], object], metavar: str, help: str) -> Mapping[str, Any]:

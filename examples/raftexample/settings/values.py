@@ -1,4 +1,4 @@
-"""Values of settings, read from text; each function raises ValueError with what it expected."""
+"""Parsers for setting values. Each raises ValueError saying what it expected."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def flag(text: str) -> bool:
 
 
 def name(text: str) -> str:
-    """Return the name of a cluster, without a line end. Spaces stay: running clusters may have them in their names."""
+    """Parse a cluster name, stripping line ends. Spaces are kept, since running clusters' names may contain them."""
     text = text.strip("\ufeff\t\r\n")
     if text != typed_text(text):
         logging.getLogger("raftexample").warning("spaces and quotes are a part of the cluster's name %s", quoted(text))
@@ -50,7 +50,7 @@ def name(text: str) -> str:
 
 
 def host(text: str) -> str:
-    """Return a name or an IP address to listen at, without the brackets that one of IPv6 may have."""
+    """Parse a host name or IP address to listen at, dropping any IPv6 brackets."""
     text = typed_text(text).removeprefix("[").removesuffix("]")
     if not text.isprintable() or " " in text or "/" in text or text.count(":") == 1:
         raise ValueError(f"expected a name or an IP address, without a port, got {quoted(text)}")
@@ -58,7 +58,7 @@ def host(text: str) -> str:
 
 
 def address(text: str) -> str:
-    """Return an address of this node in its one spelling; empty stays empty."""
+    """Return an address in canonical form; empty text stays empty."""
     text = typed_text(text)
     return normalize_address(text) if text else ""
 
@@ -69,14 +69,14 @@ def listening_address(text: str) -> str:
 
 
 def addresses(text: str) -> list[str]:
-    """Return addresses that stand with commas between them."""
+    """Parse a comma-separated list of addresses."""
     if not typed_list(text):
         raise ValueError(EXPECTED_MEMBER)
     return [normalize_address(one) for one in typed_list(text)]
 
 
 def founders(text: str) -> dict[int, str]:
-    """Return the addresses of the founding nodes by id: `id=address,...`, or only addresses, by place from 1."""
+    """Parse the initial members' addresses by id: `id=address,...`, or bare addresses numbered from 1."""
     found: dict[int, str] = {}
     members = typed_list(text)
     if not members:

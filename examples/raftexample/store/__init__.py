@@ -2,11 +2,11 @@
 
 Its modules:
 
-    machine       Store: what is applied, and what can be read
-    commands      what is replicated, as bytes; the replies
+    machine       Store: applies commands and serves reads
+    commands      encoding of commands and replies
     contents      keys, values, revisions
-    snapshot      all of it as bytes
-    formats       what all members have agreed to understand; how a cluster gets from one version to the next
+    snapshot      encoding of snapshots
+    formats       the format versions that members agree on, and how a cluster upgrades
     first_format  commands and snapshots of the first version
 """
 

@@ -2,14 +2,14 @@
 
     command    FORMAT | conditions | writes          all of the writes, or none if a condition does not hold
     item       kind | length of the key | length of the value | key | value
-    reply      outcome | revision | place of the condition that did not hold | checksum of the command
+    reply      outcome | revision | index of the failed condition | checksum of the command
 
     await group.propose(command(if_revision(b"colour", 7), put(b"colour", b"green")))
 
-A reply is kept with the client's number of its request, and given again to whoever sends that number again. By the
-checksum it shows to which command it belongs, also if the client has used the number for two.
+A reply is cached under the client's request number and returned again on a retry. Its checksum identifies the command,
+in case the client reused the number for a different one.
 
-The first byte is the format of all that follows. 1 and 2 began the commands of the first version
+The first byte is the format of all that follows. The first version's commands start with 1 or 2
 (`examples.raftexample.store.first_format`).
 """
 
@@ -24,7 +24,7 @@ from pyraft.host.support import crc32
 FORMAT: Final = 3
 
 MAX_ITEMS: Final = 128
-"""The most conditions and writes of a command, together."""
+"""Maximum conditions plus writes in one command."""
 
 ADVANCE: Final = b"\x05"
 """The first byte of `advance_revision`."""
@@ -34,7 +34,7 @@ MAX_ADVANCED: Final = 1 << 62
 _FORMAT: Final = bytes((FORMAT,))
 _ITEM: Final = struct.Struct(">BII")
 _ONE_ITEM: Final = struct.Struct(">BBII")
-"""The format, and the beginning of the first item."""
+"""The format byte, followed by the header of the first item."""
 _REVISION: Final = struct.Struct(">Q")
 _REPLY: Final = struct.Struct(">BQII")
 _CHECKSUM_BYTES: Final = 4
@@ -43,31 +43,31 @@ _CHECKSUM_BYTES: Final = 4
 IF_ABSENT: Final = 1
 IF_PRESENT: Final = 2
 IF_REVISION: Final = 3
-"""The key was last written at the revision in the value, 8 bytes."""
+"""Condition: the key was last written at the revision in the item's 8-byte value."""
 IF_VALUE: Final = 4
 PUT: Final = 5
 DELETE: Final = 6
 
 Item = tuple[int, bytes, bytes]
-"""A condition or a write: its kind, one of the above, the key, and the value."""
+"""A condition or a write, as (kind, key, value). The kind is IF_ABSENT to DELETE."""
 
 
 class Outcome(IntEnum):
-    """The end of a command."""
+    """The result of applying a command."""
 
     DONE = 0
     CONDITION_FAILED = 1
     FULL = 2
     """The store would have become too large."""
     NONSENSE = 3
-    """The bytes are no command that this version knows."""
+    """The bytes are not a command that this version knows."""
 
 
 class Reply(NamedTuple):
     """The reply to a command. Anything but DONE means that nothing was changed.
 
-    `revision`: that of the store afterwards; of CONDITION_FAILED, the one at which the key of the condition was last
-    written, 0 if it is absent. `failed`: the place of that condition, from 0.
+    `revision` is the store's revision afterwards. For CONDITION_FAILED, `failed` is the condition's index (from 0) and
+    `revision` is that of its key, or 0 if the key is absent.
     """
 
     outcome: Outcome
@@ -75,7 +75,7 @@ class Reply(NamedTuple):
     failed: int = 0
 
     def encode(self, command: bytes) -> bytes:
-        """Return it as bytes, as the reply to `command`."""
+        """Encode this reply, with the checksum of `command`."""
         return _REPLY.pack(self.outcome, self.revision, self.failed, crc32(command))
 
     @staticmethod
@@ -88,17 +88,17 @@ class Reply(NamedTuple):
 
 
 def done(revision: int, command: bytes) -> bytes:
-    """Return the reply DONE to `command`, encoded."""
+    """Return an encoded DONE reply to `command`."""
     return _REPLY.pack(0, revision, 0, crc32(command))
 
 
 def revision_if_done(data: bytes) -> int:
-    """Return the revision in an encoded reply DONE; 0 for any other bytes."""
+    """Return the revision in an encoded DONE reply; 0 for any other bytes."""
     return int.from_bytes(data[1:9]) if len(data) == _REPLY.size and data[0] == 0 else 0
 
 
 def is_reply_to(data: bytes, command: bytes) -> bool:
-    """Return whether the reply in `data` is one to `command`, and not to another."""
+    """Return whether the encoded reply `data` belongs to `command`, judging by the checksum."""
     return data[-_CHECKSUM_BYTES:] == crc32(command).to_bytes(_CHECKSUM_BYTES)
 
 
@@ -143,18 +143,18 @@ def if_value(key: bytes, value: bytes) -> bytes:
 
 
 def advance_revision(to: int) -> bytes:
-    """Return the command that sets the revision of the store to `to`, unless it is higher. It is no item."""
+    """Return the command that raises the store's revision to at least `to`. It is a whole command, not an item."""
     return ADVANCE + _REVISION.pack(to)
 
 
 def advanced(data: bytes) -> int | None:
-    """Return the revision that a command of `advance_revision` asks for; None if it is no valid one."""
+    """Return the target revision of an `advance_revision` command; None if the command is invalid."""
     to = int.from_bytes(data[1:])
     return to if len(data) == 1 + _REVISION.size and to <= MAX_ADVANCED else None
 
 
 def decode_put(data: bytes) -> tuple[bytes, bytes] | None:
-    """Return the key and the value of a command that is a single put, as nearly all are; None for any other."""
+    """Fast path: return (key, value) if the command is a single put, as nearly all are; otherwise None."""
     if len(data) < _ONE_ITEM.size:
         return None
     format, kind, key_length, value_length = _ONE_ITEM.unpack_from(data)
@@ -165,7 +165,7 @@ def decode_put(data: bytes) -> tuple[bytes, bytes] | None:
 
 
 def decode_command(data: bytes) -> tuple[list[Item], list[Item]]:
-    """Return the conditions and the writes of a command. Raises ValueError for bytes that are none."""
+    """Return a command's conditions and writes. Raises ValueError if it is malformed."""
     conditions: list[Item] = []
     writes: list[Item] = []
     position, end = 1, len(data)
@@ -187,7 +187,7 @@ def decode_command(data: bytes) -> tuple[list[Item], list[Item]]:
 
 
 def _check(conditions: list[Item], writes: list[Item]) -> None:
-    """Raise ValueError unless the items are known, and go together."""
+    """Raise ValueError unless the items are well-formed, within MAX_ITEMS, and write no key twice."""
     if not 0 < len(conditions) + len(writes) <= MAX_ITEMS:
         raise ValueError(f"expected up to {MAX_ITEMS} conditions and writes, got {len(conditions) + len(writes)}")
     if len({key for _, key, _ in writes}) < len(writes):

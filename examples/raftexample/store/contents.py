@@ -18,15 +18,15 @@ from .formats import HASHES_CHECKSUMS, OLDEST
 __all__ = ["DIGEST_BYTES", "FIRST_REVISION", "PAIR_BYTES", "Contents", "Pair"]
 
 _LARGE_BYTES: Final = 512
-"""From format HASHES_CHECKSUMS on, the digest takes the CRC-32 and the length of a value of this size or more."""
+"""From format HASHES_CHECKSUMS on, values of at least this size are hashed by their CRC-32 and length."""
 _LARGE_PAIR: Final = struct.Struct(">IQII")
 """Length of the key, revision, CRC-32 and length of the value. The key follows."""
 _IS_LARGE: Final = 1 << 31
-"""Set in the length of the key, so that no small pair is hashed from the same bytes."""
+"""Flag set in the key length, so that a large pair's hash input never equals a small pair's."""
 
 
 class Contents(Keyspace):
-    """All that the store has, in one object, so that it is replaced at once."""
+    """The store's whole state in one object, so that it can be replaced atomically."""
 
     __slots__ = ("format",)
 
@@ -35,7 +35,7 @@ class Contents(Keyspace):
         self.format = OLDEST
 
     def raise_format(self, to: int) -> None:
-        """Go to format `to`, unless the contents are there or beyond. Reaching HASHES_CHECKSUMS reads all pairs."""
+        """Raise the format to at least `to`. Reaching HASHES_CHECKSUMS scans all pairs to rehash the large ones."""
         before = self.format
         self.format = max(before, to)
         if before < HASHES_CHECKSUMS <= to:
@@ -47,7 +47,7 @@ class Contents(Keyspace):
                     self.hashes_sum += hash - old
 
     def digest(self) -> bytes:
-        """Return the same bytes for equal contents, whatever their history. Takes no time."""
+        """Return a digest in constant time. Equal contents have equal digests, whatever their history."""
         total = int.from_bytes(super().digest()) + (self.format - OLDEST << 120)
         return (total % (1 << 8 * DIGEST_BYTES)).to_bytes(DIGEST_BYTES)
 

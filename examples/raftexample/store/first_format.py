@@ -3,7 +3,7 @@
     command     1 (put) or 2 (delete) | length of the key | key | value
     snapshot    "kv1" | (length of the key | length of the value | key | value) ...
 
-Whoever starts from an old snapshot and whoever applies the old commands again must end with the same state. So these
+Loading an old snapshot and replaying the old commands must give the same state. So these
 commands change neither the store's revision nor its history: all that they write has FIRST_REVISION.
 """
 
@@ -28,7 +28,7 @@ NONSENSE: Final = b"expected a command of a key-value store"
 
 
 def apply(contents: Contents, data: bytes, max_bytes: int) -> bytes:
-    """Carry out an old command; return the reply that it got then."""
+    """Apply a first-version command and return the reply that version gave."""
     if len(data) < _COMMAND.size:
         return NONSENSE
     operation, length = _COMMAND.unpack_from(data)
@@ -48,7 +48,7 @@ def apply(contents: Contents, data: bytes, max_bytes: int) -> bytes:
 
 
 def read_snapshot(data: bytes) -> Contents:
-    """Return what an old snapshot has. Raises ValueError if it is cut short."""
+    """Decode a first-version snapshot. Raises ValueError if it is truncated."""
     contents = Contents()
     contents.fill(_pairs(data))
     return contents

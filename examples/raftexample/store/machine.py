@@ -39,7 +39,7 @@ class Found(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Some keys in order, as of one revision of the store. `is_last`: there are no more."""
+    """A page of keys in order, as of one revision. `is_last` is True if no more keys follow."""
 
     revision: int
     found: list[Found]
@@ -47,14 +47,14 @@ class Page(NamedTuple):
 
 
 class Store:
-    """The state machine (`pyraft.host.StateMachine`). A store that would become too large changes nothing."""
+    """The state machine (`pyraft.host.StateMachine`). A write that would exceed the size limit changes nothing."""
 
     def __init__(self, max_bytes: int | None = None) -> None:
-        """Have a limit of `max_bytes`, whatever the format, in a test."""
+        """Create an empty store. `max_bytes` overrides the format's size limit, for tests."""
         self.on_change: Callable[[], None] = _ignore
         """Called after the revision has grown."""
         self.on_forget: Callable[[Sequence[Event]], None] = _ignore
-        """Called with the changes of whole revisions when the history drops them, also in the middle of `apply`."""
+        """Called with the whole revisions that the history drops, possibly in the middle of `apply`."""
         self._max_bytes = max_bytes
         self._contents = Contents()
         self.versions = formats.VERSIONS
@@ -86,22 +86,23 @@ class Store:
 
     @property
     def version(self) -> int:
-        """`format`, as the host asks for it."""
+        """An alias of `format`, under the name that the host reads."""
         return self._contents.format
 
     @property
     def is_new(self) -> bool:
-        """Nothing was ever written."""
+        """True if nothing has ever been written."""
         return self.revision == FIRST_REVISION and not self._contents.pairs
 
     def get(self, key: bytes) -> Found | None:
-        """Return what there is at `key`."""
+        """Return the value and revision of `key`, or None if it is absent."""
         pair = self._contents.pairs.get(key)
         return Found(key, pair[0], pair[1]) if pair is not None else None
 
     def scan(self, prefix: bytes, after: bytes | None, count: int, max_bytes: int) -> Page:
-        """Return the next keys that begin with `prefix`, after the key `after` if there is one: at most `count`, and no
-        more after `max_bytes` of them.
+        """Return the next page of keys with `prefix`, starting after the key `after` if given.
+
+        The page ends at `count` keys, or once its keys and values reach `max_bytes`.
         """
         contents = self._contents
         begins_after = after is not None and after >= prefix
@@ -119,7 +120,7 @@ class Store:
         return Page(contents.revision, found, True)
 
     def copy_pairs(self) -> tuple[int, dict[bytes, Pair]]:
-        """Return the revision, and all pairs as of it. Their keys and values are shared with the store."""
+        """Return the current revision and a shallow copy of all pairs."""
         contents = self._contents
         return contents.revision, contents.pairs.copy()
 
@@ -129,18 +130,18 @@ class Store:
 
     @property
     def oldest_change(self) -> int:
-        """The oldest revision from which `changes` has them all."""
+        """The oldest revision from which `changes` is complete."""
         return self._contents.history.oldest
 
     def answer(self, key: bytes) -> bytes:
-        """Return the revision of `key` in 8 bytes and its value, or nothing: the answer to a query of the stream."""
+        """Answer a stream-port query: the 8-byte revision of `key` and its value, or b"" if it is absent."""
         pair = self._contents.pairs.get(key)
         return pair[1].to_bytes(_REVISION_BYTES) + pair[0] if pair is not None else b""
 
     # -- the state machine
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Carry out commands; return a `Reply` for each, as bytes."""
+        """Apply commands and return an encoded `Reply` for each."""
         before = self._contents.revision
         replies = [self._carry_out(request.data) for request in requests]
         if self._contents.revision != before:
@@ -186,7 +187,7 @@ class Store:
         return done(contents.revision, data)
 
     def _put(self, data: bytes, key: bytes, value: bytes) -> bytes:
-        """Carry out the command `data`, which writes one value: as `_carry_out` does, with less to look at."""
+        """Apply the single-put command `data`. This is a fast path of `_carry_out`."""
         contents = self._contents
         growth = contents.growth(key, value)
         if growth > 0 and contents.size + growth > self.max_bytes:
@@ -220,7 +221,7 @@ class Store:
         return snapshot.encoder(self._contents)
 
     def install(self, data: bytes) -> None:
-        """Replace everything. Raises ValueError if `data` is no snapshot."""
+        """Replace the whole state with a snapshot. Raises ValueError if `data` is not a snapshot."""
         self._contents = snapshot.decode(data)
 
 

@@ -4,7 +4,7 @@
     "kv3" | format, 1 byte | the same, from format 4 on (`examples.raftexample.store.formats`)
     pair, event    length of the key | length of the value | revision | key | value
 
-The length of a deletion's value is DELETED. The keys are in order, so that whoever reads them need not sort.
+A deletion has the value length DELETED. Keys are sorted, so the reader does not have to sort them.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _HEAD: Final = struct.Struct(">QQQ")
 _PAIR: Final = struct.Struct(">IIQ")
 
 _SLICE: Final = 256
-"""Pairs or events that are encoded without a pause."""
+"""Pairs or events encoded between releases of the GIL."""
 _JOINED_BYTES: Final = 512 << 10
 _PAUSE_SECONDS: Final = 0.0001
 
 
 def encoder(contents: Contents) -> Callable[[], bytes]:
-    """Keep the contents as they are; return the function that encodes them, for another thread."""
+    """Copy the contents shallowly; return a function that encodes the copy, to run in another thread."""
     keys = list(contents.keys)
     pairs = contents.pairs.copy()
     events = contents.history.events.copy()
@@ -60,10 +60,10 @@ def encoder(contents: Contents) -> Callable[[], bytes]:
 
 
 def _end_slice(parts: list[bytes], some: list[bytes]) -> None:
-    """Add the parts of a slice to `parts`, and let the event loop have the interpreter.
+    """Append one slice's byte strings to `parts`, and release the GIL to the event loop.
 
-    Otherwise the loop would wait 5 ms for it after each of its system calls. Small parts are joined here, because the
-    last join holds the interpreter for a time that grows with their number. Large ones are not worth a second copy.
+    Otherwise the loop would wait 5 ms for the GIL after each system call. Small strings are joined here, because the
+    final join holds the GIL for longer the more parts it has. Large strings are not worth a second copy.
     """
     if sum(map(len, some)) <= _JOINED_BYTES:
         parts.append(b"".join(some))
@@ -74,7 +74,7 @@ def _end_slice(parts: list[bytes], some: list[bytes]) -> None:
 
 
 def decode(data: bytes) -> Contents:
-    """Return what a snapshot has, in this format or in the first. Raises ValueError if it is none."""
+    """Decode a snapshot of any supported format. Raises ValueError if it is invalid."""
     if data.startswith(first_format.MAGIC):
         return first_format.read_snapshot(data)
     has_format = data.startswith(MAGIC_WITH_FORMAT)
@@ -97,7 +97,7 @@ def decode(data: bytes) -> Contents:
 
 
 def _records(data: bytes, position: int) -> Iterator[tuple[bytes, bytes | None, int]]:
-    """Return keys, values and revisions from `position` on."""
+    """Yield the (key, value, revision) records from `position` on."""
     while position < len(data):
         if position + _PAIR.size > len(data):
             raise ValueError("the snapshot is cut short")
