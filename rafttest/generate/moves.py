@@ -1,7 +1,7 @@
-"""The moves of a random script: what can happen to a cluster, a few commands at a time.
+"""The moves from which random scripts are built. A move writes a few commands that act out one scenario.
 
-Each move takes the writer and leaves the cluster in any state; none relies on what the one before it did.
-`MOVES` lists them with their usual weights.
+Each move takes a `ScriptWriter`. It may leave the cluster in any state, so no move relies on the previous one. `MOVES`
+lists them with their base weights.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final
 
 from rafttest.generate.writer import ScriptWriter
 
-# Commands of a or b, for noise.
+# Command templates for `noise`. {a} and {b} are replaced with random node ids.
 _COMMANDS: Final = """\
 campaign {a}
 forget-leader {a}
@@ -27,7 +27,7 @@ tick-heartbeat {a}
 transfer-leadership from={a} to={b}
 """.splitlines()
 
-# Commands that are refused, with the input of those that have one, or that do nothing.
+# Commands that are refused or have no effect. Any text after ": " is the command's input.
 _MISTAKES: Final = """\
 _breakpoint
 add-nodes 1 index=1
@@ -51,7 +51,7 @@ stabilize log-level=loud
 
 
 def noise(w: ScriptWriter) -> None:
-    """Single commands on nodes that happen to come by."""
+    """Write a few unrelated commands for random nodes."""
     w.sure = False
     for _ in range(w.rng.randint(1, 6)):
         if w.chance(0.2):
@@ -61,14 +61,16 @@ def noise(w: ScriptWriter) -> None:
 
 
 def write(w: ScriptWriter) -> None:
-    """Proposals, mostly to the leader."""
+    """Send a few proposals, mostly to the leader."""
     for _ in range(w.rng.choice((1, 1, 2, 3, 6))):
         w.propose(w.leader if w.chance(0.85) else w.node())
     w.progress()
 
 
 def write_together(w: ScriptWriter) -> None:
-    """Several proposals in each of the leader's Readys; followers may answer before or after its own disk."""
+    """Batch several proposals into each of the leader's Readys. Followers may respond before or after it persists
+    them.
+    """
     ensure_leader(w)
     for _ in range(w.rng.randint(1, 3)):
         for _ in range(w.rng.randint(2, 4)):
@@ -83,7 +85,7 @@ def write_together(w: ScriptWriter) -> None:
 
 
 def read(w: ScriptWriter) -> None:
-    """Reads anywhere, some of them confirmed late or not at all."""
+    """Start reads on random nodes. Some are confirmed late or never."""
     for _ in range(w.rng.choice((1, 1, 2, 3))):
         w.ask(w.leader if w.chance(0.6) else w.node())
         if w.chance(0.3):
@@ -94,7 +96,7 @@ def read(w: ScriptWriter) -> None:
 
 
 def beat(w: ScriptWriter) -> None:
-    """Heartbeats of the leader."""
+    """Make the leader send a few heartbeats."""
     for _ in range(w.rng.randint(1, 3)):
         w.say(f"tick-heartbeat {w.leader}")
         w.progress()
@@ -104,7 +106,7 @@ def beat(w: ScriptWriter) -> None:
 
 
 def elect(w: ScriptWriter) -> None:
-    """Let a node campaign, often with the others ready to vote."""
+    """Make a node campaign, often after expiring the other voters' leader leases so that they grant votes."""
     candidate = w.voter() if w.chance(0.9) else w.node()
     prepared = w.chance(0.7)
     if prepared:
@@ -121,13 +123,13 @@ def elect(w: ScriptWriter) -> None:
 
 
 def ensure_leader(w: ScriptWriter) -> None:
-    """For moves that mean little without one."""
+    """Usually run an election if the leader is uncertain. Called by moves that need a leader."""
     if not w.sure and w.chance(0.9):
         elect(w)
 
 
 def duel(w: ScriptWriter) -> None:
-    """Several candidates at once, in one term or in two."""
+    """Start several campaigns at once, in the same term or in two terms."""
     rivals = w.some(w.nodes())[:3]
     for node in rivals:
         w.run(node)
@@ -139,7 +141,7 @@ def duel(w: ScriptWriter) -> None:
 
 
 def lose_quorum(w: ScriptWriter) -> None:
-    """Let a leader hear nothing for two election timeouts: it gives up if it checks its quorum."""
+    """Drop the leader's incoming messages and run two election timeouts, so that it steps down if CheckQuorum is on."""
     w.drop([w.leader])
     for _ in range(2):
         w.say(f"tick-election {w.leader}")
@@ -151,13 +153,15 @@ def lose_quorum(w: ScriptWriter) -> None:
 
 
 def transfer(w: ScriptWriter) -> None:
-    """Leadership moves, or does not: to a node that lags or is gone, or with something happening in between."""
+    """Attempt a leadership transfer, which may fail: the target may lag or be missing, or other events may
+    interfere.
+    """
     target = w.voter() if w.chance(0.75) else w.node()
     if w.chance(0.2) and target != w.leader:
         w.propose(w.leader)
         w.work([w.leader])
         w.drop([target])
-        if w.chance(0.3):  # the target is about to lose its vote
+        if w.chance(0.3):  # Remove or demote the target.
             w.say(f"propose-conf-change {w.leader}", w.rng.choice(("r", "l")) + str(target))
     w.say(f"transfer-leadership from={w.leader if w.chance(0.85) else w.node()} to={target}")
     meanwhile = w.rng.choice(range(10))
@@ -183,7 +187,7 @@ def transfer(w: ScriptWriter) -> None:
 
 
 def overwrite(w: ScriptWriter) -> None:
-    """Let a leader's last entries reach few, and another's replace them while disks may still write the first."""
+    """Make a new leader overwrite entries that reached few nodes, while those nodes may still be persisting them."""
     ensure_leader(w)
     victims = [w.leader, *w.some(w.nodes(w.leader))[: w.rng.randint(0, 1)]] if w.size > 1 else [w.leader]
     rest = w.nodes(*victims)
@@ -203,7 +207,7 @@ def overwrite(w: ScriptWriter) -> None:
     for _ in range(w.rng.randint(0, 2)):
         w.propose(rival)
     w.stabilize(rest)
-    for _ in range(w.rng.randint(2, 10)):  # disks and messages in any order
+    for _ in range(w.rng.randint(2, 10)):  # Interleave storage work and deliveries at random.
         node = w.rng.choice(victims)
         receive, work = f"deliver-msgs {node}", f"process-ready {node}"
         store, apply = f"process-append-thread {node}", f"process-apply-thread {node}"
@@ -215,7 +219,7 @@ def overwrite(w: ScriptWriter) -> None:
 
 
 def change_members(w: ScriptWriter) -> None:
-    """One membership change of any kind, perhaps with something else while it is on its way."""
+    """Propose a random membership change, sometimes with another move while the change is pending."""
     ensure_leader(w)
     if not w.validating or w.chance(0.5):
         w.settle()
@@ -224,7 +228,7 @@ def change_members(w: ScriptWriter) -> None:
         w.joint = False
     elif w.validating or not w.joint:
         _propose_change(w)
-    if not w.validating:  # a second change before this one is applied would be fatal
+    if not w.validating:  # Without validation, a second change before this one is applied would be fatal.
         w.settle()
     elif w.chance(0.4):
         w.rng.choice((_propose_change, _write_behind, transfer, elect, read))(w)
@@ -235,7 +239,7 @@ def change_members(w: ScriptWriter) -> None:
 
 def _propose_change(w: ScriptWriter) -> None:
     proposer = w.leader if w.chance(0.9) else w.node()
-    if w.validating and w.chance(0.05):  # leaves a joint configuration, if there is one
+    if w.validating and w.chance(0.05):  # An empty change leaves the joint configuration, if there is one.
         w.say(f"propose-conf-change {proposer}{w.rng.choice(('', ' transition=explicit'))}")
         return
     count = w.rng.choice((1, 1, 1, 1, 2, 2, 3, 4))
@@ -250,7 +254,7 @@ def _propose_change(w: ScriptWriter) -> None:
 
 
 def _write_behind(w: ScriptWriter) -> None:
-    """Entries behind the change, which some nodes miss: applying the change may commit them."""
+    """Propose entries after a membership change and drop them for some nodes. Applying the change may commit them."""
     w.work([w.leader])
     for node in w.some(w.nodes()):
         w.say(f"deliver-msgs {node}")
@@ -262,19 +266,19 @@ def _write_behind(w: ScriptWriter) -> None:
 
 
 def grow(w: ScriptWriter) -> None:
-    """New nodes, which no configuration knows yet."""
+    """Create new nodes that are not yet in any configuration."""
     if w.size < 12:
         w.add(w.rng.choice((1, 2)), w.options())
 
 
-# Followers left behind.
+# Lagging followers.
 
 
 def cut_off(w: ScriptWriter) -> None:
-    """Let some followers miss entries that the rest commits and perhaps compacts, and come back."""
+    """Cut off some followers while the other nodes commit and perhaps compact entries, then reconnect them."""
     ensure_leader(w)
     victims = w.some(w.nodes(w.leader) or [w.leader])[:2]
-    if w.chance(0.3):  # one has not stored yet what it has received
+    if w.chance(0.3):  # One follower has received entries that it has not yet persisted.
         w.propose(w.leader)
         w.say(f"process-ready {w.leader}")
         w.say(f"deliver-msgs {victims[0]}")
@@ -288,7 +292,7 @@ def cut_off(w: ScriptWriter) -> None:
         if len(w.voters) > 2 * len(set(victims) & set(w.voters)):
             w.applied = w.last
         compact(w)
-    if w.chance(0.2):  # with a checked quorum the leader now takes everybody for inactive
+    if w.chance(0.2):  # With CheckQuorum, this tick makes the leader mark all followers inactive.
         w.say(f"tick-election {w.leader}")
     if w.chance(0.3):
         w.say(f"report-unreachable {w.leader} {victims[0]}")
@@ -307,7 +311,7 @@ def cut_off(w: ScriptWriter) -> None:
 
 
 def _come_back(w: ScriptWriter, node: int) -> None:
-    """Let a follower refuse what does not fit, and receive what it misses, perhaps a snapshot."""
+    """Let a lagging follower reject mismatched appends and catch up, perhaps from a snapshot."""
     for _ in range(w.rng.choice((1, 2, 2))):
         w.say(f"deliver-msgs {node}")
         w.say(f"process-ready {node}")
@@ -317,7 +321,7 @@ def _come_back(w: ScriptWriter, node: int) -> None:
         w.say(f"process-ready {w.leader}")
     w.say(f"status {w.leader}")
     rivals = w.present_voters(node, w.leader)
-    if rivals and w.chance(0.3):  # the term changes while it is being stored
+    if rivals and w.chance(0.3):  # Change the term while the follower is still persisting what it received.
         rival = w.rng.choice(rivals)
         w.say(f"deliver-msgs {node}")
         w.say(f"process-ready {node}")
@@ -331,7 +335,10 @@ def _come_back(w: ScriptWriter, node: int) -> None:
 
 
 def compact(w: ScriptWriter) -> None:
-    """Compact what the leader is believed to have applied, rarely elsewhere: more than is there would be fatal."""
+    """Compact the log of the leader (rarely another voter) up to at most its estimated applied index.
+
+    Compacting beyond a node's log would be fatal.
+    """
     if (w.sure and w.leader in w.founders) or w.chance(0.03):
         node = w.leader if w.chance(0.9) else w.voter()
         behind = w.rng.choice((0, 1, 1, 1, 2, 2, 3, 5, 8))
@@ -339,12 +346,16 @@ def compact(w: ScriptWriter) -> None:
 
 
 def _can_send_snapshot(w: ScriptWriter) -> bool:
-    """A sender that does not lead would be taken for the leader, and a node that began empty may send an empty one."""
+    """Return True if the presumed leader is likely to lead and is an initial member.
+
+    A snapshot from a non-leader would make its sender look like the leader, and a node that started empty may send an
+    empty snapshot.
+    """
     return w.sure and w.leader in w.founders
 
 
 def trouble(w: ScriptWriter) -> None:
-    """Report something, or ask for something, at odd times."""
+    """Inject a forget-leader, send-snapshot or report-unreachable command at an arbitrary moment."""
     node, other = w.node(), w.node()
     if w.chance(0.2):
         w.say(f"forget-leader {node}")
@@ -357,29 +368,29 @@ def trouble(w: ScriptWriter) -> None:
     w.progress()
 
 
-# Looking.
+# Inspection.
 
 
 def look(w: ScriptWriter) -> None:
-    """Show a node, or all of them."""
+    """Print the status or log of one node, or the Raft state of all nodes."""
     w.say(w.rng.choice(("raft-state", f"status {w.leader}", f"status {w.node()}", f"raft-log {w.node()}")))
 
 
 def hush(w: ScriptWriter) -> None:
-    """Make a move at another log level; at NONE commands say nothing either."""
+    """Run a move at a log level other than DEBUG. At NONE, the commands' own output is suppressed too."""
     w.say(f"log-level {w.rng.choice(('info', 'WARN', 'Error', 'fatal', 'none', 'none'))}")
     w.rng.choice((write, elect, change_members))(w)
     w.say("log-level debug")
 
 
 def mistake(w: ScriptWriter) -> None:
-    """Write a command that is refused."""
+    """Write a command that is refused or has no effect."""
     command, _, lines = w.rng.choice(_MISTAKES).partition(": ")
     w.say(command, lines)
 
 
 def close(w: ScriptWriter) -> None:
-    """Bring the cluster to rest under one leader, and look at every node."""
+    """End the script: stabilize the cluster under one leader, and print every node's status and log."""
     leader = w.voter()
     w.settle()
     w.expire(w.nodes(leader))

@@ -1,10 +1,10 @@
-"""Random traces: scripts of interaction commands, for the reference to answer and for this project to reproduce.
+"""Generates random interaction scripts, whose outputs etcd/raft records and pyraft must reproduce.
 
-A script is a string of moves — an election, a membership change, a follower cut off until it needs a snapshot, plain
-noise (`rafttest.generate.moves`) — and each script weighs them differently, so that every one has a character.
+A script is a sequence of moves (`rafttest.generate.moves`), such as an election, a membership change, or cutting off a
+follower until it needs a snapshot. Each script weights the moves differently, so that scripts stress different areas.
 
-Invariants: a script is a function of its seed (within one version of Python); its expected outputs are empty, for the
-reference to fill in (`reference.compare`). It may make the reference panic: the recorded trace then ends there.
+For a given Python version, the seed determines the script. Its expected outputs are empty, for etcd/raft to fill in
+(`rafttest.etcd.compare`). If a script makes etcd/raft panic, the recorded trace ends there.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from rafttest.generate.writer import ScriptWriter
 
 
 def random_script(seed: int, commands: int = 200) -> str:
-    """An interaction script of about `commands` commands and a closing look at every node, with empty outputs."""
+    """Return a script of about `commands` commands plus a final dump of every node, with empty expected outputs."""
     rng = random.Random(seed)
     writer = ScriptWriter(rng)
     moves = [move for move, _ in MOVES]

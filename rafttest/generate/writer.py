@@ -1,10 +1,11 @@
-"""The hand that writes a random script: what it has written, and what it believes about the cluster that follows it.
+"""Accumulates the commands of a random script, and estimates the state of the cluster that will run them.
 
-It never sees a cluster. Its belief — who leads, who votes, how long the log is — is often right, so that clusters make
-progress, and sometimes wrong, which is where the odd states are. `rafttest.generate.moves` says what it does with it.
+The writer never runs a cluster. Its estimate of the leader, the voters and the log length is often right, so clusters
+make progress, and sometimes wrong, which produces unusual states. The moves in `rafttest.generate.moves` drive the
+writer.
 
-Invariants: no command names a node before it is created, except as a member or to drop its messages; `last` and
-`applied` count only what was proposed to a leader that is likely to lead.
+Invariants: no command names a node before it is created, except as a member or to drop its messages. `last` and
+`applied` count only proposals sent while the leader is considered certain.
 """
 
 from __future__ import annotations
@@ -17,66 +18,68 @@ from raftpb.enums import MessageType
 
 _TYPES: Final = [str(kind) for kind in MessageType]
 
-# What a proposal's data may end in: Go quotes some of it when it prints it. Not a backslash, which would continue the
+# Suffixes for proposal data, which exercise Go's string quoting. None ends in a backslash, which would continue the
 # line.
 _ENDINGS: Final = ("x", "xxxxxxxx", "x" * 40, "x" * 200, '"', "\\n", "(", "é", "日本", "\u200b", "\x7f", "😀", "'`")
 
 
 class ScriptWriter:
-    """A script in the making, and the vocabulary of the moves: nodes, work, messages, proposals."""
+    """A script under construction, with the helpers that moves use for nodes, work, messages and proposals."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
-        self.written: list[str] = []  # each a command with its input and an empty output
-        self.payloads = 0  # proposals so far: numbers their data
-        self.size = 0  # nodes created: their ids are 1..size
-        self.asynchronous: set[int] = set()  # those with asynchronous storage writes
-        self.founders = range(0)  # those that had a log from the start
-        self.validating = True  # whether nodes refuse membership changes that they could not apply
+        self.written: list[str] = []  # One item per command, with its input and an empty output.
+        self.payloads = 0  # Number of proposals so far, used to make their data unique.
+        self.size = 0  # Number of nodes created. Their ids are 1..size.
+        self.asynchronous: set[int] = set()  # The nodes with asynchronous storage writes.
+        self.founders = range(0)  # The initial members, which had a log from the start.
+        self.validating = True  # Whether nodes reject membership changes that they could not apply.
         self.voters: list[int] = []
         self.learners: list[int] = []
         self.joint = False
         self.leader = 1
-        self.sure = False  # whether it is likely to lead
-        self.last = 0  # its last entry has probably at least this index
-        self.applied = 0  # and it has probably applied this one
+        self.sure = False  # Whether `leader` is likely to be the actual leader.
+        self.last = 0  # Estimated lower bound of the leader's last index.
+        self.applied = 0  # Estimated applied index of the leader.
 
     def text(self) -> str:
-        """The script."""
+        """Return the script written so far."""
         return "\n".join(self.written)
 
     def say(self, command: str, lines: str = "") -> None:
         """Write one command with its input."""
         self.written.append(f"{command}\n{lines}\n----\n" if lines else f"{command}\n----\n")
 
-    # Chance and nodes.
+    # Random choices.
 
     def chance(self, probability: float) -> bool:
-        """True that often."""
+        """Return True with the given probability."""
         return self.rng.random() < probability
 
     def some(self, nodes: Sequence[int]) -> list[int]:
-        """At least one of them, in any order."""
+        """Return a random non-empty subset of `nodes`, in random order."""
         return self.rng.sample(nodes, self.rng.randint(1, len(nodes)))
 
     def nodes(self, *without: int) -> list[int]:
-        """All nodes that exist, but for some."""
+        """Return the ids of all created nodes, except those in `without`."""
         return [node for node in range(1, self.size + 1) if node not in without]
 
     def node(self) -> int:
-        """Any node."""
+        """Return the id of a random node."""
         return self.rng.randint(1, self.size)
 
     def present_voters(self, *without: int) -> list[int]:
-        """Voters that exist: a member may not have been created."""
+        """Return the voters that have been created, except those in `without`. A member may not exist yet."""
         return [voter for voter in self.voters if voter <= self.size and voter not in without]
 
     def electable(self, node: int) -> bool:
-        """True if this voter could win: more than half of the voters exist."""
+        """Return True if `node` could win an election: it is a voter, and a majority of the voters exist."""
         return node in self.voters and 2 * len(self.present_voters()) > len(self.voters)
 
     def voter(self) -> int:
-        """A voter that exists, often one that is likely to know it; any node if there is none."""
+        """Return a random existing voter, or any node if there is none. Favor initial members, which know that they
+        vote.
+        """
         present = self.present_voters()
         if self.chance(0.5):
             present = [voter for voter in present if voter in self.founders] or present
@@ -88,7 +91,7 @@ class ScriptWriter:
         """Create the first nodes: one cluster, perhaps with spare nodes."""
         rng = self.rng
         voters, learners = rng.choice((1, 2, 3, 3, 3, 4, 5, 5)), rng.choice((0, 0, 0, 1, 2))
-        if self.chance(0.3):  # the leader's own disk decides, and others only hear of it
+        if self.chance(0.3):  # Use very few voters, so that commits hinge on the leader's own disk.
             voters, learners = rng.choice((1, 1, 2)), rng.choice((0, 1, 1, 2))
         total = voters + learners
         self.voters, self.learners = list(range(1, voters + 1)), list(range(voters + 1, total + 1))
@@ -98,7 +101,8 @@ class ScriptWriter:
         if learners:
             members += f" learners={in_parentheses(self.learners)}"
         options = self.options()
-        if total > 1 and self.chance(0.25):  # nodes of two kinds; a minority may be restored from an older backup
+        # Create two sets of nodes with different options. A minority may start from an older backup.
+        if total > 1 and self.chance(0.25):
             first = rng.randint(1, total - 1)
             self.add(first, f"{members} index={self.last}{options}")
             older = rng.randint(2, self.last) if first > voters / 2 and self.chance(0.5) else self.last
@@ -110,14 +114,14 @@ class ScriptWriter:
             self.add(rng.choice((1, 1, 2, 3, 7)), options)
 
     def add(self, count: int, state_and_options: str) -> None:
-        """Create nodes; without a state they are empty, to be caught up by a snapshot."""
+        """Create `count` nodes. Without an initial state they start empty, and must catch up from a snapshot."""
         if "async" in state_and_options:
             self.asynchronous.update(range(self.size + 1, self.size + count + 1))
         self.size += count
         self.say(f"add-nodes {count}{state_and_options}")
 
     def options(self) -> str:
-        """Options of new nodes."""
+        """Return random `add-nodes` options."""
         rng = self.rng
         options = ""
         if self.chance(0.4):
@@ -137,19 +141,19 @@ class ScriptWriter:
     # Work and messages.
 
     def settle(self) -> None:
-        """Let everything happen that can."""
-        if self.chance(0.2):  # finds out what was lost
+        """Stabilize the entire cluster, so that all pending work and messages are processed."""
+        if self.chance(0.2):  # A heartbeat makes the leader detect lost messages.
             self.say(f"tick-heartbeat {self.leader}")
         self.say("stabilize log-level=none" if self.chance(0.03) else "stabilize")
         self.applied = self.last
 
     def stabilize(self, nodes: Sequence[int]) -> None:
-        """Let everything happen that can among these nodes."""
+        """Process all pending work and messages among `nodes`."""
         if nodes:
             self.say(f"stabilize {in_a_row(nodes)}")
 
     def progress(self) -> None:
-        """Let the last commands have some effect, mostly all of it."""
+        """Randomly process all, some or none of the pending work and messages."""
         kind = self.rng.random()
         if kind < 0.5:
             self.settle()
@@ -159,14 +163,14 @@ class ScriptWriter:
             self.rounds()
 
     def rounds(self) -> None:
-        """Let some nodes work and receive, step by step."""
+        """Run one or two rounds in which random nodes process their Readys and receive their messages."""
         for _ in range(self.rng.choice((1, 1, 1, 2))):
             self.work(self.some(self.nodes())[:4])
             for node in self.some(self.nodes())[:4]:
                 self.deliver(node)
 
     def work(self, nodes: list[int]) -> None:
-        """Handle what nodes are ready for, one by one or in a single command; a storage thread may lag behind."""
+        """Process the Readys of `nodes`, one by one or in a single command. Their storage threads may lag behind."""
         asynchronous = [node for node in nodes if node in self.asynchronous]
         if self.chance(0.2):
             self.say(f"process-ready {in_a_row(nodes)}")
@@ -180,7 +184,7 @@ class ScriptWriter:
                     self.say(f"process-{thread}-thread {node}")
 
     def deliver(self, node: int) -> None:
-        """Let a node receive its messages, mostly; some may be of one type only, or lost."""
+        """Deliver a node's messages: usually all, but sometimes only one type, and sometimes they are dropped."""
         kind = self.rng.random()
         if kind < 0.7:
             self.say(f"deliver-msgs {node}")
@@ -197,29 +201,29 @@ class ScriptWriter:
             self.say(f"deliver-msgs {in_a_row(self.some(self.nodes()))}")
 
     def drop(self, nodes: Sequence[int], type: str = "") -> None:
-        """Lose the messages to some nodes."""
+        """Drop the pending messages to `nodes`, optionally only those of one `type`."""
         self.say(f"deliver-msgs{f' type={type}' if type else ''} drop={in_parentheses(nodes)}")
 
     # Proposals, reads and elections.
 
     def propose(self, node: int) -> None:
-        """Propose data of its own number."""
+        """Propose a uniquely numbered payload at `node`."""
         self.payloads += 1
         self.last += self.sure
         self.say(f"propose {node} p{self.payloads}{self.rng.choice(_ENDINGS) if self.chance(0.3) else ''}")
 
     def ask(self, node: int) -> None:
-        """Start a read; contexts are few, so that some reads share theirs."""
+        """Start a ReadIndex request. There are only nine contexts, so that some reads share one."""
         self.say(f"read-index {node} r{self.rng.randint(1, 9)}")
 
     def expire(self, nodes: Sequence[int]) -> None:
-        """Let nodes forget that they have heard of a leader, without campaigning themselves."""
+        """Let an election timeout pass on `nodes`, so that their leader lease expires but they do not campaign."""
         for node in nodes:
             self.say(f"set-randomized-election-timeout {node} timeout=9")
             self.say(f"tick-election {node}")
 
     def run(self, node: int) -> None:
-        """Let a node stand for election, by command or by its clock."""
+        """Make `node` start an election, by a `campaign` command or by an election timeout."""
         if self.chance(0.7):
             self.say(f"campaign {node}")
         else:
@@ -227,7 +231,7 @@ class ScriptWriter:
             self.say(f"tick-election {node}")
 
     def won(self, node: int, sure: bool) -> None:
-        """Believe in a new leader, and in the empty entry that begins its term."""
+        """Assume that `node` is the new leader. If `sure`, also count the empty entry that starts its term."""
         self.leader = node
         self.sure = sure
         self.last += sure
@@ -235,7 +239,9 @@ class ScriptWriter:
     # Membership.
 
     def draw_changes(self, count: int) -> list[str]:
-        """Steps that leave a voter; their result becomes the believed configuration."""
+        """Generate `count` random membership changes that keep at least one voter, and update the estimated
+        configuration.
+        """
         rng = self.rng
         changes = []
         for _ in range(count):
@@ -254,10 +260,10 @@ class ScriptWriter:
 
 
 def in_a_row(nodes: Sequence[int]) -> str:
-    """Ids as arguments."""
+    """Format node ids as space-separated command arguments."""
     return " ".join(map(str, nodes))
 
 
 def in_parentheses(nodes: Sequence[int]) -> str:
-    """Ids as the value of an argument."""
+    """Format node ids as one argument value, such as `(1,2,3)`."""
     return f"({','.join(map(str, nodes))})"

@@ -1,4 +1,4 @@
-"""For users: run your state machine on the real `pyraft.host`, with a simulated network and disk and random faults.
+"""Public API to run your state machine on the real `pyraft.host`, with a simulated network and disk and random faults.
 
 All random choices come from one seed, so a seed produces the same events in every process. To test your own state
 machine, subclass `Application`. Pass an instance to `run`, or name the class in `python -m rafttest sim-host

@@ -1,6 +1,6 @@
-"""Application: the state machine that simulated hosts run, and the requests of their clients.
+"""Defines `Application`: the state machine that simulated hosts run, and the requests that their clients send.
 
-To run your own state machine, derive from it and name the class: `python -m rafttest sim-host --machine
+To run your own state machine, subclass it and pass the class name: `python -m rafttest sim-host --machine
 my_module:MyApplication`. The default is `Ledger`.
 """
 
@@ -106,14 +106,14 @@ class Application(ABC):
 
 
 class _LedgerMachine:
-    """Lists and sums, by key."""
+    """The default state machine, which stores named lists and sums of integers."""
 
     def __init__(self) -> None:
         self.lists: dict[str, list[int]] = {}
         self.sums: dict[str, int] = {}
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Append or add, and reply with the length or the sum: whatever is done twice shows."""
+        """Append to a list or add to a sum. Reply with the new length or sum, which exposes requests applied twice."""
         replies = []
         for request in requests:
             kind, key, number = request.data.decode().split()
@@ -127,31 +127,33 @@ class _LedgerMachine:
         return replies
 
     def capture(self) -> Callable[[], bytes]:
-        """As StateMachine."""
+        """Copy the state, and return a function that encodes the copy as JSON."""
         lists = {key: items.copy() for key, items in self.lists.items()}
         sums = self.sums.copy()
         return lambda: json.dumps([lists, sums]).encode()
 
     def install(self, data: bytes) -> None:
-        """As StateMachine."""
+        """Replace the state with the contents of a snapshot."""
         self.lists, self.sums = json.loads(data)
 
     def digest(self) -> bytes:
-        """As HasDigest."""
+        """Return a cheap state digest: the total length of the lists and the total of the sums."""
         return b"%d %d" % (sum(map(len, self.lists.values())), sum(self.sums.values()))
 
 
 class _LedgerModel:
-    """What one key does when nothing overlaps: its value is a tuple of numbers, or a number."""
+    """The sequential model of one ledger key, for the linearizability check. The state is the list's items or the
+    sum.
+    """
 
     def init(self) -> tuple[int, ...]:
-        """Nothing is there yet."""
+        """Return the empty initial state."""
         return ()
 
     def step(
         self, state: tuple[int, ...], call: Call, result: bytes | None, is_open: bool
     ) -> tuple[bool, tuple[int, ...]]:
-        """As Model."""
+        """Return whether `call` can produce `result` in `state`, and the state after the call."""
         is_list = call.data.startswith(b"list")
         if call.is_query:
             return is_open or result == _shown(state, is_list), state
@@ -160,7 +162,7 @@ class _LedgerModel:
         return is_open or result == b"%d" % (len(after) if is_list else after[0]), after
 
     def key(self, call: Call) -> bytes:
-        """The key of either."""
+        """Return the name of the list or sum that a request or query addresses."""
         return b" ".join(call.data.split()[:2])
 
 
@@ -207,7 +209,7 @@ class Ledger(Application):
 
 
 def check_ledger(calls: Sequence[Call], budget: int) -> str | None:
-    """Return why a `Ledger`'s calls are not linearizable, an empty string if they are, or None without a verdict."""
+    """Return why a `Ledger`'s calls are not linearizable, "" if they are, or None if `budget` ran out first."""
     history = [
         Operation(call, call.reply, call.begin, call.end) for call in calls if call.end < math.inf or not call.is_query
     ]

@@ -1,7 +1,8 @@
-"""Corpus: seeds of simulated hosts that break a law if a mended fault is put back. Each long run begins with them.
+"""Regression seeds for the host simulator: each violates an invariant if a fixed bug returns. Long runs start with
+them.
 
-A seed keeps its options and kinds of faults, but gives the same schedule only until the host or the generator changes.
-So each fault is also a planted bug (`tests/mutants`), for which other seeds are tried.
+A seed keeps its options and fault kinds, but its schedule changes whenever the host or the generator does. Each bug is
+therefore also a mutant in `tests/mutants`, against which other seeds are tried.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from rafttest.host_sim.seeded_run import SeededRun
 
 @dataclass(frozen=True, slots=True)
 class HostCase:
-    """Run, the law that it broke, and the reason."""
+    """A regression case: the run, the invariant that it violated (`law`), and a description of the bug."""
 
     run: SeededRun
     law: str

@@ -1,4 +1,4 @@
-"""HostObserver: watches a run of simulated hosts without changing it."""
+"""The interface for observing a run of simulated hosts without affecting it."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ class HostObserver(Protocol):
     """
 
     def noted(self, text: str) -> None:
-        """Take an event of the trace."""
+        """Handle an event that was added to the trace."""
         ...
 
     def sent(self, message: Message) -> None:
-        """Take a message that leaves its node."""
+        """Handle a message that a node has just sent."""
         ...
 
     def received(self, node: int, message: Message) -> None:
-        """Take a message that node `node` is about to be given."""
+        """Handle a message that is about to be delivered to node `node`."""
         ...

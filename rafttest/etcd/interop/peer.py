@@ -1,7 +1,7 @@
-"""Peer: the calls and answers of a node of either library.
+"""The common interface to a pyraft or etcd/raft node in a mixed group.
 
-Both kinds do their duties themselves: a Ready is written, applied and confirmed as one event, or, with asynchronous
-writes, by one event for each piece of work of the storage threads.
+Each node processes its own Readys. One event persists, applies and advances a Ready. With asynchronous storage writes,
+each task of the append and apply threads is a separate event.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ class MixedSettings:
     is_asynchronous: bool
     step_down_on_removal: bool
     batch_append: bool
-    """Setting of this library only."""
+    """Applies only to pyraft nodes."""
     is_safe: bool
-    """True for this library's own defaults, False for those of the reference. Of this library only."""
+    """True to use pyraft's own defaults, False to use etcd/raft's. Applies only to pyraft nodes."""
     reads_by_lease: bool = False
-    """Setting of this library only."""
+    """True to serve lease-based reads. Applies only to pyraft nodes."""
 
 
 @dataclass(slots=True)
 class Answer:
-    """State of a node after an event. `error`: why it refused the call; `panic`: how it died."""
+    """A node's state and output after an event. `error` is why it refused the call; `panic` is why it crashed."""
 
     error: str = ""
     panic: str = ""
@@ -61,34 +61,34 @@ class Answer:
     committed: list[Entry] = field(default_factory=list)
     """Entries that this event applied."""
     confs: list[ConfState] = field(default_factory=list)
-    """Configuration after each membership change among them."""
+    """The configuration after each membership change in `committed`."""
     hard_state: HardState | None = None
     snapshot: Snapshot | None = None
-    """Snapshot that this event wrote in place of the log."""
+    """The snapshot that this event stored, replacing the log."""
     reads: list[tuple[int, bytes]] = field(default_factory=list)
     """Index and context of each answered read."""
 
 
 class MixedNode(Protocol):
-    """Node of a mixed group. Each call is an event."""
+    """A pyraft or etcd/raft node in a mixed group. Each method call is one simulated event."""
 
     library: str
-    """Name of its library, for people."""
+    """Display name of the node's Raft library."""
 
     def start(self, id: int, settings: MixedSettings, snapshot: Snapshot | None) -> Answer:
-        """Begin on an empty disk, or on one with `snapshot`."""
+        """Start the node on an empty disk, or on a disk that holds `snapshot`."""
         ...
 
     def restart(self) -> Answer:
-        """Crash, and start again on the disk as it is; the application begins from the snapshot there."""
+        """Crash and restart the node. Its disk is kept, and the application restarts from the stored snapshot."""
         ...
 
     def tick(self) -> Answer:
-        """Let a tick pass."""
+        """Advance the node's clock by one tick."""
         ...
 
     def step(self, message: bytes) -> Answer:
-        """Take a message."""
+        """Deliver an encoded message to the node."""
         ...
 
     def propose(self, data: bytes) -> Answer:
@@ -108,37 +108,37 @@ class MixedNode(Protocol):
         ...
 
     def campaign(self) -> Answer:
-        """Let it stand for election."""
+        """Make the node start an election."""
         ...
 
     def forget_leader(self) -> Answer:
-        """Forget the leader, as if that were dead."""
+        """Make the node forget its leader, as if the leader had died."""
         ...
 
     def transfer(self, to: int) -> Answer:
-        """Ask for a transfer of leadership; a follower passes that on."""
+        """Request a leadership transfer to node `to`. A follower forwards the request to the leader."""
         ...
 
     def report_snapshot(self, to: int, failed: bool) -> Answer:
-        """Take a report whether a snapshot that it sent has arrived."""
+        """Tell the node whether the snapshot that it sent to node `to` was delivered."""
         ...
 
     def report_unreachable(self, to: int) -> Answer:
-        """Take a report that a message could not be delivered."""
+        """Tell the node that a message to node `to` could not be delivered."""
         ...
 
     def compact(self, index: int, conf: ConfState, data: bytes) -> Answer:
-        """Make a snapshot at `index`, which is applied, and forget the log up to there."""
+        """Take a snapshot at the applied `index`, and compact the log up to it."""
         ...
 
     def work(self) -> Answer:
-        """Take a Ready."""
+        """Process the node's next Ready."""
         ...
 
     def append(self) -> Answer:
-        """Do the oldest work of the append thread."""
+        """Run the oldest pending task of the append thread."""
         ...
 
     def apply(self) -> Answer:
-        """Do the oldest work of the apply thread."""
+        """Run the oldest pending task of the apply thread."""
         ...

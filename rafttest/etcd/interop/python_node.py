@@ -1,4 +1,4 @@
-"""Python node: a node of this library in a mixed group, with its disk."""
+"""A pyraft node in a mixed group, with its in-memory storage."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from rafttest.etcd.interop.peer import Answer, MixedSettings
 
 
 class PythonNode:
-    """Node of this library; see `MixedNode`. `random`: the source of its election time-outs, in all its lives."""
+    """The `MixedNode` implementation for pyraft. `random` supplies its election timeouts, across restarts."""
 
     library = "pyraft"
 
@@ -214,11 +214,11 @@ class PythonNode:
         return answer
 
     def suspects(self) -> str:
-        """Suspicions in its status; a healthy group has none."""
+        """Return the node's report of a suspected lost or foreign log. It is empty in a healthy group."""
         anomalies = self._raw.basic_status().anomalies
         return anomalies.log_loss_suspected or anomalies.foreign_log_suspected
 
     def log(self) -> list[Entry]:
-        """Entries on its disk."""
+        """Return the entries in the node's storage."""
         first, last = self._storage.first_index(), self._storage.last_index()
         return self._storage.entries(first, last + 1, NO_LIMIT) if first <= last else []

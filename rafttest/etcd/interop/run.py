@@ -1,4 +1,4 @@
-"""Run: one seed of a mixed group, from its founding until it is at rest."""
+"""Runs one seed of a mixed group: bootstrap, random faults, and a final liveness check."""
 
 from __future__ import annotations
 
@@ -16,17 +16,19 @@ from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.sim.core.checker import oracle
 
 EVENTS: Final = 10000
-"""Number of events in the first phase."""
+"""Number of random events in the fault phase of a run."""
 LEASE_EVENTS: Final = 2000
-"""The same where nodes read by lease: there one event is often a tick of all nodes, with all that it brings."""
+"""Number of random events in a run with lease reads, where one event often ticks all nodes and delivers all
+messages.
+"""
 LAST_WRITE: Final = b"the write that shows that the group is alive"
 _ROUNDS: Final = 60
-"""Number of rounds in the second phase: so many with all nodes, then as many with the members alone."""
+"""Maximum rounds of the final liveness phase. It runs once with all nodes, and if need be again with members only."""
 
 
 @dataclass(frozen=True, slots=True)
 class MixedResult:
-    """Result of a seed. `broken`: the law, and how; empty if all held."""
+    """The result of one seed. `broken` describes the violated invariant, and is empty if all held."""
 
     seed: int
     events: int
@@ -36,7 +38,7 @@ class MixedResult:
     recent: tuple[str, ...]
 
     def __bool__(self) -> bool:
-        """True if no law was broken."""
+        """Return True if no invariant was violated."""
         return not self.broken
 
 
@@ -113,14 +115,16 @@ def _drawn(process: GoProcess, random: Random) -> Group:
 
 
 def come_to_rest(group: Group) -> None:
-    """End the faults, and check that the group has a leader, takes a write, answers reads on all members, and agrees.
+    """End the faults, and check that the group has a leader, commits a write, answers reads on all members and
+    converges.
 
     Raises LawError.
     """
     group.calm_down()
     if _until_rest(group, are_strangers_stopped=False):
         return
-    # Who was removed may disturb a group without check-quorum for ever, or lead it on and answer no forwarded reads.
+    # Retry with non-members stopped. A removed node can disrupt a group without CheckQuorum forever, or stay leader and
+    # answer no forwarded reads.
     if not _until_rest(group, are_strangers_stopped=True):
         shown = {id: (one.role, one.term, one.commit, one.applied, one.last) for id, one in group.shown.items()}
         raise LawError("liveness", f"no rest in {group.laws.conf}: {shown}, reads answered by {group.answered}")
@@ -145,10 +149,10 @@ def _until_rest(group: Group, are_strangers_stopped: bool) -> bool:
 
 
 def _is_at_rest(group: Group) -> bool:
-    """True if the group is at rest.
+    """Return True if the group has converged.
 
-    A leader has committed in its term, also the last write; all members have applied the same up to the same index, and
-    each has answered a read.
+    That is: the leader has committed its entire log, including `LAST_WRITE`, all members have applied the same entries,
+    and each has answered a read.
     """
     leader = group.latest_leader()
     members = oracle.members_of(group.laws.conf)
