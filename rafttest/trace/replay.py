@@ -1,7 +1,7 @@
-"""Run a trace and compare.
+"""Runs a trace and compares its outputs with the expected ones.
 
-The kind of a trace (a cluster, one configuration, quorum arithmetic) is known from its first command; the kinds share
-no command. Every command runs, also after one that differs: what follows often says more than the first difference.
+The first command determines the kind of trace (cluster, configuration or quorum), since the kinds share no commands.
+All commands run even after a mismatch, because later output often explains more than the first difference.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from rafttest.trace.interaction.env import InteractionEnv
 from rafttest.trace.interaction.ready import RestlessError
 
 _HEAD_BYTES: Final = 1 << 20
-"""How far into a file its first command is looked for."""
+"""The number of bytes at the start of a file that are searched for its first command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ class TraceResult:
         return self.matches()
 
     def __str__(self) -> str:
-        """Every difference with its place; made to be shown by a failing assertion."""
+        """Return every difference with its file and line, for display in a failed assertion."""
         lines = [f"{self.path}: {len(self.differences)} of {self.commands} commands differ"]
         for outcome in self.differences:
             lines += outcome.report(self.path)
@@ -129,7 +129,7 @@ def run_trace(path: str | os.PathLike[str], environment: Environment | None = No
 def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Outcome]:
     """Run the commands of a trace one by one, in a fresh environment unless one is given.
 
-    Raises MalformedTraceError at a command that cannot be run; for an unknown one, before anything has run.
+    Raises MalformedTraceError on reaching a command that cannot be run. Unknown commands are rejected up front.
     """
     if not trace.directives:
         raise MalformedTraceError(trace.path, 1, "there is no command in this file")
@@ -147,7 +147,7 @@ def begins_as_trace(path: str) -> bool:
     """Return True if a file begins with a command of a trace, and has a separator. Raises OSError."""
     with open(path, "rb") as file:
         head = file.read(_HEAD_BYTES)
-    # Commands are ASCII. Dropping zeros and byte order marks reads them in any encoding, even a wrong one.
+    # Commands are ASCII, so dropping zero and non-ASCII bytes (such as a byte order mark) reads them in any encoding.
     text = re.sub(rb"[\0\x80-\xff]", b"", head).decode()
     lines = (line.split() for line in text.splitlines())
     first = next((words[0] for words in lines if words and not words[0].startswith("#")), "")
@@ -155,9 +155,9 @@ def begins_as_trace(path: str) -> bool:
 
 
 def check_rewritable(trace: Trace) -> None:
-    """Raise MalformedTraceError if new outputs would replace a command.
+    """Raise MalformedTraceError if rewriting the outputs would overwrite a command.
 
-    Without a blank line before it, a command is read as part of the previous output. No real output has one.
+    A command without a blank line before it is parsed as part of the previous output. Real output never has such lines.
     """
     names = {name for commands, _ in _ENVIRONMENTS for name in commands}
     for directive in trace.directives:
@@ -188,7 +188,7 @@ def _unknown(trace: Trace, directive: Directive, known: Iterable[str]) -> Malfor
 
 
 def _run(trace: Trace, environment: Environment, directive: Directive) -> Outcome:
-    """Run one command. Whatever the core does, the runner goes on with the next."""
+    """Run one command. An exception from the core becomes a crashed `Outcome`, so that the next command can run."""
     try:
         return Outcome(directive, environment.execute(directive.command))
     except CommandError as error:

@@ -1,7 +1,7 @@
-"""Put new outputs into a trace file; everything else in it stays as it is, and so do blocks that match already.
+"""Writes new expected outputs into a trace file. Blocks that already match and all other text stay unchanged.
 
-What is written is what counts (`comparison`): no log lines, whose texts would make every change of a log text
-a change of the traces.
+Only the lines that `comparison` compares are written. Log lines are omitted, so that rewording a log message does not
+change the traces.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from rafttest.trace.file import SEPARATOR, MalformedTraceError, Trace
 
 
 def rewritten(trace: Trace, outputs: Mapping[int, str]) -> str:
-    """The text of `trace` with new outputs; `outputs` is by the line of the command.
+    """Return the text of `trace` with new expected outputs. `outputs` is keyed by the command's line number.
 
-    Raises MalformedTraceError for an output that has a separator as a line, which the format cannot hold.
+    Raises MalformedTraceError if an output contains a separator line, which the format cannot represent.
     """
     lines: list[str] = []
     done = 0
@@ -34,21 +34,21 @@ def rewritten(trace: Trace, outputs: Mapping[int, str]) -> str:
             lines += _block(new)
             old = significant_lines(directive.expected)
             if comments := [line for line in old if line.lstrip().startswith("#") and line not in new]:
-                lines += ["", *comments]  # They lacked this blank line, and so were read as output.
+                lines += ["", *comments]  # Keep comments that were parsed as output for lack of a blank line.
             done = directive.block.stop
     lines += trace.lines[done:]
     return "".join([line + "\n" for line in lines])
 
 
 def _block(output: list[str]) -> list[str]:
-    """The separator, or two and two if a blank line would end the block too early, and the output."""
+    """Return `output` after a separator, or between double separators if a blank line would end the block early."""
     if all(line.strip() for line in output):
         return [SEPARATOR, *output]
     return [SEPARATOR, SEPARATOR, *output, SEPARATOR, SEPARATOR]
 
 
 def replace_file(path: str | os.PathLike[str], text: str) -> None:
-    """Write `text` to an existing file, which holds either the old text or the new one at any moment."""
+    """Atomically replace the contents of an existing file with `text`."""
     target = Path(path).resolve()
     descriptor, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
     try:

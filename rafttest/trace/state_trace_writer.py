@@ -1,11 +1,11 @@
-"""State traces: the events that nodes give `Config.trace_logger`, in one file for a validator of TLA+ traces.
+"""Writes the events that nodes pass to `Config.trace_logger` to one file, for a TLA+ trace validator.
 
     with open("run.ndjson", "w") as stream:
         env = InteractionEnv(trace_logger=StateTraceWriter(stream))
 
-Invariants: one line of JSON an event, all nodes in one file, in the order in which things happened. The lines have the
-shape of the reference's example: `tag` and `event` are what its Traceetcdraft specification reads. Its validate.sh
-first sorts the lines as texts by what follows the second colon, so that is a number of fixed width which counts them.
+Each event is one line of JSON. All nodes share the file, in the order in which the events happened. The lines follow
+etcd/raft's example, and its Traceetcdraft specification reads the fields `tag` and `event`. Its validate.sh first sorts
+the lines as text by what follows the second colon, so that field (`ts`) is a fixed-width counter.
 
 Source: etcd tla/README.md, tla/example.ndjson, tla/validate.sh.
 """
@@ -17,7 +17,7 @@ from typing import Final, TextIO
 from pyraft.core.trace_logger import TraceEvent
 
 _FIRST: Final = 10**12
-"""The first number of a line, so that all have one width."""
+"""The `ts` value of the first line. It is large so that all `ts` values have the same number of digits."""
 
 
 class StateTraceWriter:

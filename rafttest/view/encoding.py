@@ -1,10 +1,10 @@
-"""Encoding: a timeline as plain lists for JSON, small enough for tens of thousands of events.
+"""Encodes a timeline as plain JSON lists, compactly enough for tens of thousands of events.
 
-Equal texts, entries, configurations, states and logs are written once and named by their number. A log names the log it
-grew from: `[that log or -1, first index, how many of its entries below that stay, runs of entry numbers added]`. Runs
-are pairs `[first number, count]`, because entries that follow one another mostly have numbers that do.
+Repeated strings, entries, configurations, states and logs are written once and referenced by number. A log is a delta
+against an earlier log: `[parent log or -1, first index, last index kept from the parent, runs of added entry numbers]`.
+A run is a pair `[first number, count]`, because consecutive entries usually have consecutive numbers.
 
-The fields of each list are named in `FIELDS`, which goes along, so that the page names no position twice.
+`FIELDS` names the fields of each list. It is part of the JSON, so that the page need not repeat their positions.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ def encode(timeline: Timeline) -> dict[str, Json]:
 
 
 class _Table:
-    """Values in the order in which they first came."""
+    """A deduplicated list of rows, numbered in order of first appearance."""
 
     def __init__(self) -> None:
         self.rows: list[Json] = []
         self._numbers: dict[object, int] = {}
 
     def number(self, key: object, row: Json) -> int:
-        """The number of the row for `key`, which is added if it is new."""
+        """Return the number of the row for `key`, adding `row` if the key is new."""
         known = self._numbers.setdefault(key, len(self.rows))
         if known == len(self.rows):
             self.rows.append(row)
@@ -63,7 +63,7 @@ class _Encoder:
         self.logs: dict[int, int] = {}
         self.log_rows: list[Json] = []
         self.latest: dict[int, tuple[int, NodeState]] = {}
-        """Number of the last log of each node, and a state that has it."""
+        """For each node, the number of its latest encoded log and a state that has this log."""
 
     def timeline(self, timeline: Timeline) -> dict[str, Json]:
         events: list[Json] = [self._event(event) for event in timeline.events]
@@ -95,7 +95,7 @@ class _Encoder:
         return [self._text(event.kind.value), event.moment, event.node, self._text(event.text), message, state]
 
     def _state(self, node: int, state: NodeState) -> int:
-        # States are kept alive by the timeline, so that their ids are theirs alone.
+        # The timeline keeps all states alive, so `id(state)` is unique.
         known = self.states.get(id(state))
         if known is None:
             known = self.states[id(state)] = len(self.state_rows)

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 
 def bar_chart(voters: Sequence[int], acked: Mapping[int, int]) -> str:
-    """The picture: a header and a line for each voter, in the order of their ids."""
+    """Return the chart: a header, then one line per voter in order of ID."""
     if not voters:
         return "<empty majority quorum>"
     bars = _bars(voters, acked)
@@ -27,7 +27,7 @@ def bar_chart(voters: Sequence[int], acked: Mapping[int, int]) -> str:
 
 
 def _bars(voters: Sequence[int], acked: Mapping[int, int]) -> dict[int, int]:
-    """The number of voters that each one has overtaken; those who are level have overtaken the same ones."""
+    """Return for each voter the number of voters with a strictly lower acknowledged index."""
     ascending = sorted((acked.get(voter, 0), voter) for voter in voters)
     bars: dict[int, int] = {}
     bar = 0

@@ -1,7 +1,7 @@
-"""Traces of membership changes on one configuration, without any node.
+"""Runs traces of membership changes against a single configuration, without any node.
 
-Each command prints the configuration and the Progress of every member, or why the change is impossible. The log grows
-by one entry a command, failed ones too, so that `next` shows which command made a Progress.
+Each command prints the configuration and every member's Progress, or the reason why the change is invalid. The last log
+index grows by one per command, even a failed one, so that `next` shows which command created a Progress.
 
 Source: etcd confchange/datadriven_test.go.
 """
@@ -22,7 +22,7 @@ _MAX_INFLIGHT: Final = 10
 
 
 class ConfigurationEnv(Environment):
-    """One tracker, and the last index of the log it belongs to."""
+    """Runs membership-change traces. Its only state is a `ProgressTracker` and the last log index."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,7 +46,7 @@ class ConfigurationEnv(Environment):
             self.output.write(f"{member}: {progress}\n")
 
     def changer(self) -> Changer:
-        """The object that computes the next configuration."""
+        """Return a `Changer` that computes the next configuration from the current one."""
         return Changer(self.tracker, self.last_index)
 
 
@@ -69,6 +69,6 @@ COMMANDS: Final[Mapping[str, Spec[ConfigurationEnv]]] = {
     "enter-joint": declare(
         _enter_joint, "[autoleave=BOOL]", "Enter a joint configuration with these steps.", takes_input=True
     ),
-    # The reference answers input with an output, so the handler refuses it.
+    # etcd/raft reports unexpected input as command output, so input is accepted here and refused by the handler.
     "leave-joint": declare(_leave_joint, "", "Leave the joint configuration.", takes_input=True),
 }

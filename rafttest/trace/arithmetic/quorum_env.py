@@ -1,9 +1,9 @@
-"""Traces of quorum arithmetic: who decides, without any node.
+"""Runs traces of quorum calculations (commit index and vote result), without any node.
 
-The values belong to the voters in the order of `cfg`, then those of `cfgj` not seen before; `_` is no answer, which
-differs from 0. `cfgj`, even empty (`zero`), asks the joint arithmetic.
+A command's values are assigned to the voters of `cfg` in order, then to the remaining voters of `cfgj`. `_` means no
+response, which differs from 0. Giving `cfgj`, even as empty (`zero`), selects the joint-quorum functions.
 
-Each answer is found in other ways too. One that disagrees prints as a line of its own, so that the trace fails.
+Each result is cross-checked by other calculations. Any that disagrees prints an extra line, so that the trace fails.
 
 Source: etcd quorum/datadriven_test.go.
 """
@@ -23,29 +23,29 @@ from rafttest.trace.environment import Environment
 
 
 class Arithmetic(Protocol):
-    """The functions under test; the module `pyraft.core.quorum` has them."""
+    """The quorum functions under test, as implemented by the module `pyraft.core.quorum`."""
 
     def committed_index(self, voters: tuple[int, ...], acked: dict[int, int]) -> int:
-        """The highest index that a majority has acknowledged."""
+        """Return the highest index that a majority of `voters` has acknowledged."""
         ...
 
     def joint_committed_index(self, incoming: tuple[int, ...], outgoing: tuple[int, ...], acked: dict[int, int]) -> int:
-        """The highest index that majorities of both halves have acknowledged."""
+        """Return the highest index acknowledged by a majority of both `incoming` and `outgoing`."""
         ...
 
     def vote_result(self, voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
-        """The result of an election among `voters`."""
+        """Return the result of an election among `voters`."""
         ...
 
     def joint_vote_result(
         self, incoming: tuple[int, ...], outgoing: tuple[int, ...], votes: dict[int, bool]
     ) -> VoteResult:
-        """The result of an election that both halves must win."""
+        """Return the result of an election that needs a majority of both `incoming` and `outgoing`."""
         ...
 
 
 class QuorumEnv(Environment):
-    """Has no state but the arithmetic under test: every command brings its own configuration."""
+    """Runs quorum traces against `arithmetic`. It keeps no other state: each command gives its own configuration."""
 
     def __init__(self, arithmetic: Arithmetic = quorum) -> None:
         super().__init__()
@@ -62,14 +62,14 @@ class QuorumEnv(Environment):
 
 @dataclass(frozen=True, slots=True)
 class _Voters:
-    """Both halves, and whether the second was given at all."""
+    """The incoming and outgoing voters of a command. `joint` is True if `cfgj` was given, even as empty."""
 
     incoming: tuple[int, ...]
     outgoing: tuple[int, ...]
     joint: bool
 
     def ids(self) -> tuple[int, ...]:
-        """Everybody once, in the order in which the values are given."""
+        """Return each voter's ID once, in the order in which the command's values are assigned."""
         return tuple(dict.fromkeys(self.incoming + self.outgoing))
 
 
@@ -113,18 +113,18 @@ def _vote(env: QuorumEnv, command: Command) -> None:
 def _other_ways(
     ask: Arithmetic, voters: tuple[int, ...], acked: dict[int, int], index: int
 ) -> Iterator[tuple[int, str]]:
-    """The committed index of one majority again and again; every pair is (what came out, how it was asked)."""
+    """Recompute the committed index in equivalent ways, and yield (result, name of the method) for each."""
     yield _by_counting(voters, acked), "via alternative computation"
     yield ask.joint_committed_index(voters, (), acked), "via zero-joint quorum"
     yield ask.joint_committed_index(voters, voters, acked), "via self-joint quorum"
     for voter in voters:
-        if 0 < acked.get(voter, 0) < index:  # who is behind what is committed anyway may be further behind
+        if 0 < acked.get(voter, 0) < index:  # lowering a voter that is below the commit index must not change it
             for lower in (acked[voter] - 1, 0):
                 yield ask.committed_index(voters, {**acked, voter: lower}), f"overlaying {voter}->{lower}"
 
 
 def _by_counting(voters: tuple[int, ...], acked: dict[int, int]) -> int:
-    """The definition itself: the highest of the indexes that more than half of the voters have reached."""
+    """Compute the committed index from its definition: the highest index that more than half of the voters have."""
     if not voters:
         return NO_LIMIT
     reached = [acked.get(voter, 0) for voter in voters]
@@ -145,7 +145,7 @@ def _read_ids(texts: list[str]) -> tuple[int, ...]:
 
 
 def _answers(command: Command, key: str, voters: _Voters) -> list[tuple[int, str]]:
-    """The answers by id; voters without one are left out."""
+    """Return (voter ID, value) pairs for the argument `key`, omitting voters whose value is `_`."""
     ids = voters.ids()
     texts = command.values(key)
     if len(texts) != len(ids):

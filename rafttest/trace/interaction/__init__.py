@@ -1,1 +1,1 @@
-"""Runs traces of whole clusters, whose nodes move only by commands. Users import its classes from `rafttest`."""
+"""Runs traces of whole clusters, whose nodes act only on commands. Users import its classes from `rafttest`."""

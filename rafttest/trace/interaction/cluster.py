@@ -1,6 +1,7 @@
-"""The nodes of an environment and what is on its way between them.
+"""The nodes of a trace environment and the messages in flight between them.
 
-All messages wait in one queue, oldest first, until a command delivers or drops them; nothing is ever sent by itself.
+All messages wait in one queue, oldest first, until a command delivers or drops them. Nothing is delivered
+automatically.
 
 Source: etcd rafttest/interaction_env.go InteractionEnv.
 """
@@ -22,18 +23,18 @@ from rafttest.trace.interaction.node import EnvironmentStorage, InteractionNode
 from rafttest.trace.output import Output
 
 MAX_NODES: Final = 1000
-"""A slip of the pen in `add-nodes` must not fill the memory."""
+"""The maximum number of nodes, so that a typo in `add-nodes` cannot exhaust memory."""
 
 
 class InteractionCluster:
-    """`nodes`: their ids count from 1. `messages`: what waits. `output`: where commands write and nodes log.
+    """The `nodes` of a trace (IDs from 1), their undelivered `messages`, and the `output` of commands and node logs.
 
-    `configure` may change the configuration of each new node, but neither its id, its storage nor its logger.
-    `trace_logger` is every node's, unless `configure` gives it another.
+    `configure` may change each new node's configuration, except its ID, storage and logger. Every node uses
+    `trace_logger` unless `configure` sets another.
     """
 
     node_class: type[InteractionNode] = InteractionNode
-    """The class of its nodes, for a class that watches them to override."""
+    """The class used to create nodes. A subclass can override it to observe them."""
 
     def __init__(
         self,
@@ -48,7 +49,7 @@ class InteractionCluster:
         self.messages: list[Message] = []
 
     def add_node(self, config: Config, storage: EnvironmentStorage) -> None:
-        """Add a node with the next id; `config` names both. Raises CommandError if there are too many."""
+        """Add a node whose `config` has the next ID and `storage`. Raises CommandError beyond `MAX_NODES`."""
         if len(self.nodes) == MAX_NODES:
             raise CommandError(f"an environment holds at most {MAX_NODES} nodes")
         if self.trace_logger is not None:
@@ -61,14 +62,14 @@ class InteractionCluster:
         self.nodes.append(self.node_class(config, storage))
 
     def node(self, text: str) -> InteractionNode:
-        """The node of that id. Raises CommandError if there is none."""
+        """Return the node whose ID is written in `text`. Raises CommandError if there is none."""
         number = to_number(text)
         if not 1 <= number <= len(self.nodes):
             raise CommandError(f"there is no node {number}; there are {len(self.nodes)}")
         return self.nodes[number - 1]
 
     def some_nodes(self, texts: Iterable[str]) -> list[InteractionNode]:
-        """The nodes of those ids, in that order."""
+        """Return the nodes whose IDs are written in `texts`, in that order."""
         return [self.node(text) for text in texts]
 
     def take_ready(self, node: InteractionNode) -> Ready:
@@ -76,7 +77,7 @@ class InteractionCluster:
         return node.raw.ready()
 
     def send(self, node: InteractionNode, messages: Iterable[Message]) -> None:
-        """Let the messages of `node` wait for delivery, or for its storage threads."""
+        """Queue the messages of `node` for delivery, or for its storage threads if addressed to them."""
         for message in messages:
             if message.to == LOCAL_APPEND_THREAD:
                 node.append_work.append(message)
@@ -86,9 +87,9 @@ class InteractionCluster:
                 self.messages.append(message)
 
     def take(self, id: int, type: MessageType | None = None, *, drop: bool = False) -> list[Message]:
-        """Remove and return the messages that wait for node `id`, of one type or all.
+        """Remove and return the queued messages for node `id`, optionally only those of one `type`.
 
-        With `drop`, what is local to the node stays: it does not cross the network that loses messages.
+        With `drop`, node-local messages stay queued: they do not cross the network, so they cannot be lost.
         """
         taken: list[Message] = []
         kept: list[Message] = []
@@ -99,8 +100,9 @@ class InteractionCluster:
         return taken
 
     def deliver(self, node: InteractionNode, message: Message) -> None:
-        """Step `message` at its recipient. Raises what the core raises. What a node that was removed says of its own
-        disk raises PeerNotFoundError, as in the reference.
+        """Step `message` on its recipient `node`. Errors from the core propagate.
+
+        As in etcd/raft, a removed node's self-addressed storage acknowledgement raises PeerNotFoundError.
         """
         if _answers_storage(message):
             if message.from_ == node.id and not node.raw.basic_status().is_member:
@@ -115,7 +117,7 @@ def _is_local(message: Message) -> bool:
 
 
 def _answers_storage(message: Message) -> bool:
-    """True for what the storage threads say; the core takes it by a call of its own."""
+    """Return True if `message` is a response from a storage thread, which must go to `step_storage`."""
     if message.from_ == message.to:
         return message.type in {MSG_APP_RESP, MSG_VOTE_RESP, MSG_PRE_VOTE_RESP}
     return message.from_ in {LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD}

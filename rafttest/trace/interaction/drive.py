@@ -1,9 +1,9 @@
-"""Commands that ask something of one node, as its application or its clock would.
+"""Trace commands that drive one node, as its application or its clock would.
 
-What a node wants to send or to store shows only in its next Ready. A dropped read and a leader that cannot be forgotten
-are no errors here.
+Resulting messages and writes appear only in the node's next Ready. A dropped read or a refused `forget-leader` is
+logged, not treated as an error.
 
-Source: etcd rafttest/interaction_env_handler_*.go of those names; read-index is this project's.
+Source: the matching etcd rafttest/interaction_env_handler_*.go files; read-index is pyraft's own.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def campaign(cluster: InteractionCluster, command: Command) -> None:
 
 
 def tick_election(cluster: InteractionCluster, command: Command) -> None:
-    """As many ticks as `Config.election_tick`."""
+    """Tick the node `Config.election_tick` times."""
     (node_id,) = command.words()
     node = cluster.node(node_id)
     for _ in range(node.config.election_tick):
@@ -44,7 +44,7 @@ def tick_election(cluster: InteractionCluster, command: Command) -> None:
 
 
 def tick_heartbeat(cluster: InteractionCluster, command: Command) -> None:
-    """As many ticks as `Config.heartbeat_tick`."""
+    """Tick the node `Config.heartbeat_tick` times."""
     (node_id,) = command.words()
     node = cluster.node(node_id)
     for _ in range(node.config.heartbeat_tick):
@@ -58,7 +58,7 @@ def propose(cluster: InteractionCluster, command: Command) -> None:
 
 
 def propose_conf_change(cluster: InteractionCluster, command: Command) -> None:
-    """Propose a membership change; without steps, leave a joint configuration."""
+    """Propose the membership change in the command's input. Empty input leaves a joint configuration."""
     node = cluster.node(command.words()[0])
     if steps := [word for word in command.words()[1:] if re.fullmatch(r"[vlru]\d+", word)]:
         raise CommandError(f"write the steps, such as {steps[0]}, on the line after the command")
@@ -99,7 +99,7 @@ def _change(v1: bool, transition: ConfChangeTransition, steps: list[ConfChangeSi
 
 
 def read_index(cluster: InteractionCluster, command: Command) -> None:
-    """Ask for a read; the answer is in a later Ready, if there is one."""
+    """Send a ReadIndex request. Its result, if any, appears in a later Ready."""
     node_id, context = command.words()
     try:
         cluster.node(node_id).raw.read_index(context.encode())
@@ -108,7 +108,7 @@ def read_index(cluster: InteractionCluster, command: Command) -> None:
 
 
 def transfer_leadership(cluster: InteractionCluster, command: Command) -> None:
-    """Ask `from` to hand its leadership over."""
+    """Ask the node `from` to transfer leadership to the node `to`."""
     given = command.value("from"), command.value("to")
     if given[0] is None or given[1] is None:
         raise CommandError("transfer-leadership needs from=ID and to=ID")

@@ -1,4 +1,4 @@
-"""Traces of whole clusters: nodes that run in one thread, one command at a time, and show everything they do.
+"""Runs traces of whole clusters. The nodes run in one thread, one command at a time, and print everything they do.
 
     env = InteractionEnv()
     env.handle("add-nodes 3 voters=(1,2,3) index=10")
@@ -8,7 +8,7 @@
 
 The commands are functions in `setup`, `drive`, `messages`, `ready` and `show`; `COMMANDS` declares them, and
 docs/reference/trace-commands.md is generated from it.
-Every node behaves as the reference's, whatever this library's own defaults are; election timeouts are the shortest.
+Nodes use etcd/raft's defaults rather than pyraft's, and always get the shortest possible election timeout.
 
 Source: etcd rafttest/interaction_env.go, interaction_env_handler.go.
 """
@@ -105,7 +105,7 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
     ),
     "campaign": declare(campaign, "ID", "Make the node start an election."),
     "propose": declare(propose, "ID DATA", "Propose an entry that contains `DATA`, which must be a single word."),
-    # The reference ignores further words and answers an unknown option with an output, so the handler judges them.
+    # etcd/raft ignores extra words and reports an unknown option as output, so the handler validates the arguments.
     "propose-conf-change": replace(
         declare(
             propose_conf_change,
@@ -119,7 +119,7 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
     "read-index": declare(read_index, "ID CONTEXT", "Request a linearizable read, identified by `CONTEXT`."),
     "transfer-leadership": declare(transfer_leadership, "from=ID to=ID", "Start a transfer of leadership."),
     "forget-leader": declare(forget_leader, "ID", "Make a follower forget its leader."),
-    # The reference answers a wrong number of words with an output.
+    # etcd/raft reports a wrong number of arguments as output, so the handler checks the count.
     "report-unreachable": replace(
         declare(report_unreachable, "ID PEER", "Tell a node that a peer is unreachable."), min_words=0, max_words=None
     ),

@@ -1,6 +1,6 @@
-"""Commands that move messages.
+"""Trace commands that deliver, drop or inject messages.
 
-Recipients are served in the order written. What is dropped may be addressed to a node that does not exist yet.
+Recipients are handled in the order written. Dropped messages may be addressed to a node that does not exist yet.
 
 Source: etcd rafttest/interaction_env_handler_deliver_msgs.go, ..._send_snapshot.go.
 """
@@ -18,7 +18,7 @@ from rafttest.trace.interaction.node import InteractionNode
 
 
 def deliver_msgs(cluster: InteractionCluster, command: Command) -> None:
-    """Deliver or drop, and show each message before it arrives."""
+    """Deliver or drop the queued messages of the listed nodes, printing each message first."""
     wanted = _to_type(command.value("type"))
     handled = 0
     seen: set[int] = set()
@@ -39,9 +39,9 @@ def deliver_msgs(cluster: InteractionCluster, command: Command) -> None:
 
 
 def deliver_to(cluster: InteractionCluster, node: InteractionNode, type: MessageType | None = None) -> int:
-    """Deliver what waits for `node`, of one type or all; return how many messages that were.
+    """Deliver the queued messages for `node`, optionally only those of one `type`, and return their number.
 
-    What the core refuses is shown below the message.
+    A non-fatal error from the core is printed below the message that caused it.
     """
     messages = cluster.take(node.id, type)
     for message in messages:
@@ -69,7 +69,7 @@ def _to_type(name: str | None) -> MessageType | None:
 
 
 def send_snapshot(cluster: InteractionCluster, command: Command) -> None:
-    """Queue a MsgSnap as the sender's application has it, and show it."""
+    """Queue and print a MsgSnap that carries the sender's current application snapshot."""
     sender, recipient = command.words()
     node = cluster.node(sender)
     message = Message(

@@ -1,5 +1,4 @@
-"""One node of an environment: a RawNode, its storage, the work its storage threads have not done yet, and a state
-machine that appends whatever is applied.
+"""One node in a trace: a RawNode, its storage, pending storage work, and a state machine that concatenates entries.
 
     Ready ─> process_append ─> storage.memory     the log
           └> process_apply  ─> storage.applied    the application: a snapshot of everything applied so far
@@ -23,11 +22,10 @@ from rafttest.trace.command import CommandRefusedError
 
 
 class EnvironmentStorage:
-    """A MemoryStorage whose snapshot is that of the application, however far the log is compacted.
+    """A Storage that keeps its log in a MemoryStorage, but always returns the application's state as its snapshot.
 
-    Both begin with `start`. `memory`: the log. `applied`: the state after the last applied entry. A snapshot received
-    from a leader goes into `memory` only: `applied` is the old one until a further entry is applied, as in the
-    reference.
+    The log (`memory`) and the state after the last applied entry (`applied`) both begin at `start`. As in etcd/raft, a
+    snapshot from a leader goes only into `memory`, and `applied` stays unchanged until another entry is applied.
     """
 
     def __init__(self, start: Snapshot) -> None:
@@ -39,7 +37,7 @@ class EnvironmentStorage:
 
     @property
     def applied(self) -> Snapshot:
-        """It is built when asked for: a copy for each entry would take quadratic time."""
+        """The application's state as a snapshot. Built on demand, since a copy per entry would take quadratic time."""
         return Snapshot(bytes(self._data), self.position)
 
     @applied.setter
@@ -47,38 +45,35 @@ class EnvironmentStorage:
         self.position, self._data = snapshot.metadata, bytearray(snapshot.data)
 
     def extend(self, update: bytes, position: SnapshotMetadata) -> None:
-        """Add what an entry brings to the application's state."""
+        """Append an applied entry's data, `update`, to the application's state, and advance to `position`."""
         self._data += update
         self.position = position
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """As the log has it."""
         return self.memory.initial_state()
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """As the log has them."""
         return self.memory.entries(lo, hi, max_size)
 
     def term(self, index: int, /) -> int:
-        """As the log has it."""
         return self.memory.term(index)
 
     def first_index(self) -> int:
-        """Of the log."""
         return self.memory.first_index()
 
     def last_index(self) -> int:
-        """Of the log."""
         return self.memory.last_index()
 
     def snapshot(self) -> Snapshot:
-        """Of the application."""
+        """Return the application's current state, regardless of how far the log is compacted."""
         return self.applied
 
 
 class InteractionNode:
-    """`id`, `raw`, `config` and `storage` are what they say. `append_work`, `apply_work`: messages to the storage
-    threads, oldest first; empty unless writes are asynchronous.
+    """One node of a trace: its RawNode (`raw`), configuration and storage.
+
+    `append_work` and `apply_work` queue messages for the storage threads, oldest first. They stay empty unless storage
+    writes are asynchronous.
     """
 
     def __init__(self, config: Config, storage: EnvironmentStorage) -> None:
@@ -92,14 +87,14 @@ class InteractionNode:
         self.apply_work: deque[Message] = deque()
 
     def reference_must_sync(self, ready: Ready) -> bool:
-        """The reference's MustSync for `ready`, which is the latest: it does not speak of the snapshot."""
+        """Return etcd/raft's MustSync for `ready`, which must be the latest Ready. That flag ignores snapshots."""
         before = self._promised
         if ready.hard_state is not None:
             self._promised = (ready.hard_state.term, ready.hard_state.vote)
         return bool(ready.entries) or self._promised != before
 
     def process_append(self, hard_state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
-        """Write what a Ready, or a message to the append thread, brings."""
+        """Write the hard state and the entries or snapshot from a Ready or from a message to the append thread."""
         memory = self.storage.memory
         if hard_state is not None and not hard_state.is_empty():
             memory.set_hard_state(hard_state)
@@ -111,8 +106,10 @@ class InteractionNode:
             memory.apply_snapshot(snapshot)
 
     def process_apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries: membership changes go to the core, and every entry extends the application's state
-        by its data, or by the context of its change. Raises DecodeError for a change that is none.
+        """Apply committed entries. Raises DecodeError for a malformed membership change.
+
+        Membership changes are passed to the core. Each entry appends its data, or its change's context, to the
+        application's state.
         """
         for entry in entries:
             conf_state = self.storage.position.conf_state

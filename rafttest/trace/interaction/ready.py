@@ -1,6 +1,6 @@
-"""Commands that do what nodes ask for: store, send, apply.
+"""Trace commands that process the nodes' pending work: storing, sending and applying.
 
-With several IDs each one's part stands under a heading. The order inside a Ready is: store, apply, send, advance.
+With several IDs, each node's output gets a heading. A Ready is handled in this order: store, apply, send, advance.
 
 Source: etcd rafttest/interaction_env_handler_process_ready.go, ..._process_append_thread.go,
 ..._process_apply_thread.go, ..._stabilize.go.
@@ -22,7 +22,7 @@ from rafttest.trace.interaction.node import InteractionNode
 from rafttest.trace.interaction.setup import to_level
 
 MAX_PASSES: Final = 10_000
-"""Nodes that are not at rest after so many rounds are taken never to be."""
+"""The number of passes after which `stabilize` assumes that the nodes will never become idle."""
 
 
 class RestlessError(Exception):
@@ -30,22 +30,22 @@ class RestlessError(Exception):
 
 
 def process_ready(cluster: InteractionCluster, command: Command) -> None:
-    """Handle Readys."""
+    """Handle one Ready on each listed node."""
     _for_each(cluster, command, "handling Ready", handle_ready)
 
 
 def process_append_thread(cluster: InteractionCluster, command: Command) -> None:
-    """Do one piece of append work."""
+    """Process one queued append-thread message on each listed node."""
     _for_each(cluster, command, "processing append thread", append_once)
 
 
 def process_apply_thread(cluster: InteractionCluster, command: Command) -> None:
-    """Do one piece of apply work."""
+    """Process one queued apply-thread message on each listed node."""
     _for_each(cluster, command, "processing apply thread", apply_once)
 
 
 def stabilize(cluster: InteractionCluster, command: Command) -> None:
-    """Work until a whole pass found nothing to do."""
+    """Run the listed nodes (by default all) until a full pass finds no work."""
     nodes = cluster.some_nodes(command.words()) or cluster.nodes
     level = command.value("log-level")
     before = cluster.output.level
@@ -74,7 +74,7 @@ def handle_ready(cluster: InteractionCluster, node: InteractionNode) -> None:
 
 
 def append_once(cluster: InteractionCluster, node: InteractionNode) -> None:
-    """Do the oldest piece of append work, and let its responses wait for delivery."""
+    """Process the node's oldest append-thread message, and queue its responses for delivery."""
     if not node.append_work:
         cluster.output.write("no append work to perform")
         return
@@ -86,7 +86,7 @@ def append_once(cluster: InteractionCluster, node: InteractionNode) -> None:
 
 
 def apply_once(cluster: InteractionCluster, node: InteractionNode) -> None:
-    """Do the oldest piece of apply work, and let its responses wait for delivery."""
+    """Process the node's oldest apply-thread message, and queue its responses for delivery."""
     if not node.apply_work:
         cluster.output.write("no apply work to perform")
         return
@@ -122,7 +122,7 @@ def _under_heading(
 
 
 def _stabilize_once(cluster: InteractionCluster, nodes: list[InteractionNode]) -> bool:
-    """One pass of four phases, each over all nodes; False if there was nothing to do."""
+    """Handle Readys, messages, appends and applies, each phase on all nodes. Return False if there was no work."""
     busy = False
     for node in nodes:
         if node.raw.has_ready():
@@ -149,7 +149,7 @@ def _append_all(cluster: InteractionCluster, node: InteractionNode) -> None:
 
 
 def _apply_all(cluster: InteractionCluster, node: InteractionNode) -> None:
-    """Errors are passed over, as in the reference: the work that failed is gone, and its responses with it."""
+    """Process all apply work. As in etcd/raft, a non-fatal error silently drops the failed work and its responses."""
     while node.apply_work:
         try:
             apply_once(cluster, node)
@@ -159,7 +159,7 @@ def _apply_all(cluster: InteractionCluster, node: InteractionNode) -> None:
 
 
 def _show_work(cluster: InteractionCluster, message: Message) -> None:
-    """Show the request of a storage thread; its responses come later, once it is done."""
+    """Print a request to a storage thread without its responses, which are printed once the work is done."""
     given = Message(
         message.type,
         to=message.to,

@@ -1,6 +1,6 @@
-"""Commands that prepare a scene.
+"""Trace commands that set up a scenario: nodes, log level, election timeouts and compaction.
 
-Source: etcd rafttest/interaction_env_handler_add_nodes.go and others of those names.
+Source: etcd rafttest/interaction_env_handler_add_nodes.go and the matching files for the other commands.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ _READ_ONLY: Final[dict[str, ReadOnlyOption]] = {"safe": SAFE, "lease-based": LEA
 
 
 class Shortest:
-    """A source of chance that always draws 0, so that every election timeout is the shortest one."""
+    """A stand-in random generator that always returns 0, so that every election timeout is the shortest possible."""
 
     def randrange(self, _stop: int, /) -> int:
-        """0."""
+        """Always return 0."""
         return 0
 
 
@@ -48,7 +48,7 @@ def add_nodes(cluster: InteractionCluster, command: Command) -> None:
 
 
 def _config(cluster: InteractionCluster, command: Command, storage: EnvironmentStorage) -> Config:
-    """The reference's defaults, but for what the command sets."""
+    """Return a new node's Config: etcd/raft's defaults, overridden by the command's options."""
     return Config.reference_defaults(
         id=len(cluster.nodes) + 1,
         storage=storage,
@@ -77,7 +77,7 @@ def _read_only(name: str | None) -> ReadOnlyOption:
 
 
 def _start(command: Command) -> Snapshot:
-    """The snapshot that the nodes start from; empty unless they are bootstrapped."""
+    """Return the nodes' initial snapshot. It is empty unless the command gives voters, learners or an index."""
     voters = [to_number(text) for text in command.values("voters")]
     learners = [to_number(text) for text in command.values("learners")]
     index = command.number("index", 0)
@@ -93,13 +93,13 @@ def _start(command: Command) -> Snapshot:
 
 
 def set_log_level(cluster: InteractionCluster, command: Command) -> None:
-    """Choose what is said from now on."""
+    """Set the log level for subsequent output."""
     (name,) = command.words()
     cluster.output.level = to_level(name)
 
 
 def to_level(name: str) -> Level:
-    """The level of that name, in any case. Raises RefusedError, as the reference does, if there is none."""
+    """Parse a log level name, ignoring case. Raises CommandRefusedError, with etcd/raft's text, if it is unknown."""
     names = [level.name for level in Level]
     if name.upper() not in names:
         raise CommandRefusedError(f"log levels must be either of [{' '.join(names)}]")
@@ -107,7 +107,7 @@ def to_level(name: str) -> Level:
 
 
 def set_randomized_election_timeout(cluster: InteractionCluster, command: Command) -> None:
-    """Replace the election timeout that the node drew last."""
+    """Override the node's current randomized election timeout."""
     (node_id,) = command.words()
     node = cluster.node(node_id)
     timeout = command.number("timeout", 0)
@@ -118,7 +118,7 @@ def set_randomized_election_timeout(cluster: InteractionCluster, command: Comman
 
 
 def compact(cluster: InteractionCluster, command: Command) -> None:
-    """Forget the beginning of a node's log."""
+    """Compact a node's log up to the given index, and print the remaining entries."""
     node_id, text = command.words()
     node = cluster.node(node_id)
     index = _to_index(text)
@@ -129,7 +129,7 @@ def compact(cluster: InteractionCluster, command: Command) -> None:
 
 
 def _to_index(text: str) -> int:
-    """A number of 64 bits. What is none is refused in the words of the reference's standard library."""
+    """Parse an unsigned 64-bit integer. Refuse anything else with the error text of Go's `strconv.ParseUint`."""
     if not (text.isascii() and text.isdigit()):
         raise CommandRefusedError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
     if len(text) > 20 or int(text) >= 2**64:
@@ -138,4 +138,4 @@ def _to_index(text: str) -> int:
 
 
 def breakpoint_here(_cluster: InteractionCluster, _command: Command) -> None:
-    """Do nothing: set a breakpoint of the debugger here."""
+    """Do nothing. This is a place to set a debugger breakpoint."""

@@ -1,4 +1,4 @@
-"""Commands that only show.
+"""Trace commands that print the state of nodes without changing it.
 
 Source: etcd rafttest/interaction_env_handler_raft_log.go, ..._raftstate.go, ..._status.go.
 """
@@ -19,7 +19,7 @@ def raft_log(cluster: InteractionCluster, command: Command) -> None:
 
 
 def show_log(cluster: InteractionCluster, node: InteractionNode) -> None:
-    """One line an entry, as far as storage has them."""
+    """Print the entries in the node's storage, one per line."""
     first, last = node.storage.first_index(), node.storage.last_index()
     if last < first:
         cluster.output.write(f"log is empty: first index={first}, last index={last}")
@@ -28,7 +28,7 @@ def show_log(cluster: InteractionCluster, node: InteractionNode) -> None:
 
 
 def raft_state(cluster: InteractionCluster, _command: Command) -> None:
-    """One line a node."""
+    """Print each node's role, voter status, term and leader, one node per line."""
     for node in cluster.nodes:
         status = node.raw.status()
         place = "Voter" if status.config.is_voter(node.id) else "Non-Voter"
@@ -39,7 +39,7 @@ def raft_state(cluster: InteractionCluster, _command: Command) -> None:
 
 
 def status(cluster: InteractionCluster, command: Command) -> None:
-    """One line a follower, the leader itself included."""
+    """Print the leader's Progress for every member, including itself, one per line."""
     (node_id,) = command.words()
     for peer, progress in cluster.node(node_id).raw.status().progress.items():
         cluster.output.write(f"{peer}: {progress}\n")
