@@ -31,13 +31,13 @@ _MOST_NODES: Final = 250
 
 
 class _Loop(VirtualLoop):
-    """A virtual loop with a network, and the clusters on it."""
+    """A virtual-time event loop that owns a simulated network and the clusters running on it."""
 
     def __init__(self, seed: int, latency: float) -> None:
         super().__init__(lambda: self.thread_seconds())  # noqa: PLW0108 (a simulator replaces it)
         self.thread_seconds: Callable[[], float] = lambda: 0.0
         self.latency: Callable[[int, int], float] = lambda *_: latency
-        """The seconds from one machine to another."""
+        """Returns the one-way delay in seconds between two machines."""
         self.random = Random(seed)
         self.network = self.net = VirtualNetwork(self, self.random, self._latency_now, lambda _: None)
         self.clusters: list[Cluster] = []
@@ -46,7 +46,7 @@ class _Loop(VirtualLoop):
         return self.latency(sender, to)
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        """As asyncio. Each task gets the virtual wall clock and a fixed client name, so that a seed decides all."""
+        """Create a task that sees the virtual wall clock and a fixed client name, so that runs are deterministic."""
         context = options.pop("context", None)
         if context is None:
             context = copy_context()
@@ -169,10 +169,10 @@ class ClusterNode(AsyncParts):
     def __init__(self, cluster: Cluster, service: Service, settings: Settings, number: int = 0) -> None:
         self.id = number or settings.node
         self.service = service
-        """The program that it runs."""
+        """The application that this node runs."""
         self.settings = settings
         self.clock_rate = 1.0
-        """The seconds of its clock in a second, from its next start on."""
+        """The speed of this node's clock, where 1.0 is normal. A change takes effect at the next start."""
         self._cluster = cluster
         self._loop = loop = cluster._loop
         self._node: Node | None = None
@@ -554,7 +554,7 @@ class Cluster:
         return [one.node for one in self if one.is_up and not one.node.group.closed]
 
     async def _settle(self) -> None:
-        """Let followers apply what the leader has, so that `check` can compare them."""
+        """Wait briefly for all nodes to reach the same applied index, so that `check` can compare their states."""
         with suppress(TimeoutError):
             await self.until(lambda: len({one.group.status().applied for one in self._serving()}) <= 1, _SETTLE_SECONDS)
 

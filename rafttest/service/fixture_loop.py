@@ -1,4 +1,4 @@
-"""FixtureLoop: `rafttest.service.run` in steps, for a test that shares its virtual loop with async fixtures."""
+"""FixtureLoop: a stepwise form of `rafttest.service.run`, for a test that shares its loop with async fixtures."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ T = TypeVar("T")
 
 
 class FixtureLoop:
-    """The arguments are those of `run`; each step has `seconds`. Between the steps no time passes."""
+    """A virtual loop that runs one coroutine at a time. No virtual time passes between coroutines.
+
+    It takes the same options as `rafttest.service.run`, but the `seconds` timeout applies to each coroutine.
+    """
 
     def __init__(self, *, seed: int = 0, seconds: float = 3600.0, latency: float = _LATENCY_SECONDS) -> None:
         self._loop = _Loop(seed, latency)
         self._seconds = seconds
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run `work` to its end. Raises TimeoutError after `seconds` of virtual time."""
+        """Run `work` to completion. Raise TimeoutError after `seconds` of virtual time."""
 
         async def bounded() -> T:
             try:
@@ -36,7 +39,7 @@ class FixtureLoop:
         return result
 
     def fixture(self, made: Coroutine[Any, Any, T] | AsyncGenerator[T, None]) -> Iterator[T]:
-        """Yield the value of an async fixture, then do its teardown: in the same task, as a task group needs it."""
+        """Yield an async fixture's value, then tear it down. Both steps use one task, as task groups require."""
         if inspect.iscoroutine(made):
             yield self.run(made)
             return
@@ -65,7 +68,7 @@ class FixtureLoop:
         self.run(tear_down())
 
     def check(self) -> None:
-        """Check the loop and its clusters, as `run` does at its end."""
+        """Check for failed background tasks and check each cluster, as `rafttest.service.run` does at its end."""
         for cluster in self._loop.clusters:
             self._loop.run_until_complete(cluster._settle())
         for failure in self._loop.find_failures():
@@ -74,5 +77,5 @@ class FixtureLoop:
             cluster.check()
 
     def end(self) -> None:
-        """Let go of what still waits."""
+        """Close all unfinished tasks and shut the loop down."""
         self._loop.end()

@@ -1,4 +1,4 @@
-"""History: the log of a virtual cluster, kept to be applied again elsewhere (`rafttest.determinism`)."""
+"""History: the log of a virtual cluster, kept so that `rafttest.determinism` can replay it in other processes."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from rafttest.determinism import check_replay
 
 
 class History:
-    """All requests that some node has applied, and the newest program that has run."""
+    """The requests that any node has applied, and the schema of the newest application version that has run."""
 
     def __init__(self) -> None:
         self.entries: dict[int, list[Request]] = {}
         self._schema: Schema | None = None
 
     def machine(self, schema: Schema) -> Machine:
-        """Return a new state machine that adds to this history."""
+        """Return a new state machine that records the requests it applies in this history."""
         if self._schema is None or schema.versions.newest >= self._schema.versions.newest:
             self._schema = schema
         return _Recording(schema, self)
 
     def check(self) -> None:
-        """Raise DeterminismError."""
+        """Replay the recorded requests, and raise DeterminismError if the replays disagree."""
         if (schema := self._schema) is not None:
             cls = schema.classes[""]
             requests = [request for index in sorted(self.entries) for request in self.entries[index]]
@@ -41,13 +41,13 @@ class History:
 
 
 class _Recording(Machine):
-    """Adds the requests that it has applied to a history; not one that has failed."""
+    """A state machine that records its successfully applied requests in a History."""
 
     def __init__(self, schema: Schema, history: History) -> None:
         super().__init__(schema)
         self._history = history
         self._last: list[Request] = []
-        """Those of the last entry. After a failure, the rest of an entry comes in further calls."""
+        """The requests of the latest entry. After a failed request, the entry's remainder arrives in later calls."""
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         try:
@@ -69,7 +69,7 @@ class _Recording(Machine):
 
 
 class _Strict(Machine):
-    """Compares all of the state, and takes no snapshot that changes it, at any level."""
+    """A state machine that digests its entire state, and rejects lossy snapshots at every protocol version."""
 
     def digest(self, *, is_whole: bool = True) -> bytes:
         return super().digest(is_whole=is_whole)
@@ -90,7 +90,7 @@ def _machine(cls: type[State]) -> Machine:
 
 
 def _describe(schema: Schema, data: bytes) -> str:
-    """Return a request as the call that it is."""
+    """Describe an encoded request for an error message, usually as a method call."""
     if data.startswith(BEGIN):
         return "the founding (the defaults and the migrations)"
     if data.startswith((PROGRAM, LEVELS.prefix)):

@@ -1,4 +1,4 @@
-"""The simulators that test pyraft itself. Of these, only `directed` and `checker` have names for users.
+"""The simulators that test pyraft itself. Only `directed` and `checker` contain public API.
 
     core         the Raft core under random faults: `rafttest sim`
     directed     the core under a schedule that a test writes out

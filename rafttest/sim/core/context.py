@@ -1,6 +1,6 @@
-"""Context: the shared parts of a simulation: time, random numbers, the checker, the trace and the counts.
+"""Context: the state that a simulation shares: time, random numbers, the checker, the trace and the counters.
 
-Nodes, threads, clients and coverage use the context. Only `simulation` knows all of them.
+Nodes, storage threads, clients and coverage all use the context. Only the `simulation` module depends on all of them.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ from rafttest.sim.core.schedule import Schedule
 
 
 class ClientCalls(Protocol):
-    """Calls by which a node informs the clients."""
+    """The callbacks through which a node notifies the simulated clients."""
 
     def confirm(self, node: NodeView, context: bytes, index: int) -> None:
         """Let `node` answer the read `context` once it has applied everything up to `index`."""
         ...
 
     def serve(self, node: NodeView) -> None:
-        """Answer the reads that waited for what `node` has now applied."""
+        """Answer the reads on `node` whose read index has now been applied."""
         ...
 
     def acknowledge(self, data: bytes) -> None:
-        """Note that a node that was given `data` has applied it."""
+        """Acknowledge a write: the node that received the proposal `data` has applied it."""
         ...
 
 
 class Context:
-    """Shared part of one simulation. A class that derives from it has the nodes, and sets `clients` and `network`."""
+    """The shared state of one simulation. A subclass owns the nodes, and sets `clients` and `network`."""
 
     clients: ClientCalls
     network: SimNetwork
@@ -62,9 +62,9 @@ class Context:
         self.checker = Checker(self.start, limits, options.lease_reads)
         self.machines = Machines()
         self.is_calm = False
-        """True once faults are over."""
+        """True once fault injection has ended."""
         self.healed = 0
-        """Moment when faults ended."""
+        """The virtual time at which fault injection ended."""
         self.is_led = False
         """True if faults are over and all members follow one leader."""
         self.has_suspicion = False
@@ -78,11 +78,11 @@ class Context:
 
     @property
     def nodes(self) -> Mapping[int, NodeView]:
-        """All nodes, ascending by id."""
+        """All nodes, in ID order."""
         raise NotImplementedError
 
     def up(self) -> Sequence[NodeView]:
-        """The nodes that run, ascending."""
+        """Return the running nodes, in ID order."""
         raise NotImplementedError
 
     def count(self, what: str, many: int = 1) -> None:
@@ -90,7 +90,7 @@ class Context:
         self.counts[what] = self.counts.get(what, 0) + many
 
     def note(self, text: str, m: Message | None = None) -> None:
-        """Add an event to the trace, perhaps about a message."""
+        """Add an event to the trace. `m` is the message that the event concerns, if any."""
         if self.observer is not None:
             self.observer.noted(text, m)
         self.events += 1
@@ -105,7 +105,7 @@ class Context:
         return self._hash.hexdigest()
 
     def members(self) -> list[int]:
-        """Members of the last committed configuration."""
+        """Return the member IDs of the last committed configuration."""
         return oracle.members_of(self.checker.conf)
 
     def send(self, m: Message) -> None:
@@ -116,7 +116,7 @@ class Context:
 
 
 def describe(m: Message) -> str:
-    """Describe a message as one word of the trace."""
+    """Format a message on one line, for the trace."""
     snapshot = "" if m.snapshot is None else f" snapshot={m.snapshot.metadata.index}"
     return (
         f"{m.type.name} {m.from_}->{m.to} term={m.term} at=({m.log_term},{m.index}) entries={len(m.entries)} "

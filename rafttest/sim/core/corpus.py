@@ -1,9 +1,9 @@
-"""Corpus: runs that once broke a law. Each long run begins with them, and each has a test.
+"""The regression corpus: runs that once violated an invariant. Each long search starts with them, and each has a test.
 
-A seed gives the same schedule only until the generator changes. Faults that were added later are left out of the run of
-an old seed, so that its schedule stays the same. Other tests check each fault directly:
-`tests/rafttest/sim/core/test_sim_alarms.py` for the laws and the generator, `tests/core/test_hostile_messages.py` and
-`tests/core/test_core_membership.py` for the core.
+A seed gives the same schedule only until the generator changes. So faults that were added later are disabled for an old
+seed, which keeps its schedule the same. Other tests check each fault directly:
+`tests/rafttest/sim/core/test_sim_alarms.py` for the invariants and the generator, `tests/core/test_hostile_messages.py`
+and `tests/core/test_core_membership.py` for the core.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from rafttest.sim.core.shrink import Run
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """Run, the law that it broke, and the reason."""
+    """A run that once failed, the invariant that it violated, and a description of the cause."""
 
     run: Run
     law: str

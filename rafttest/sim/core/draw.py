@@ -1,6 +1,6 @@
-"""Draw: chooses the options of a seed.
+"""Generates the simulation options from a seed.
 
-Each seed switches each fault on or off separately, because a fault that is always there may hide other problems.
+Each seed enables or disables each fault independently, because a fault that is always present may hide other problems.
 """
 
 from __future__ import annotations
@@ -27,29 +27,29 @@ from rafttest.sim.core.options import (
 from rafttest.sim.core.schedule import TICK
 
 _SCENARIOS: Final = 0.08
-"""Share of the seeds that begin with a scenario."""
+"""The fraction of seeds that begin with a scripted scenario."""
 
 _LEASES: Final = 0.15
-"""Share of the seeds that read by lease."""
+"""The fraction of seeds that use lease-based reads."""
 
 _STALLS: Final = 0.4
-"""Share of those in which nodes pause all the same."""
+"""The fraction of the seeds with lease-based reads in which nodes also pause."""
 
 _IN_PARTS: Final = 0.25
-"""Share of the seeds with asynchronous writes that apply in parts."""
+"""The fraction of the seeds with asynchronous writes in which the apply thread can stop partway through a batch."""
 
 _OLDER_NODES: Final = 0.15
-"""Share of the seeds in which some nodes may run without `commit_in_votes`."""
+"""The fraction of seeds in which some nodes may run without `commit_in_votes`."""
 
 _KNOB_OFF: Final = 0.08
-"""Share of the seeds that switch a knob of safety off."""
+"""The fraction of seeds that turn off one safety option."""
 
 _LEASE_KNOB_OFF: Final = 0.2
-"""Share of the seeds that switch a knob of the lease off, among those that read by lease."""
+"""The fraction of the seeds with lease-based reads that turn off one lease safety option."""
 
 
 def draw(seed: int) -> Options:
-    """Make the options of `seed`. The order of the draws is the meaning of a seed."""
+    """Generate the options for `seed`. Reordering the random calls would change what every seed means."""
     more, knobs = Random(f"{seed} more"), Random(f"{seed} knobs")
     options = _without_leases(seed, more, knobs)
     older = Random(f"{seed} older")
@@ -70,7 +70,7 @@ def draw(seed: int) -> Options:
 
 
 def _without_leases(seed: int, more: Random, knobs: Random) -> Options:
-    """Draw all but the reads by lease and the scenario, which are drawn last."""
+    """Generate all options except lease-based reads and the scenario, which are chosen last."""
     random = Random(seed)
     usual = random.random() < 0.6
     tiny = random.random() < 0.4
@@ -146,9 +146,9 @@ def _without_leases(seed: int, more: Random, knobs: Random) -> Options:
 
 
 def _with_scenario(options: Options, random: Random) -> Options:
-    """Add the scenario: a cluster of the size that it is about, which sends entries one by one.
+    """Choose a scripted scenario, and adapt the options to it: three voters that send entries one at a time.
 
-    Nothing else is lost while it is played, since its faults are its own.
+    Random message loss and crashes within a Ready are turned off, because the scenario injects its own faults.
     """
     name = random.choice((FIGURE_8, SNAPSHOT_AND_ENTRIES))
     scenario = replace(

@@ -1,19 +1,20 @@
-"""Lease options: seeds with lease-based reads, without the events that break the assumptions of a lease (S17).
+"""Options for seeds with lease-based reads. They exclude the events that break a lease's assumptions (S17).
 
-A lease depends on clocks. It runs for `election_tick - 2` ticks of the leader after the sending of a heartbeat. Each
-node that answered the heartbeat gives no vote for at least `election_tick - 1` of its own ticks. So a lease is safe if
-no clock is faster than another by more than the quotient of the two numbers. These events break the assumption, and are
-left out:
+A lease depends on clocks. It lasts `election_tick - 2` of the leader's ticks from the sending of a heartbeat. Each node
+that answered the heartbeat promises not to vote for at least `election_tick - 1` of its own ticks. So a lease is safe
+if no clock is faster than another by more than the ratio of the two numbers. These cases break the assumptions, and are
+excluded:
 
-    pauses that a node does not notice           a clock stands still while others continue
+    pauses that a node does not notice           its clock stands still while the others advance
     removed leaders that continue to lead        no other node keeps a promise for them
-    check-quorum off on a node that uses leases  `Config` refuses it
+    check-quorum off on a node that uses leases  `Config` rejects it
 
-Campaigns are allowed, because a node that keeps a promise refuses them. Pre-vote and the way of reading may differ
-between nodes, because a group is changed node by node. Then the nodes that ask a quorum keep promises too, with or
-without check-quorum. In some seeds one knob of the lease is off, and S17 is not checked (`options.LEASE_KNOBS_OFF`).
+Campaigns are allowed, because a node that is bound by a promise refuses them. Pre-vote and the read mode may differ
+between nodes, because a cluster is reconfigured one node at a time. The nodes that use quorum reads then keep promises
+too, with or without check-quorum. In some seeds one lease option is off, and S17 is not checked
+(`options.LEASE_KNOBS_OFF`).
 
-In some seeds nodes pause and notice it: they call `end_lease`, as an application must.
+In some seeds, nodes pause and notice it: they call `end_lease`, as an application must.
 
 Restarts, transfers, membership changes and all other faults still happen.
 """
@@ -29,14 +30,14 @@ from rafttest.sim.core.schedule import TICK
 
 _SPARED: Final = ("pause",)
 _WANTED: Final = {"read": 1, "partition": 60, "client": 1}
-"""Mean ticks between two such events: a lease is wrong for a moment only, in a leader that is cut off."""
+"""Mean ticks between these events. They are frequent because a lease bug shows only briefly, on an isolated leader."""
 _STALL_TICKS: Final = 10
 _MARGIN: Final = 0.8
-"""Share of the bound that clocks use; the rest covers that the length of a tick is a whole number of moments."""
+"""The fraction of the allowed clock drift to use. The rest absorbs the rounding of tick lengths to integers."""
 
 
 def with_leases(options: Options, random: Random) -> Options:
-    """Add reads by lease to the options of a seed; clocks differ as much as they may, or not at all."""
+    """Enable lease-based reads. The clocks either drift within the allowed bound, or do not drift at all."""
     nodes = options.voters + options.spares
     bound = (options.election_tick - 1) / (options.election_tick - 2)
     most = 1 + _MARGIN * (bound - 1)
@@ -57,6 +58,8 @@ def with_leases(options: Options, random: Random) -> Options:
 
 
 def with_stalls(options: Options) -> Options:
-    """Add pauses that end the lease. The ticks that they hold up are lost: a burst would use up a promise."""
+    """Add pauses that end the lease. Ticks missed in a pause are dropped, since a burst would expire a promise
+    early.
+    """
     intervals = {**options.intervals, "pause": _STALL_TICKS}
     return replace(options, stalls=True, ticks_come_late=False, delay=TICK, intervals=intervals)

@@ -1,4 +1,4 @@
-"""Node view: the part of a simulated node that clients, coverage and observers see."""
+"""The interface of a simulated node that clients, coverage and observers use."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rafttest.sim.core.cluster.state_machine import Machine
 
 
 class NodeView(Protocol):
-    """Node of the simulation. Only the node itself changes it, except for the two collections."""
+    """A simulated node. Other code may modify only `waiting` and `reads_waiting`."""
 
     id: int
     raw: RawNode
@@ -21,26 +21,26 @@ class NodeView(Protocol):
     is_up: bool
     has_check_quorum: bool
     started: int
-    """Moment of its last start."""
+    """The virtual time of the node's last start."""
     applied: int
-    """Index of the last entry that its application has applied."""
+    """The index of the last entry that the node's application has applied."""
     waiting: set[bytes]
-    """Proposals that it acknowledges once it has applied them."""
+    """The proposals that this node will acknowledge once it has applied them."""
     reads_waiting: list[tuple[int, bytes]]
-    """Reads by index and context: each is answered once that index is applied."""
+    """Pending reads, as (read index, context). Each is answered once its index is applied."""
 
     def is_paused(self) -> bool:
-        """True if nothing happens there now."""
+        """Return True if the node is currently paused."""
         ...
 
     def is_writing(self) -> bool:
-        """True if the append thread has work."""
+        """Return True if the node's append thread has pending writes."""
         ...
 
     def asking_for_read(self) -> None:
-        """Note for the coverage that a read is asked for next."""
+        """Tell the coverage tracker that a ReadIndex request is about to be made."""
         ...
 
     def settle(self) -> None:
-        """Show the checker what came of a call, and see to the work that it brought."""
+        """After a call to the core, show the new state to the checker and handle any resulting Ready."""
         ...

@@ -1,7 +1,7 @@
-"""Observer: watches a run without changing it. A run without an observer pays one comparison for each event.
+"""Observer: watches a run without changing it. A run without an observer costs only one comparison per event.
 
-The viewers derive from it. An observer may read the simulation and its nodes. It must not use their random numbers or
-change anything, so that an observed run has the same trace hash.
+The timeline viewers subclass it. An observer may read the simulation and its nodes. It must not use their random
+numbers or change anything, so that an observed run has the same trace hash.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Watched(Protocol):
 
     @property
     def nodes(self) -> Mapping[int, NodeView]:
-        """All nodes, ascending by id."""
+        """All nodes, in ID order."""
         ...
 
 
@@ -31,22 +31,22 @@ class Observer:
     """Receives every event before it happens, unless the method says otherwise."""
 
     def begins(self, sim: Watched) -> None:
-        """Take the simulation in which a run begins; it has no nodes yet."""
+        """Observe the start of a run. The simulation has no nodes yet."""
 
     def noted(self, text: str, m: Message | None) -> None:
-        """Take an event of the trace, and the message that it is about, if there is one."""
+        """Observe a trace event, and the message that it concerns, if any."""
 
     def sent(self, m: Message) -> None:
-        """Take a message that leaves its node."""
+        """Observe a message that a node sends."""
 
     def arrives(self, id: int, sent: Message, received: Message) -> None:
-        """Take a message that is about to be delivered to node `id`, which may be another than its receiver.
+        """Observe a message just before delivery to node `id`, which is not `sent.to` if the message is misdirected.
 
-        `received` equals `sent`, and is another object if it travelled as bytes.
+        `received` equals `sent`, but is a different object if the message was serialized.
         """
 
     def refused(self, error: Exception) -> None:
-        """Take the error of a node that has refused the message just delivered."""
+        """Observe the error with which a node rejected the message just delivered."""
 
     def touched(self, id: int) -> None:
-        """Note that the core of a node has been called."""
+        """Observe that the core of node `id` has just been called."""

@@ -1,6 +1,6 @@
-"""Options: everything that a seed decides: the cluster, its knobs, the faults, and how often they happen.
+"""Options: everything that a seed decides: the cluster, its Raft options, the faults, and how often they happen.
 
-`draw` creates them from a seed, and `without` leaves something out.
+`draw` generates the options from a seed, and `without` disables individual faults and features.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from rafttest.sim.core.cluster.crash_recovery import ORDERED
 MAX_PROPOSAL_BYTES: Final = 80
 
 FEWEST_TICKS: Final = 250
-"""Smallest number of ticks during which faults go on."""
+"""The minimum duration of the fault phase, in ticks."""
 
 FEWEST_EVENTS: Final = 1000
-"""Smallest number of events during which faults go on."""
+"""The minimum number of events in the fault phase."""
 
 KNOBS_OFF: Final[dict[str, tuple[str, ...]]] = {
     "persist_before_vote_request": ("S2", "S3"),
@@ -29,8 +29,8 @@ KNOBS_OFF: Final[dict[str, tuple[str, ...]]] = {
     "recheck_reads": ("L6",),
     "retry_auto_leave": ("L3",),
 }
-"""Knobs of safety that a seed may switch off, and the laws that may fall then: the run ends there, and does not count
-as failed.
+"""The safety options that a seed may turn off, each with the invariants that may then be violated. Such a violation
+ends the run, but does not count as a failure.
 """
 
 LEASE_KNOBS_OFF: Final[dict[str, tuple[str, ...]]] = {
@@ -77,67 +77,65 @@ HAPPENINGS: Final[dict[str, tuple[int, float]]] = {
     "rot": (250, 0.12),
     "rejoin": (200, 0.15),
 }
-"""Events that come by chance: mean ticks between two of a kind, and the share of seeds that have the kind at all."""
+"""The kinds of random event, each with the mean ticks between occurrences and the fraction of seeds that enable it."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Options:
-    """Decisions that a seed makes before the run."""
+    """The settings and fault rates that a seed chooses before the run starts."""
 
     seed: int
     voters: int
     spares: int
-    """Number of nodes that are no members at first."""
+    """The number of nodes that are not initial members."""
     ticks: int
-    """Number of ticks during which faults go on."""
+    """The duration of the fault phase, in ticks."""
     is_asynchronous: bool
     is_fifo: bool
     drop: float
     duplicate: float
     delay: int
-    """Largest number of moments that most messages take."""
+    """The maximum delay of a normal message, in virtual time units (`TICK` per tick)."""
     late: float
-    """Share of messages that take up to three election timeouts."""
+    """The fraction of messages that are delayed by up to three election timeouts."""
     disk_delay: int
     apply_delay: int
     kept: str
-    """Unsynced writes that a crash leaves: `none`, `all` or `some`."""
+    """Which unsynced writes survive a crash: `none`, `all` or `some`."""
     crash_between: float
     """Probability that a node crashes between two steps of handling a Ready."""
     ticks_come_late: bool
-    """True if the ticks that a pause held up come in a burst; otherwise they are lost."""
+    """True if the ticks missed during a pause arrive in a burst afterwards. Otherwise they are dropped."""
     has_wire: bool
-    """True if messages travel as bytes."""
+    """True if messages are serialized to bytes in transit."""
     corrupt: float
-    """Share of messages that are damaged on the way; no effect without a wire."""
+    """The fraction of messages that are corrupted in transit. It has no effect unless `has_wire` is set."""
     misdirect: float
-    """Share of messages that reach another node than their receiver."""
+    """The fraction of messages that are delivered to the wrong node."""
     piece_bytes: int
-    """Bytes of a piece in which snapshots travel; 0: whole."""
+    """The chunk size in bytes for sending snapshots, or 0 to send each snapshot in one message."""
     flush: str
-    """Order in which unsynced writes reach the disk: see `crash_recovery`."""
+    """The order in which unsynced writes reach the disk. `crash_recovery` defines the values."""
     repeat_answers: float
-    """Share of the answers of storage threads that come twice."""
+    """The fraction of storage-thread responses that are delivered twice."""
     tick_rates: tuple[float, ...]
-    """Speed of each node's clock, by id; empty: all alike."""
+    """The speed of each node's clock, in ID order. Empty if all clocks run at the same speed."""
     own_knobs: tuple[tuple[bool, bool], ...]
-    """Pre-vote and check-quorum of each node until faults end, by id; empty: all alike."""
+    """Each node's (pre_vote, check_quorum) during the fault phase, in ID order. Empty if all nodes are alike."""
     never_started: int
-    """Number of the spares that are no process at all, though they may become members."""
+    """The number of spare nodes that never start, although they may be added as members."""
     scenario: str
-    """Scenario that is played first: see `scenarios`; empty: none."""
+    """The name of the scripted scenario (see `scenarios`) that runs first, or empty for none."""
     disk_loss: str
-    """Part of its disk that one node loses, which no node may: see `disk_loss`; empty: nothing."""
+    """How one node loses durable data, which Raft does not allow (see `disk_loss`), or empty for no loss."""
     fail_io: tuple[int, int]
-    """Node whose disk fails, and the number of the access; (0, 0): none."""
+    """The ID of a node whose disk fails and the number of the failing access, or (0, 0) for no failure."""
     intervals: dict[str, int]
-    """Mean ticks between two events of a kind; a kind that is not there does not happen."""
+    """The mean ticks between random events, by kind. A kind that is not listed never happens."""
     election_tick: int
     heartbeat_tick: int
     lease_reads: bool
-    """True if reads are answered by lease: clocks are kept within its bound, and nothing happens that breaks its
-    premises.
-    """
+    """True if reads use leases. Clock drift then stays within the bound, and no fault breaks a lease's assumptions."""
     check_quorum: bool
     pre_vote: bool
     step_down_on_removal: bool
@@ -152,24 +150,24 @@ class Options:
     max_pending_reads: int
     batch_append: bool
     promise_lease: bool
-    """True if nodes whose reads ask a quorum keep the promises of leases all the same."""
+    """True if nodes that use quorum reads still promise to withhold their votes for a leader's lease."""
     ask_quorum: tuple[int, ...]
-    """Nodes whose reads ask a quorum in a seed that reads by lease, since the group changes node by node."""
+    """The nodes that use quorum reads although `lease_reads` is set, as during a rolling reconfiguration."""
     knob_off: str
-    """Knob of safety that is off, see `KNOBS_OFF`; empty: none."""
+    """The name of the safety option that is turned off (see `KNOBS_OFF`), or empty for none."""
     skip_bcast_commit: bool
     older_nodes: tuple[int, ...] = ()
-    """Nodes without `commit_in_votes`, `back_off_retries` and `retry_transfer` until faults end, as in etcd."""
+    """Nodes that, like etcd, lack `commit_in_votes`, `back_off_retries` and `retry_transfer` until faults end."""
     commit_in_votes: bool = True
-    """False: no node has these, also after the faults. No seed draws that, since the cluster may then stall."""
+    """If False, all nodes behave like `older_nodes`, even after faults. No seed sets this: the cluster may stall."""
     applies_in_parts: bool = False
-    """The apply thread stops within its work, and goes on later, as `DrivenNode.stop_applying_at` has it."""
+    """True if the apply thread may stop partway through a batch and resume, as with `DrivenNode.stop_applying_at`."""
     stalls: bool = False
-    """With reads by lease: nodes pause with their clocks, and call `end_lease` before they go on."""
+    """With lease reads: True if a node's clock stops while it pauses, and it calls `end_lease` before resuming."""
 
 
 def laws_off(options: Options) -> tuple[str, ...]:
-    """Laws that may fall since a knob of safety is off."""
+    """Return the invariants that may be violated because a safety option is turned off."""
     return {**KNOBS_OFF, **LEASE_KNOBS_OFF}.get(options.knob_off, ())
 
 
@@ -199,22 +197,22 @@ _OFF: Final[dict[str, Callable[[Options], Options]]] = {
     "ask_quorum": lambda o: replace(o, ask_quorum=()),
     "knob_off": lambda o: replace(o, knob_off=""),
 }
-"""Functions that leave something out of a seed, by name; events that come by chance are left out by their interval."""
+"""Functions that disable a fault or feature, by name. Random events are disabled through `intervals` instead."""
 
 
 def faults_of(options: Options) -> list[str]:
-    """Names of all that is in a seed and may be left out of it."""
+    """Return the names of the faults and features that are enabled in `options` and can be disabled."""
     return [name for name, off in _OFF.items() if off(options) != options] + list(options.intervals)
 
 
 def without(options: Options, names: Iterable[str]) -> Options:
-    """Leave some of it out of a seed. Raises ValueError for an unknown name."""
+    """Return `options` with the named faults and features disabled. Raise ValueError for an unknown name."""
     for name in names:
         if name in HAPPENINGS:
             options = replace(options, intervals=without_happenings(options.intervals, (name,)))
         elif name in _OFF:
             options = _OFF[name](options)
-        elif name == "commit_in_votes":  # not in `_OFF`: it is no fault, and shrinking must keep it
+        elif name == "commit_in_votes":  # Not in `_OFF`: this is not a fault, so shrinking must not remove it.
             options = replace(options, commit_in_votes=False, older_nodes=())
         else:
             known = ", ".join((*_OFF, *HAPPENINGS, "commit_in_votes"))
@@ -229,7 +227,7 @@ def without_happenings(intervals: dict[str, int], names: Iterable[str]) -> dict[
 def config_of(
     o: Options, id: int, storage: Storage, random: Random, knobs: tuple[bool, bool], is_calm: bool = False
 ) -> Config:
-    """Config of node `id`. `knobs`: its pre-vote and check-quorum. `is_calm`: faults have ended."""
+    """Return the Config of node `id`. `knobs` is its (pre_vote, check_quorum); `is_calm` means faults have ended."""
     is_current = o.commit_in_votes and (is_calm or id not in o.older_nodes)
     config = Config(
         id=id,

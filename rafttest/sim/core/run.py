@@ -1,4 +1,4 @@
-"""Run: one seed from beginning to end. The same seed gives the same result, in any process."""
+"""Runs one seed from beginning to end. The same seed gives the same result in any process."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from rafttest.sim.core.schedule import TICK
 from rafttest.sim.core.simulation import Simulation
 
 _MOST_ROUNDS: Final = 20
-"""Largest number of times that the faults are prolonged. A cluster whose nodes are all lost comes to no more events."""
+"""The maximum number of rounds of the fault phase. If all nodes are lost, more rounds would produce no events."""
 
 
 @dataclass(frozen=True, slots=True)
 class SimResult:
-    """Result of a seed. `counts`: how often each coverage point was reached, by name."""
+    """The result of one seed. `counts` maps each coverage point to the number of times that it was reached."""
 
     options: Options
     events: int
@@ -34,7 +34,7 @@ class SimResult:
     last_events: tuple[str, ...]
 
     def __bool__(self) -> bool:
-        """True if no law was broken, so that `assert run(seed)` can fail."""
+        """Return True if no invariant was violated, so that `assert run(seed)` works."""
         return self.violation is None
 
 
@@ -91,8 +91,9 @@ def _judge(sim: Simulation, disk_loss: DiskLoss, violation: Violation | None) ->
 
 
 def _is_short(sim: Simulation) -> bool:
-    """True if too little has happened. A quiet cluster goes on then; one whose faults were cut short on purpose does
-    not.
+    """Return True if the fault phase should be extended because it had too few events.
+
+    A fault phase that was deliberately shortened is never extended.
     """
     return sim.events < FEWEST_EVENTS and sim.options.ticks >= FEWEST_TICKS
 

@@ -1,4 +1,4 @@
-"""Schedule: virtual time, and the actions to come. It does not read the machine's clock.
+"""Schedule: virtual time and the queue of future actions. It never reads the real clock.
 
 Invariant: actions happen in the order of their times. Actions with the same time happen in the order in which they were
 added.
@@ -14,13 +14,13 @@ from sortedcontainers import SortedList
 from rafttest.seeds import pulse
 
 TICK: Final = 100
-"""Moments in a tick of a node's clock."""
+"""The length of one Raft tick in virtual time units, which are called moments."""
 
 Action = Callable[[], None]
 
 
 class Schedule:
-    """Queue of actions; `now` is the present moment."""
+    """A time-ordered queue of actions. `now` is the current virtual time."""
 
     def __init__(self) -> None:
         self.now = 0
@@ -28,12 +28,12 @@ class Schedule:
         self._queue: SortedList[tuple[int, int, Action]] = SortedList()
 
     def after(self, moments: int, action: Action) -> None:
-        """Do `action` so many moments later; at least one moment passes."""
+        """Schedule `action` to run after `moments` units of virtual time, and at least one."""
         self._asked += 1
         self._queue.add((self.now + max(1, moments), self._asked, action))
 
     def step(self, until: int) -> bool:
-        """Go to the next action and do it; False, and the time is `until`, if none is left before that."""
+        """Run the next action and return True. If none is due before `until`, advance to `until` and return False."""
         if not self._queue or self._queue[0][0] >= until:
             self.now = until
             return False

@@ -1,7 +1,7 @@
-"""Shrink: finds the smallest run of a failing seed that still fails in the same way.
+"""Shrinks a failing seed to the smallest run that still fails in the same way.
 
-It leaves out the faults one by one, then spare nodes, clients, and the end of the run. The result is the seed and the
-names of what is left out, so one command repeats the run.
+It removes faults first, then spare nodes, then clients, and finally shortens the fault phase. The result is the seed
+plus a list of what was removed, so one command repeats the run.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ _CLIENTS: Final = ("propose", "client", "read", "retry", "oversized")
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """Seed, and the names of what is left out of it."""
+    """A seed, and the faults, spare nodes and ticks that are removed from its run."""
 
     seed: int
     without: tuple[str, ...] = ()
     spares: int | None = None
-    """Largest number of nodes that are no members at first; None: as drawn."""
+    """The maximum number of nodes that are not initial members, or None to use the seed's choice."""
     until: int | None = None
-    """Last tick at which faults end; None: as drawn."""
+    """The tick by which the faults must end, or None to use the seed's choice."""
 
     def options(self) -> Options:
-        """Options of the run. Raises ValueError for an unknown name."""
+        """Return the options of this run. Raise ValueError if `without` has an unknown name."""
         options = without(draw(self.seed), self.without)
         if self.spares is not None:
             spares = min(options.spares, self.spares)
@@ -39,7 +39,7 @@ class Run:
         return options
 
     def arguments(self) -> str:
-        """Arguments of the command that repeats the run."""
+        """Return the command-line arguments that repeat this run."""
         parts = [f"--seed {self.seed}"]
         if self.without:
             parts.append(f"--without {','.join(self.without)}")
@@ -50,23 +50,23 @@ class Run:
         return " ".join(parts)
 
     def leave_out(self, names: Sequence[str]) -> Run:
-        """Return the run without these as well."""
+        """Return a copy of this run with the faults in `names` also disabled."""
         return replace(self, without=(*self.without, *names))
 
     def end_at(self, tick: int) -> Run:
-        """Return the run with faults that end at this tick at the latest."""
+        """Return a copy of this run whose faults end no later than `tick`."""
         return replace(self, until=tick)
 
 
 class Shrinker:
-    """Search for a smaller run. `law_of` returns the law that a run breaks, or "". At most `most_runs` are tried."""
+    """Shrinks a failing run in at most `most_runs` attempts. `law_of` returns a run's violated invariant, or ""."""
 
     def __init__(self, law_of: Callable[[Run], str], most_runs: int) -> None:
         self._law_of = law_of
         self._most_runs = most_runs
 
     def shrink(self, run: Run, law: str) -> Run:
-        """Find the smallest run that breaks `law` as `run` does."""
+        """Return the smallest variant of `run` that still violates the invariant `law`."""
         reducer = Reducer(law, self._law_of, self._most_runs)
         run = reducer.drop(run, [name for name in faults_of(run.options()) if name not in _CLIENTS])
         for spares in range(run.options().spares):

@@ -21,7 +21,7 @@ from rafttest.sim.core.schedule import TICK
 
 
 class Simulation(Context):
-    """One cluster under one seed."""
+    """A simulated cluster, driven by one seed."""
 
     def __init__(self, options: Options) -> None:
         super().__init__(options)
@@ -31,19 +31,19 @@ class Simulation(Context):
         self._nodes: dict[int, SimNode] = {}
         size = options.voters + options.spares
         self.absent: Final = range(size - options.never_started + 1, size + 1)
-        """Nodes that never start."""
+        """The IDs of the nodes that never start."""
 
     @property
     def nodes(self) -> dict[int, SimNode]:
-        """All nodes, ascending by id."""
+        """All nodes, in ID order."""
         return self._nodes
 
     def up(self) -> list[SimNode]:
-        """Nodes that run, ascending."""
+        """Return the running nodes, in ID order."""
         return [node for node in self._nodes.values() if node.is_up]
 
     def step(self, until: int) -> bool:
-        """Do the next action; False if none is left before `until`."""
+        """Run the next scheduled action. Return False if none is due before `until`."""
         try:
             return self.schedule.step(until)
         except SimDiskError as error:
@@ -51,18 +51,19 @@ class Simulation(Context):
             return True
 
     def healthy(self) -> list[int]:
-        """Nodes that are not lost for ever, ascending."""
+        """Return the sorted IDs of the nodes that are not permanently lost."""
         return [node.id for node in self.nodes.values() if not node.is_lost]
 
     def candidates(self) -> list[int]:
-        """Nodes that may be made a member, ascending: none that is lost, but with enough others also those that never
-        started.
+        """Return the sorted IDs of the nodes that may be added as members.
+
+        Lost nodes are excluded, except that nodes that never started qualify if there are at least three voters.
         """
         has_room = len(self.checker.conf.voters) >= 3
         return [id for id, node in self.nodes.items() if not node.is_lost or (has_room and id in self.absent)]
 
     def may_lose(self, id: int) -> bool:
-        """True if the others can go on without node `id` in every configuration that somebody may be in."""
+        """Return True if a quorum remains without node `id`, in the committed configuration and in each node's own."""
         left = [one for one in self.healthy() if one != id]
         confs = [self.checker.conf, *(node.conf for node in self.nodes.values() if not node.is_lost)]
         return all(oracle.is_quorum(conf, left) for conf in confs if conf.voters)
@@ -83,7 +84,7 @@ class Simulation(Context):
             self._deliver(node, packet)
 
     def _is_stray(self, envelope: Envelope) -> bool:
-        """True for a message that was sent before the faults ended and is still under way an election timeout later."""
+        """Return True if a message sent during the fault phase is still in flight an election timeout after its end."""
         end = self.healed + self.options.election_tick * TICK
         return self.is_calm and envelope.sent < self.healed and self.schedule.now > end
 

@@ -1,7 +1,7 @@
-"""Seeds: a simulator seed as a timeline. The run is repeated and watched, which changes nothing about it.
+"""Builds a timeline of a simulator seed by rerunning it with an observer, which does not affect the run.
 
-Moments are the simulator's. Ticks from which nothing came are left out. The last event of a run that broke a law is the
-violation.
+Times are in the simulator's units. Ticks that had no effect are omitted. If the run violated an invariant, the
+violation is its last event.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ _KINDS: Final[dict[str, Kind]] = {
     "tick": Kind.TICK,
     "transfer": Kind.REQUEST,
 }
-"""Kind of event, by the first word of a note; any other word is a note."""
+"""Maps the first word of a trace line to its event kind. Any other word means `Kind.NOTE`."""
 
 
 def timeline_of_seed(seed: int) -> tuple[Timeline, SimResult]:
-    """Run a seed; the timeline, and the result of the run."""
+    """Run a seed, and return its timeline and its result."""
     watcher = _SeedWatcher(seed)
     result = run(seed, observer=watcher)
     watcher.ends(result)
@@ -68,9 +68,9 @@ class _SeedWatcher(Observer):
         self._inspector = Inspector()
         self._sim: Watched | None = None
         self._arriving: tuple[int, Message, Message] | None = None
-        """Receiver, sent message and received message of the delivery that is noted next."""
+        """(receiver ID, sent message, received message) of the delivery that the next trace event describes."""
         self._dead: dict[int, RawNode] = {}
-        """Core that each node had when it crashed; `raw` of the node until it has a new one."""
+        """Each node's RawNode at its last crash. The node's `raw` keeps pointing to it until the node restarts."""
 
     @property
     def _now(self) -> int:
@@ -81,7 +81,7 @@ class _SeedWatcher(Observer):
         self.timeline.sections.append(Section(0, "faults"))
 
     def ends(self, result: SimResult) -> None:
-        """Add the end of the run."""
+        """Finish the timeline with the run's violation, if any, and its options."""
         self.recorder.settle()
         violation = result.violation
         if violation is not None:
@@ -152,7 +152,7 @@ class _SeedWatcher(Observer):
             return None
         raw = getattr(node, "raw", None)
         if not node.is_up and raw is not None and raw is not self._dead.get(id):
-            return None  # it has crashed; that is the next event, which is not noted yet
+            return None  # The node has crashed, but the crash event has not been reported yet.
         before = self.recorder.known(id)
         conf = before.conf if before is not None else ""
         if node.is_up and raw is not None and raw is not self._dead.get(id):
@@ -160,7 +160,7 @@ class _SeedWatcher(Observer):
         return self._inspector.see_disk(id, node.disk.cache, conf)
 
     def _node_of(self, text: str) -> int:
-        """Node that a note names as its second word; WORLD if it names none."""
+        """Return the node ID in the second word of a trace line, or WORLD if there is none."""
         words = text.split(" ", 2)
         if len(words) < 2 or not words[1].isdigit() or self._sim is None:
             return WORLD
@@ -169,6 +169,6 @@ class _SeedWatcher(Observer):
 
 
 def _without_node(text: str) -> str:
-    """Shorten a note: without the node that it names, counts of nothing, and the state, which is shown anyway."""
+    """Shorten a trace line by removing the node ID, zero counts, and the state, which is shown elsewhere."""
     word, _, *rest = text.partition(" state=")[0].split(" ")
     return " ".join([word, *(one for one in rest if not one.endswith(("=0", "=None")))])

@@ -1,6 +1,4 @@
-"""Client laws: S18, S19 and S20. The checks compare the requests of clients, their answers, and what the state machines
-did.
-"""
+"""Checks the client invariants S18 to S20, by comparing requests, responses and the state machines' effects."""
 
 from __future__ import annotations
 
@@ -13,32 +11,28 @@ KvOperation = Operation[Put | Get, Hashable]
 
 
 class Once:
-    """Judge of S19, at each step."""
+    """Checks at each step that a request takes effect at most once (S19)."""
 
     def __init__(self) -> None:
         self.offers: dict[bytes, int] = {}
-        """Number of times that each proposal was given to a leader, by its application or in a message, which may be a
-        copy.
-        """
+        """How often a leader received each proposal, from its application or in a message, including duplicates."""
         self.commits: dict[bytes, int] = {}
         self.effects: dict[tuple[int, int], int] = {}
-        """Index at which each request changed the state, by client and number."""
+        """The log index at which each request took effect, keyed by (client, request number)."""
 
     def offered(self, data: bytes) -> None:
-        """Count that a leader is given a proposal."""
+        """Count that a leader has received the proposal `data`."""
         self.offers[data] = self.offers.get(data, 0) + 1
 
     def committed(self, index: int, data: bytes) -> None:
-        """Check an entry that is committed. Raises Violation if it is in the log too often."""
+        """Raise Violation if the proposal `data` has been committed more often than leaders received it."""
         times = self.commits[data] = self.commits.get(data, 0) + 1
         if times > self.offers.get(data, 0):
             offers = self.offers.get(data, 0)
             raise Violation("S19", f"{data!r} was given to leaders {offers} times; {index} is its entry number {times}")
 
     def took_effect(self, n: int, index: int, client: int, number: int) -> None:
-        """Check that node `n` changed its state for this request at no other index than the other nodes. Raises
-        Violation.
-        """
+        """Raise Violation if this request took effect at a different index on node `n` than on another node."""
         first = self.effects.setdefault((client, number), index)
         if first != index:
             raise Violation(
@@ -47,10 +41,10 @@ class Once:
 
 
 def check_linearizable(history: Iterable[KvOperation], budget: int = 200_000) -> bool:
-    """Check S18; False if it could not be decided.
+    """Check that the history is linearizable (S18). Return False if the check could not decide within `budget`.
 
-    A write without answer whose value nobody read is left out: it may as well not have happened, and every order with
-    it is one without it.
+    An unanswered write whose value was never read is ignored: it may not have happened, and any valid order that
+    includes it stays valid without it.
     """
     operations = list(history)
     seen = {(one.call.key, one.result) for one in operations if isinstance(one.call, Get)}
@@ -68,8 +62,9 @@ def check_linearizable(history: Iterable[KvOperation], budget: int = 200_000) ->
 def check_kept(
     acknowledged: Mapping[int, int], machines: Mapping[int, Mapping[int, tuple[int, int]]], lost: Iterable[bytes] = ()
 ) -> None:
-    """Check S20: no acknowledged proposal is `lost`, and of each key every node has the value of the highest index that
-    was `acknowledged`, or a later one.
+    """Check that no acknowledged write was lost (S20).
+
+    `lost` must be empty. For each key, every node must hold the value from its `acknowledged` index or a later one.
     """
     missing = sorted(lost)
     if missing:

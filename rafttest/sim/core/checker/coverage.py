@@ -1,6 +1,6 @@
-"""Coverage: recognises the events on one node that are counted; `coverage_points` lists them.
+"""Coverage: detects and counts the interesting events on one node. `coverage_points` lists them.
 
-It changes nothing. It costs one dictionary look-up for each message, and looks closely only at rare events.
+It does not affect the run. It costs one dictionary lookup per message, and inspects only rare events in detail.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _PROBE, _REPLICATE, _SNAPSHOT = (
 
 
 class Coverage:
-    """Coverage of one node in its present life."""
+    """Counts the coverage points that one node reaches between a start and a crash."""
 
     def __init__(self, sim: Context, node: NodeView) -> None:
         self.node = node
@@ -62,12 +62,12 @@ class Coverage:
     # -- messages
 
     def arriving(self, m: Message, sent: int) -> Callable[[], None] | None:
-        """Look at `m`, sent at the moment `sent`, before the core gets it; what to do afterwards, or None."""
+        """Inspect `m`, sent at time `sent`, before the core receives it. Return a callback for afterwards, or None."""
         look = _ARRIVING.get(m.type)
         return look(self, m, sent) if look is not None else None
 
     def arrived(self, m: Message) -> None:
-        """Look at what the core has made of `m`, before the checker has."""
+        """Count the effects of `m` on the core. Call this before the checker sees them."""
         if m.commit != 0 and m.type in _OF_ELECTIONS:
             life, commit = self._life(), self.node.raw.basic_status().commit
             self._count("commits learned in an election", int(commit > life.commit))
@@ -143,7 +143,7 @@ class Coverage:
         self.asking_for_read()
 
     def asking_for_read(self) -> None:
-        """Count what is special about a read index that the core is about to be asked for."""
+        """Count the coverage points of a ReadIndex request that the core is about to receive."""
         life = self._life()
         if life.role is not Role.StateLeader:
             return
@@ -153,7 +153,7 @@ class Coverage:
             self._count("reads refused the lease after an invitation")
 
     def leaving(self, m: Message) -> None:
-        """Count what is special about `m`, which leaves the node."""
+        """Count the coverage points of the outgoing message `m`."""
         t, node = m.type, self.node
         if t is MSG_APP and self.sim.options.batch_append:
             self._count("appends of several proposals", int(len(m.entries) > 1))
@@ -167,10 +167,10 @@ class Coverage:
             removed = node.id not in oracle.members_of(self.sim.checker.conf)
             self._count("campaigns of removed nodes", int(removed))
 
-    # -- what the node shows
+    # -- node status
 
     def observed(self, status: BasicStatus) -> None:
-        """Compare `status` with what the checker still knows of the node; call it before the checker sees `status`."""
+        """Count the changes from the checker's last view of the node. Call this before the checker sees `status`."""
         life, role = self._life(), status.soft_state.role
         if status.anomalies.log_loss_suspected:
             self.sim.has_suspicion = True
@@ -182,7 +182,7 @@ class Coverage:
             self._count("leaders that stepped down in their term", int(life.term == status.term))
 
     def elected(self, commit: int) -> None:
-        """Count what is special about an election that this node has won."""
+        """Count the coverage points of an election that this node has just won."""
         conf = self.node.conf
         self._probed = {id for id in oracle.members_of(conf) if id != self.node.id}
         self._woken.clear()
@@ -192,7 +192,7 @@ class Coverage:
         self._count("elections behind the commit index of another", int(commit < self.sim.checker.highest))
 
     def ticked(self, led_in: int, last_before: int) -> None:
-        """Count what a tick did to the leader of term `led_in`, whose log ended at `last_before`."""
+        """Count a tick's effects on the leader of term `led_in`, whose last index was `last_before`."""
         if self.node.conf.auto_leave and self.node.raw.basic_status().last_index > last_before:
             self._count("joint configurations left at another attempt")
         life = self._life()
@@ -205,7 +205,7 @@ class Coverage:
             self._probed.add(id)
 
     def crashing(self) -> None:
-        """Count what is special about a crash that is about to happen."""
+        """Count the coverage points of a crash that is about to happen."""
         lives, id = self.sim.checker.lives, self.node.id
         if self._life().role is Role.StateLeader and self.node.conf.voters_outgoing:
             self._count("leaders crashed in a joint configuration")
@@ -213,14 +213,14 @@ class Coverage:
         self._count("transfers to a node that crashed", int(any(self.sim.nodes[one].is_up for one in handing)))
 
     def windows(self) -> None:
-        """Count the followers whose window of messages is full; call it when the status is read anyway."""
+        """Count the followers whose in-flight window is full. Call this only where the status is read anyway."""
         full = sum(one.inflights.is_full() for one in self.node.raw.status().progress.values())
         self._count("windows of messages full", full)
 
     # -- Ready
 
     def ready(self, ready: Ready) -> None:
-        """Count what is special about a Ready; call it before the checker sees it."""
+        """Count the coverage points of a Ready. Call this before the checker sees it."""
         if ready.entries:
             self._entries(ready.entries, ready.snapshot is None)
         if ready.snapshot is not None:
@@ -251,21 +251,21 @@ class Coverage:
         return mirror.last() > checker.highest or (truth is not None and mirror.term(last) not in {0, truth.term})
 
     def answered(self, read: ReadState) -> None:
-        """Count what is special about the answer to a read of this node."""
+        """Count an answered read if it completed out of order."""
         kind, _, number = read.context.partition(b" ")
         last = self._last_reads.get(kind, 0)
         self._count("reads answered out of order", int(int(number) < last))
         self._last_reads[kind] = max(last, int(number))
 
     def aborted(self, read: AbortedRead) -> None:
-        """Count a read of this node that will not be answered."""
+        """Count an aborted read, by reason."""
         self._count("reads aborted")
         self._count(f"reads aborted: {read.reason.name}")
 
     # -- the application
 
     def changed_members(self, entry: Entry, before: ConfState, led: bool) -> None:
-        """Count what is special about a membership change that the node has applied. `led`: it was the leader."""
+        """Count the coverage points of an applied membership change. `led` is True if the node was the leader."""
         after = self.node.conf
         self._count("membership changes applied")
         if after.voters_outgoing:
@@ -281,7 +281,7 @@ class Coverage:
             self._count("leaders that removed themselves and stepped down", int(steps_down))
 
     def compacted(self) -> None:
-        """Count followers that need what the node has just compacted."""
+        """Count the paused followers that need entries that this leader has just compacted."""
         if self._life().role is Role.StateLeader:
             first = self.node.disk.cache.first_index()
             past = [one for one in self.node.raw.status().progress.values() if one.is_paused() and one.next < first]

@@ -1,7 +1,7 @@
-"""Coverage points: events that must have happened before a run without violations means anything.
+"""Coverage points: situations that a search must reach before its lack of violations means anything.
 
 For example, a million schedules that never install a snapshot over a conflicting tail do not test that case. Each point
-has a name, under which `Simulation.count` counts, and a meaning. `coverage` recognises most of them.
+has a name, which is passed to `Simulation.count`, and a description. The module `coverage` detects most of them.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "leaders stepped down by check-quorum": "no quorum answers",
     "votes received twice": "a copy of a vote reaches the candidate",
     "votes for an earlier life": "a vote for a request that was made before a crash arrives after it",
-    # flow
+    # flow control
     "appends of several proposals": "with `batch_append`",
     "acknowledgements of an earlier term": "a MsgAppResp reaches a leader of a later term",
     "probe to replicate after a heartbeat": "the answer to a heartbeat woke a flow whose probe was lost",

@@ -8,7 +8,7 @@ from rafttest.seeds.violation import Violation
 
 
 def check_repeats(seed: int, trace_of: Callable[[int], Sequence[str]]) -> None:
-    """Take the trace of `seed` twice, and compare. Raises Violation, which names the first event that differs."""
+    """Run `seed` twice and compare the traces. Raise Violation, naming the first event that differs."""
     first, second = trace_of(seed), trace_of(seed)
     for number, (one, other) in enumerate(zip(first, second, strict=False), 1):
         if one != other:

@@ -1,6 +1,6 @@
 """History: what the checker remembers about the whole run, and about each node since its last start.
 
-No node can read it. The time for an update does not grow with the length of the run.
+The nodes have no access to it. The cost of an update does not grow with the length of the run.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftpb.message import ConfState, Entry, Snapshot
 
 
 class Mirror:
-    """Terms of a node's log as far as it was handed out by Ready; compacted entries are not kept."""
+    """The checker's copy of the terms in a node's log, as seen in its Readies. Compacted entries are omitted."""
 
     def __init__(self, offset: int, offset_term: int, terms: list[int]) -> None:
         self.offset = offset
@@ -26,27 +26,27 @@ class Mirror:
         return self.offset + len(self.terms)
 
     def term(self, index: int) -> int | None:
-        """Term at `index`; 0 below what is kept, None above the end."""
+        """Return the term at `index`: 0 if the index is compacted, or None if it is past the end."""
         if index <= self.offset:
             return self.offset_term if index == self.offset else 0
         return self.terms[index - self.offset - 1] if index <= self.last() else None
 
     def put(self, entry: Entry) -> None:
-        """Replace everything from the entry's index on by it."""
+        """Truncate the log at `entry.index`, and append `entry`."""
         del self.terms[entry.index - self.offset - 1 :]
         self.terms.append(entry.term)
 
 
 @dataclass(slots=True)
 class Life:
-    """A node between two starts."""
+    """The checker's record of one node since its last start."""
 
     boot: int
     durable: MemoryStorage
     conf: ConfState
     mirror: Mirror
     former_conf: ConfState
-    """Configuration before the last change: messages that wait to leave may be from then."""
+    """The configuration before the last change. Messages that are still queued may date from it."""
     term: int = 0
     role: Role = Role.StateFollower
     commit: int = 0
@@ -55,24 +55,24 @@ class Life:
     handed_out_term: int = 0
     app_applied: int = 0
     conf_entries: list[int] = field(default_factory=list)
-    """Indices of membership changes handed out and not yet applied."""
+    """The indexes of membership changes that have appeared in a Ready but are not yet applied."""
     snapshots_arrived: set[int] = field(default_factory=set)
-    """Indices of snapshots that have arrived since one was handed out last; the core may have taken one of them."""
+    """The indexes of the snapshots received since a Ready last held one. The core may have accepted one of them."""
     ticks: int = 0
     transferee: int = 0
     transfer_began: int = 0
-    """Tick of this node at which the transfer began."""
+    """This node's tick count when the leadership transfer began."""
     invitable: dict[int, int] = field(default_factory=dict)
-    """Last index when a transfer of this leader began, by its target: the target must have that much."""
+    """For each transfer target, this leader's last index when the transfer began. The target's log must reach it."""
     matches: dict[int, int] = field(default_factory=dict)
-    """Highest match that was seen of each follower in this leadership."""
+    """The highest match index seen for each follower since this node became leader."""
     had_applied_all: bool = False
-    """True if it had applied all when it became leader: what is unapplied is then of its own term."""
+    """True if the node had applied its whole log when elected, so that any unapplied entry is from its own term."""
 
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """Content of an entry besides its index and term, and the term of the entry before it."""
+    """An entry's type and data, and the term of the preceding entry."""
 
     type: EntryType
     data: bytes
@@ -81,7 +81,7 @@ class Content:
 
 @dataclass(frozen=True, slots=True)
 class Truth:
-    """Committed entry, and the term of the leader that committed it first."""
+    """A committed entry, and the term of the leader that first committed it."""
 
     term: int
     type: EntryType
@@ -89,12 +89,12 @@ class Truth:
     committed_in: int
 
     def is_conf_change(self) -> bool:
-        """True for both kinds of membership change."""
+        """Return True if the entry is a ConfChange or a ConfChangeV2."""
         return self.type is not ENTRY_NORMAL
 
 
 class Limits:
-    """Bounds that S23 holds the nodes to."""
+    """The resource limits that the nodes must respect (invariant S23)."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class Limits:
 
 
 class History:
-    """State that all laws share. `start` is the snapshot that every founding member begins with."""
+    """The state that all invariant checks share. `start` is the snapshot that every initial member starts from."""
 
     def __init__(self, start: Snapshot, limits: Limits) -> None:
         base = start.metadata
@@ -134,9 +134,9 @@ class History:
         self.acked: set[bytes] = set()
         self.reads_checked = 0
         self.lost: set[int] = set()
-        """Nodes whose disk has lost what it had promised to keep; nothing is expected of them."""
+        """Nodes that have lost data they had reported as durable. The checks expect nothing of them."""
 
 
 def digest_after(before: bytes, index: int, term: int, type: EntryType, data: bytes) -> bytes:
-    """Hash of everything that was applied, in order: the application's state after one more entry."""
+    """Return the application's state after one more entry: a hash chained over all applied entries."""
     return hashlib.blake2b(before + b"%d %d %d " % (index, term, type) + data, digest_size=16).digest()

@@ -1,7 +1,7 @@
-"""The names of the laws, and what each demands. A `Violation` has one of these names.
+"""The name and definition of each invariant. A `Violation` carries one of these names.
 
-S laws always hold. D laws are about disk faults, and N laws about network faults. L laws hold after all faults have
-ended.
+S invariants (safety) always hold. D invariants concern disk faults, and N invariants network faults. L invariants
+(liveness) hold after all faults have ended.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Liveness: L1 to L11, the progress that a cluster without faults must make. Each check uses only what is visible from
-outside.
+"""Liveness checks L1 to L11: the progress that a cluster must make without faults, as seen from outside.
 
-A `View` is the state of the whole cluster at one moment. A check returns a text that says what is missing, or an empty
-text. `within` gives a check a number of ticks. `Watch` checks what must hold from now on. Nothing here changes a node,
-so a test can invent views.
+A `View` is the state of the whole cluster at one moment. A check returns a description of what is still missing, or ""
+if it passes. `within` gives a check a deadline in ticks. `Watch` checks a condition that must keep holding. Nothing
+here changes a node, so a test can construct its own views.
 """
 
 from __future__ import annotations
@@ -18,12 +17,12 @@ from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker import oracle
 
 Question = Callable[["View"], str]
-"""Check of a view: the text says what is missing, and is empty if nothing is."""
+"""A liveness check. It returns a description of what is missing in a view, or "" if the view passes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Seen:
-    """State of a node that runs."""
+    """The observed state of one running node."""
 
     id: int
     role: Role
@@ -35,13 +34,13 @@ class Seen:
     last: int
     last_term: int
     state: bytes
-    """Hash of all that the application has applied."""
+    """A hash of all entries that the application has applied."""
     conf: ConfState
     changes: int = 0
-    """Number of membership changes in its log that are not applied."""
+    """The number of unapplied membership changes in the node's log."""
     transferee: int = 0
     unwritten: int = 0
-    """Number of entries that the core has beyond those on the disk."""
+    """The number of entries that the core holds in memory beyond those on disk."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +59,7 @@ class View:
     conf: ConfState
     """Last committed configuration."""
     nodes: tuple[Seen, ...]
-    """All nodes that run, members or not, ascending."""
+    """All running nodes, including non-members, in ID order."""
     conf_index: int = 0
     """Index of the change that led to `conf`."""
     highest: int = 0
@@ -68,7 +67,7 @@ class View:
     state: bytes = b""
     """Hash of the application's state at `highest`."""
     followers: tuple[FollowerView, ...] = ()
-    """Members as the leader sees them; empty unless asked for."""
+    """The leader's view of each member. Empty unless the caller requested it."""
     acknowledged: int = 0
     """Number of acknowledged writes."""
     reads_waiting: int = 0
@@ -79,12 +78,12 @@ class View:
     """Links that are cut, as (sender, receiver)."""
 
     def core(self) -> list[Seen]:
-        """Members that run."""
+        """Return the running nodes that are members of `conf`."""
         members = oracle.members_of(self.conf)
         return [node for node in self.nodes if node.id in members]
 
     def leader(self) -> Seen | None:
-        """Leader of the highest term; None if nobody leads."""
+        """Return the leader with the highest term, or None if there is no leader."""
         leaders = [node for node in self.core() if node.role is Role.StateLeader]
         return max(leaders, key=lambda node: node.term) if leaders else None
 
@@ -97,8 +96,9 @@ class View:
 
 
 def within(law: str, ticks: int, views: Iterable[View], missing: Question) -> View:
-    """Find the first of `views`, one a tick, in which nothing is missing. Raises Violation if it is not among the first
-    `ticks`.
+    """Return the first of `views` (one per tick) that passes the check `missing`.
+
+    Raise Violation if none passes within `ticks` ticks.
     """
     what, view = "nothing was seen", None
     for tick, view in enumerate(views):
@@ -111,7 +111,7 @@ def within(law: str, ticks: int, views: Iterable[View], missing: Question) -> Vi
 
 
 def no_leader(view: View) -> str:
-    """Check L1: one leader, whom all members know, in one term."""
+    """Check L1: all running members follow the same leader in the same term."""
     leader = view.leader()
     if leader is None:
         return "no leader"
@@ -127,7 +127,7 @@ def not_written(view: View, enough: int) -> str:
 
 
 def unsettled(view: View) -> str:
-    """Check L3: all members are in one simple configuration, and have applied every membership change."""
+    """Check L3: all members share one non-joint configuration, and have applied every membership change."""
     if view.conf.voters_outgoing:
         return "the configuration is joint"
     waiting = [node.id for node in view.core() if node.changes or node.conf != view.conf]
@@ -135,7 +135,7 @@ def unsettled(view: View) -> str:
 
 
 def joint_by_itself(view: View) -> str:
-    """Check L3 of an idle cluster: it has left a joint configuration that is left automatically."""
+    """Check L3 for an idle cluster: it is not stuck in a joint configuration that has `auto_leave` set."""
     return "the configuration is joint" if view.conf.auto_leave else ""
 
 
@@ -146,13 +146,13 @@ def disagreement(view: View) -> str:
 
 
 def unfinished(view: View) -> str:
-    """Check L4, and that no log holds more than what is applied, as after an election just now or a slow write."""
+    """Check L4, and that no log has unapplied entries, as it may after a recent election or a slow write."""
     longer = [node.id for node in view.core() if node.last + node.unwritten != view.highest]
     return disagreement(view) or (f"the logs of {longer} do not end at {view.highest}" if longer else "")
 
 
 def stuck_flow(view: View) -> str:
-    """Check L5: the leader replicates to every member that runs, with no probe, pause or snapshot."""
+    """Check L5: the leader replicates to every running member, with no probe, pause or snapshot in progress."""
     leader = view.leader()
     if leader is None:
         return "no leader"
@@ -163,18 +163,18 @@ def stuck_flow(view: View) -> str:
 
 
 def waiting_reads(view: View) -> str:
-    """Check L6: no read waits."""
+    """Check L6: no read is pending."""
     return f"{view.reads_waiting} reads wait" if view.reads_waiting else ""
 
 
 def running_transfer(view: View) -> str:
-    """Check L7: no transfer is under way."""
+    """Check L7: no leadership transfer is in progress."""
     handing = [node.id for node in view.core() if node.transferee]
     return f"{handing} are handing over" if handing else ""
 
 
 def no_reaching_leader(view: View) -> str:
-    """Check L10: a leader hears from a quorum, and the quorum hears from it."""
+    """Check L10: there is a leader with working links to and from a quorum."""
     leader = view.leader()
     if leader is None:
         return "no leader"
@@ -187,9 +187,9 @@ def _meet(view: View, one: int, other: int) -> bool:
 
 
 class Watch:
-    """Check that a cluster keeps its leader: L8, L10.
+    """Checks that a cluster keeps its leader (L8, L10).
 
-    `changes`: how often another node may lead. A leader that is no voter any more may go at any time.
+    `changes` is the number of leader changes allowed. A leader that is no longer a voter may be replaced at any time.
     """
 
     def __init__(self, law: str, first: View, changes: int = 0) -> None:
@@ -198,7 +198,7 @@ class Watch:
         self.leader = first.leader()
 
     def see(self, view: View) -> None:
-        """Check the next tick. Raises Violation."""
+        """Check the view of the next tick. Raise Violation if the leader has changed too often."""
         leader, before = view.leader(), self.leader
         if before is None or not oracle.is_voter(view.conf, before.id):
             self.leader = leader
@@ -213,12 +213,13 @@ class Watch:
 
 
 _IDLE_MESSAGES: Final = 2
-"""Messages for each tick and follower: a heartbeat and its answer. One more a tick is allowed for all together."""
+"""Messages allowed per tick and follower: a heartbeat and its response. The cluster may send one extra per tick."""
 
 
 def check_idle(before: View, after: View, ticks: int) -> None:
-    """Check L9: the cluster did nothing between the two views, since nothing was asked for. Elections are for L8.
-    Raises Violation.
+    """Check L9: raise Violation if a cluster without requests did work between the two views.
+
+    The check is skipped if the leader changed, because L8 covers elections.
     """
     first, last = before.leader(), after.leader()
     if first is None or last is None or (first.id, first.term) != (last.id, last.term):
@@ -238,12 +239,13 @@ def check_idle(before: View, after: View, ticks: int) -> None:
 
 
 def recovery_is_impossible(view: View) -> str:
-    """Find the reason why no running node can ever be elected; empty if one can. Only the loss of nodes is a reason.
+    """Return why no running node can ever be elected, or "" if one can. Only lost nodes are a valid reason.
 
-    No leader is owed without a quorum of the committed configuration. With one, take its running voter with the most
-    complete log: it has every committed entry, and all the others vote for it. It may not know that the last change is
-    committed, and then depends on a quorum of the configuration before. Any running node that asks it for a vote, or is
-    asked by it, tells it. So no leader is owed either if that quorum is lost, and the commit is known to none of these.
+    No leader is required without a running quorum of the committed configuration. With such a quorum, consider its
+    voter with the most up-to-date log: it has every committed entry, and all the others vote for it. But it may not
+    know that the last change is committed, and then it needs a quorum of the previous configuration. It learns of the
+    commit by exchanging a vote request with any running node that knows. So no leader is required either if the
+    previous quorum is lost and none of those nodes knows of the commit.
     """
     running = [node.id for node in view.nodes]
     if electable(view):
@@ -259,7 +261,7 @@ def recovery_is_impossible(view: View) -> str:
 
 
 def electable(view: View) -> list[int]:
-    """Nodes that can get the votes of a quorum of those that run, by their own configurations and all logs."""
+    """Return the nodes that could win an election among the running nodes, each under its own configuration."""
     found = []
     for node in view.nodes:
         own = (node.last_term, node.last)
@@ -270,9 +272,9 @@ def electable(view: View) -> list[int]:
 
 
 def prove_end(view: View, expected: Violation, everybody_runs: bool) -> str:
-    """Judge a cluster that did not recover, as `expected` says (L11); the reason why it could not.
+    """Return the reason why a cluster that failed with `expected` could not have recovered (L11).
 
-    Raises Violation if it could: `expected` where all nodes run, else L11.
+    If it could have recovered, raise `expected` when all nodes are running, and otherwise an L11 Violation.
     """
     proof = recovery_is_impossible(view)
     if proof:

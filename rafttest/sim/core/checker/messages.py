@@ -1,7 +1,6 @@
-"""Message laws: S1, S2, S3, S7, S13 and S23, checked on each message that a node sends.
+"""The message invariants S1, S2, S3, S7, S13 and S23, checked on each message that a node sends.
 
-The checker learns the log of a leader from the messages that the leader sends. Acknowledgements are compared with this
-log.
+The checker reconstructs a leader's log from the messages that the leader sends, and compares acknowledgements with it.
 """
 
 from __future__ import annotations
@@ -30,14 +29,14 @@ _OF_LEADERS: Final = (MSG_APP, MSG_HEARTBEAT, MSG_SNAP, MSG_TIMEOUT_NOW)
 
 
 class MessageLaws:
-    """Judge of the messages that leave nodes."""
+    """Checks each outgoing message against the message invariants."""
 
     def __init__(self, history: History) -> None:
         self.history = history
         self.votes: dict[tuple[int, int], int] = {}
-        """Candidate to which a node promised its vote, by node and term."""
+        """The candidate that each node voted for, keyed by (node, term)."""
         self.leader_logs: dict[tuple[int, int], int] = {}
-        """Term of an entry in the log of a leader, by the leader's term and the index."""
+        """The term of each entry in a leader's log, keyed by (leader's term, index)."""
 
     def left(self, n: int, life: Life, m: Message) -> None:
         """Check `m`, which node `n` sends. Raises Violation."""
@@ -83,8 +82,9 @@ class MessageLaws:
             raise Violation("S13", f"node {n} invites {m.to} to campaign, which lacks entry {needed}")
 
     def _may_hold(self, m: int, index: int, term: int) -> bool:
-        """True if a leader of `term` may believe that node `m` has its entry at `index`: the disk of `m` has one there,
-        has gone on to a later term, or has been lost.
+        """Return True if a leader of `term` may believe that node `m` has the entry at `index`.
+
+        That is so if the disk of `m` has an entry there, has reached a later term, or has lost data.
         """
         other = self.history.lives.get(m)
         if other is None or index <= self.history.base or m in self.history.lost:

@@ -15,23 +15,23 @@ from raftpb.message import ConfState
 
 
 def is_quorum(conf: ConfState, members: Sequence[int]) -> bool:
-    """True if `members` hold a majority of each half; learners and strangers among them do not count."""
+    """Return True if `members` includes a majority of each voter set. Learners and non-members do not count."""
     halves = [half for half in (conf.voters, conf.voters_outgoing) if half]
     return bool(halves) and all(2 * sum(one in members for one in half) > len(half) for half in halves)
 
 
 def members_of(conf: ConfState) -> list[int]:
-    """All members, learners included, ascending."""
+    """Return the sorted IDs of all members, including learners."""
     return sorted({*conf.voters, *conf.voters_outgoing, *conf.learners, *conf.learners_next})
 
 
 def is_voter(conf: ConfState, id: int) -> bool:
-    """True for a voter of either half."""
+    """Return True if `id` is an incoming or outgoing voter."""
     return id in conf.voters or id in conf.voters_outgoing
 
 
 def is_sound(conf: ConfState) -> bool:
-    """True if somebody votes, no learner does, and the next learners are leaving voters."""
+    """Return True if `conf` has a voter, no learner is also a voter, and all `learners_next` are outgoing voters."""
     voters = {*conf.voters, *conf.voters_outgoing}
     return bool(conf.voters) and not voters & {*conf.learners} and {*conf.learners_next} <= {*conf.voters_outgoing}
 
@@ -39,7 +39,7 @@ def is_sound(conf: ConfState) -> bool:
 def quorums_meet(one: ConfState, other: ConfState) -> bool:
     """True if every quorum of one configuration shares a member with every quorum of the other.
 
-    That holds if the nodes outside a quorum of one never make a quorum of the other.
+    That holds if the nodes outside a quorum of `one` never form a quorum of `other`.
     """
     ids = sorted({*one.voters, *one.voters_outgoing, *other.voters, *other.voters_outgoing})
     for chosen in range(1 << len(ids)):
@@ -50,7 +50,7 @@ def quorums_meet(one: ConfState, other: ConfState) -> bool:
 
 
 def change(conf: ConfState, asked: ConfChangeV2) -> ConfState | None:
-    """Apply the change `asked` to `conf`; None if that is impossible."""
+    """Return `conf` with the change `asked` applied, or None if the change is invalid."""
     joint = bool(conf.voters_outgoing)
     if not asked.changes and asked.transition is TRANSITION_AUTO:
         return _leave(conf) if joint else None
