@@ -1,4 +1,4 @@
-"""What the commands for running nodes print: results on standard output, all else on standard error."""
+"""Output of the admin commands. Results go to standard output, and everything else to standard error."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_g
 from pyraft.user_input import printable
 
 _MOST_LINES: Final = 20
-"""More groups than that are summed up."""
+"""The most groups that are listed one per line. With more groups, a summary is printed."""
 _PROGRESS_SECONDS: Final = 2.0
 
 
 @dataclass
 class Result:
-    """What became of one group, or of a node. `outcome`: done, unchanged, refused, unavailable or unknown."""
+    """The result of a command for one group, or for a node if `group` is None.
+
+    `outcome` is done, unchanged, refused, unavailable or unknown.
+    """
 
     group: str | None
     outcome: str
@@ -33,12 +36,12 @@ class Result:
 
     @property
     def has_failed(self) -> bool:
-        """True unless the group is as it was asked for."""
+        """True if the outcome is refused, unavailable or unknown."""
         return self.outcome not in ("done", "unchanged")
 
 
 class GroupProgress:
-    """Says now and then how many groups are finished."""
+    """Periodically prints to standard error how many groups are finished."""
 
     def __init__(self, total: int) -> None:
         self._total = total
@@ -46,7 +49,7 @@ class GroupProgress:
         self._said_at = time.monotonic()
 
     def step(self) -> None:
-        """Count one."""
+        """Count one finished group, and print the progress if a report is due."""
         self._done += 1
         if self._done < self._total and time.monotonic() - self._said_at >= _PROGRESS_SECONDS:
             self._said_at = time.monotonic()
@@ -59,12 +62,12 @@ def complain(text: str) -> None:
 
 
 def print_json(value: Mapping[str, object]) -> None:
-    """Print one object on one line."""
+    """Print `value` as a single line of JSON."""
     print(json.dumps(value), flush=True)
 
 
 def print_results(outcome: str, results: list[Result], *, is_json: bool) -> None:
-    """Print what became of each group."""
+    """Print the result for each group, or a summary if there are many. Failures go to standard error."""
     failures: defaultdict[str, list[str]] = defaultdict(list)
     for one in results:
         if one.has_failed:
@@ -88,7 +91,10 @@ def _as_json(result: Result) -> Mapping[str, object]:
 
 
 def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> None:
-    """Print nodes, groups and problems. Of many groups only some that need attention are listed, unless `lists_all`."""
+    """Print the nodes, groups and problems of a cluster.
+
+    If there are many groups, list only some of those that need attention, unless `lists_all` is set.
+    """
     if is_json:
         print_json(msgspec.to_builtins(status))
         return
@@ -110,7 +116,7 @@ def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> No
 
 
 def _open_ports(nodes: list[NodeSummary]) -> list[str]:
-    """Return a line for each node with open ports, and for each beyond loopback that does not say."""
+    """Return a warning line for each node with non-TLS ports, and for each remote node that does not report them."""
     lines = []
     for node in nodes:
         if node.open_ports:
@@ -168,7 +174,7 @@ def _ids(ids: list[int]) -> str:
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
-    """Return the lines of a table. An empty cell is a dash."""
+    """Format a table as aligned lines of text. Empty cells are shown as a dash."""
     cells = [list(head), *([printable("-" if cell in (None, "") else str(cell)) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]

@@ -1,4 +1,4 @@
-"""What each command for running nodes does, and the code that it exits with."""
+"""The implementation and exit codes of the `pyraft` subcommands that act on running nodes."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from pyraft.user_input import typed_list, typed_path, typed_text
 from pyraft.util.secret_files import read_secret
 
 _EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
-"""By outcome. Of several groups, the first of these that one has decides."""
+"""The exit code for each failed outcome. If groups have different outcomes, the first one listed here wins."""
 
 _AT_ONCE: Final = {"backup": 2, "snapshot": 16}
 _MOST_AT_ONCE: Final = 32
-"""Groups that are worked on at a time."""
+"""How many groups a command processes concurrently, unless `_AT_ONCE` has a limit for that command."""
 
 _HINTS: Final = {
     "unauthorized": "see --secret-file, --token-file, --cert-file and $PYRAFT_ADMIN_TOKEN",
@@ -43,7 +43,7 @@ def run(options: Namespace) -> int:
     """Carry out the command in `options`; return the exit code."""
     try:
         return asyncio.run(_run(_client(options), options))
-    except BrokenPipeError:  # whoever read this, such as `head`, has enough
+    except BrokenPipeError:  # the reader of our output, such as `head`, has exited
         with suppress(OSError):
             sys.stdout.close()
         return 141
@@ -68,7 +68,7 @@ def _has_two_tokens(options: Namespace) -> bool:
 
 
 def _client(options: Namespace) -> AdminClient:
-    """Return the client that the options and the environment describe."""
+    """Build an AdminClient from the command-line options and environment variables."""
 
     def variable(name: str) -> str:
         return typed_text(os.environ.get(f"PYRAFT_ADMIN{name}", ""))
@@ -84,7 +84,7 @@ def _client(options: Namespace) -> AdminClient:
         )
     token_file = path(options.token_file, "_TOKEN_FILE")
     authority, certificate = path(options.ca_file, "_CA"), path(options.cert_file, "_CERT")
-    if options.secret_file is not None:  # options count before variables, and certificates before the secret
+    if options.secret_file is not None:  # options override variables; otherwise certificates override the secret
         authority, certificate = options.ca_file, options.cert_file
     has_files = options.secret_file is None and (authority or certificate)
     return AdminClient(
@@ -125,7 +125,7 @@ async def _run(client: AdminClient, options: Namespace) -> int:
 
 
 def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
-    """Return the only group; with --all, those which the command can be about."""
+    """Select the groups when no --group is given: the only group or, with --all, those the command applies to."""
     if not options.all or not status.groups:
         return [only_group(status.groups, "name some with --group NAME, or all with --all")]
     if unasked := [str(node.id) for node in status.nodes if not node.admin and node.state != "down"]:
@@ -149,7 +149,8 @@ def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
 async def _for_each(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
     work = _COMMANDS[options.command]
     waiting, results, progress = iter(groups), {}, GroupProgress(len(groups))
-    lost: dict[tuple[int, ...], AdminError] = {}  # voters without a quorum: each of their groups would take seconds
+    # Voter sets known to lack a quorum. Their other groups are skipped, since each would take seconds to fail.
+    lost: dict[tuple[int, ...], AdminError] = {}
 
     async def attempt(group: GroupSummary) -> Result:
         if tuple(group.voters) in lost:
@@ -241,7 +242,7 @@ async def _snapshot(client: AdminClient, group: GroupSummary, options: Namespace
 
 
 async def _backup_set(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
-    """Write a file for each group, and with --all the list that shows the set to be complete."""
+    """Write one backup file per group. With --all, also write the manifest that marks the set as complete."""
     writer = options.writer = SetWriter(options.file)
     results = await _for_each(client, groups, options)
     is_whole = all(result.outcome == "done" for result in results)

@@ -1,4 +1,4 @@
-"""The subcommands `secret`, `credential` and `authority`. They ask no node. This module loads without the extra."""
+"""The subcommands `secret`, `credential` and `authority`. They work offline, and load without the `admin` extra."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def add_secret_file(add: Callable[..., object]) -> None:
 
 
 def find_secret(file: Path | None) -> Secret | None:
-    """Return the secret in `file`, or else that of the environment. Raises ValueError, OSError."""
+    """Load the secret from `file` if given, else from the environment (None if unset). Raises ValueError or OSError."""
     return Secret.from_env() if file is None else Secret.from_file(file)
 
 

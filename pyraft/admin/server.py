@@ -1,4 +1,4 @@
-"""AdminServer: the admin port of a host. Nothing that happens here stops the host."""
+"""AdminServer serves a host's admin port. An error in it never stops the host."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ class AdminServer:
         operations: Operations,
         data: ServiceData | None = None,
     ) -> None:
-        """Use `serve_admin`."""
+        """Do not call this directly; use `serve_admin`."""
         self.address = address
         self._host = host
         self._guard = guard
@@ -169,7 +169,9 @@ class AdminServer:
             "/-/metrics": (Role.READ, metrics.serve),
             "/metrics": (Role.READ, metrics.serve),
         }
-        """Paths for browsers and monitors, which may send any parameters."""
+        """The required role and handler for each path that browsers and monitors use. Any query parameters are
+        accepted.
+        """
         self._handlers: dict[tuple[str, str], _Handler] = {
             ("GET", "/-/status"): partial(operations.status, url=self.url),
             ("GET", "/-/overview"): self._show_overview,
@@ -182,7 +184,7 @@ class AdminServer:
             ("POST", "/-/backup"): operations.backup,
             ("POST", "/-/upgrade"): operations.upgrade,
         }
-        """GET needs the role `read`, all else `admin`."""
+        """The handlers by (method, path). GET requires the role `read`, and other methods require `admin`."""
 
     async def _start(self, name: str, family: socket.AddressFamily, place: tuple[Any, ...]) -> None:
         application = web.Application(client_max_size=_BODY_BYTES)
@@ -267,9 +269,13 @@ class AdminServer:
 
 
 def _answer_error(request: web.Request, error: Exception) -> web.Response:
-    """Return the answer that says `error`. A variable for it in the frame that caught it would make a cycle."""
+    """Convert `error` to a JSON error response.
+
+    This is a separate function because keeping the error in a variable of the catching frame would create a reference
+    cycle.
+    """
     problem = _problem_of(error)
-    if request.writer.output_size:  # a part of the answer has left: it must not pass for all of it
+    if request.writer.output_size:  # part of a response was sent: close, so it does not look complete
         logger.warning("the answer to %s %s was cut off: %s", request.method, request.path_qs, error)
         request.protocol.force_close()
     response = answer_json({"error": str(problem), "code": problem.code}, problem.status)
@@ -295,6 +301,6 @@ def _problem_of(error: Exception) -> ProblemError:
         case NotServedError():
             code = "unknown_outcome" if error.may_still_happen else "not_served"
             return ProblemError(HTTPStatus.SERVICE_UNAVAILABLE, code, error.reason)
-    if not isinstance(error, ConnectionError):  # the caller has gone
+    if not isinstance(error, ConnectionError):  # a ConnectionError only means that the client has disconnected
         logger.error("a request at the admin port has failed", exc_info=error)
     return ProblemError(HTTPStatus.INTERNAL_SERVER_ERROR, "failed", f"{type(error).__name__}: {error}")

@@ -1,4 +1,4 @@
-"""What a node says of itself and of a change, as it travels in JSON. Readers ignore fields that they do not know."""
+"""The JSON forms of a node's status and of the changes made through its admin port. Readers ignore unknown fields."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pyraft.host import Group, GroupStatus, Host
 
 
 class Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a membership change: arguments of `Group.change`."""
+    """The body of a membership change request. Its fields are arguments of `Group.change`."""
 
     version: int
     add: dict[int, str] = {}
@@ -24,7 +24,10 @@ class Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """The members after a change. `changed`: False if nothing was left to do. `is_changing`: it still goes on."""
+    """The members after a change request.
+
+    `changed` is False if there was nothing to do. `is_changing` is True while a change is still in progress.
+    """
 
     changed: bool
     is_changing: bool
@@ -34,20 +37,20 @@ class Changed(msgspec.Struct, frozen=True):
 
 
 class Upgraded(msgspec.Struct, frozen=True):
-    """A group after an upgrade."""
+    """The result of an upgrade request for one group."""
 
     version: int
-    """The version of the state machine that is in force."""
+    """The active version of the state machine."""
     level: int | None = None
-    """The level of a service that is in force; None if the group has none, or a node of release 0.3 has answered."""
+    """The service's active protocol version. None if the group has none, or if the answering node runs release 0.3."""
     raised: list[str] | None = None
-    """What this request has raised, of "version" and "level"; None if a node of release 0.3 has answered."""
+    """Which of "version" and "level" this request raised. None if the answering node runs release 0.3."""
     lacking: list[int] = []
-    """The members that have not announced a higher level which others know."""
+    """The members that have not announced support for the higher protocol version that other members support."""
 
 
 class CodeVersions(msgspec.Struct, frozen=True):
-    """The version or level that is in force, and the newest that each member supports (0: not known)."""
+    """A group's active state machine or protocol version, and the newest that each member supports (0 if unknown)."""
 
     current: int
     members: dict[int, int]
@@ -73,17 +76,19 @@ class GroupState(msgspec.Struct, frozen=True):
     why_waiting: str
     differing: list[int]
     lags: dict[int, int]
-    """On the leader: the entries that each follower which has answered has not confirmed."""
+    """On the leader: each follower's number of unacknowledged entries. Followers that have not responded are
+    omitted.
+    """
     code: CodeVersions | None = None
     priorities: dict[int, int] = {}
     level: CodeVersions | None = None
     snapshot_problem: str = ""
     unfit: dict[int, str] | None = None
-    """`Group.why_unfit` of the members that are not fit, this one among them; None from release 0.3."""
+    """`Group.why_unfit` for each unhealthy member, which may include this node. None if the node runs release 0.3."""
 
 
 class PeerState(msgspec.Struct, frozen=True):
-    """Another node as one node sees it. `admin`: the URL of its admin port, if it is known."""
+    """A peer as the reporting node sees it. `admin` is the URL of the peer's admin port, or empty if unknown."""
 
     address: str
     admin: str
@@ -93,7 +98,7 @@ class PeerState(msgspec.Struct, frozen=True):
 
 
 class OpenPort(msgspec.Struct, frozen=True):
-    """A port beyond loopback without TLS. `kind`: node, client or admin."""
+    """A port that listens on a non-loopback address without TLS. `kind` is node, client or admin."""
 
     kind: str
     address: str
@@ -112,24 +117,26 @@ class NodeState(msgspec.Struct, frozen=True):
     is_draining: bool = False
     failure: str = ""
     problem: str = ""
-    """What the application says keeps it from serving."""
+    """The application's reason for not being able to serve, or empty."""
     open_ports: list[OpenPort] | None = None
-    """None from release 0.3, which does not say."""
+    """The node's non-loopback ports without TLS. None if it runs release 0.3, which does not report them."""
     removed: dict[int, str] = {}
-    """The last addresses of members that these groups have removed, as far as they are known here."""
+    """The last known address of each member that was removed from the reported groups, by node id."""
     problems: list[Problem] | None = None
-    """All that is wrong with this node and these groups; None from release 0.4 and before."""
+    """All problems of this node and the reported groups. None if the node runs release 0.4 or earlier."""
     listed: list[str] = []
     """The addresses at which this node expects the voters; empty if it has no such list."""
     hints: list[str] = []
-    """Advice for operators, which fails no check."""
+    """Advice for operators. Hints do not make the status check fail."""
 
 
 async def describe(
     host: Host, names: Collection[str], problem: str = "", admin: str = "", listed: Collection[str] = ()
 ) -> NodeState:
-    """Return the state of a node with the groups `names`, or with all. Asks no other node. `admin`: the URL at which
-    the admin port listens; the one that it announces counts too. `problem`, `listed`: as for `serve_admin`.
+    """Return this node's state, for the groups in `names` or all groups if it is empty. No other node is contacted.
+
+    `admin` is the URL at which the admin port listens. Both it and the announced URL are checked for missing TLS.
+    `problem` and `listed` are as in `serve_admin`.
     """
     groups = []
     problems = node_problems(host, problem)
@@ -212,7 +219,10 @@ def role_of(status: GroupStatus) -> str:
 
 
 def lags_of(status: GroupStatus) -> dict[int, int]:
-    """Return the entries that each follower has not confirmed. Only the leader knows, of those that have answered."""
+    """Return each follower's number of unacknowledged entries.
+
+    Only the leader knows this, and only for followers that have responded.
+    """
     core = status.core
     return {
         int(id): max(0, int(core.last_index - one.match))

@@ -1,7 +1,8 @@
-"""ClusterStatus: what follows from the states of all nodes that have answered. It needs no quorum.
+"""Build a ClusterStatus from the states of all nodes that answered. This needs no quorum.
 
-The check is a pure function of those states. It takes each node's own problems (`pyraft.admin.problems`), and adds only
-what no node knows alone: who is down or far behind, whether there is a quorum, and whether the nodes have one list.
+The status is a pure function of those states. It collects each node's own problems (`pyraft.admin.problems`), and adds
+only what no single node can know: which nodes are down or far behind, whether there is a quorum, and whether all nodes
+have the same list of expected voters.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pyraft.admin.problems import Problem, judge_member, judge_node
 from pyraft.admin.state import CodeVersions, GroupState, NodeState, OpenPort
 
 _BEHIND_ENTRIES: Final = 10_000
-"""A member that lacks more entries is a problem. Under load a follower is always some behind."""
+"""A member more entries behind than this is reported as a problem. Some lag is normal under load."""
 _NAMED: Final = 3
 _WORDING: Final = {
     "application": "node {node} is not ready: {text}",
@@ -31,30 +32,32 @@ _WORDING: Final = {
     "differs_from_quorum": "the state on node {node} {text}",
     **dict.fromkeys(("superseded", "unlisted_voter", "absent_learner", "missing_voter"), "{text}"),
 }
-"""By code, how a node's problem is said among those of other nodes."""
+"""The message template for each problem code, used when a node's problem is shown in the cluster's status."""
 
 _Found = Mapping[tuple[int, str], list[Problem]]
-"""The problems that bar stopping, by node and group."""
+"""The problems that have `bars_stopping` set, by (node id, group name)."""
 
 
 class NodeSummary(msgspec.Struct, frozen=True):
-    """One node."""
+    """The status of one node within a `ClusterStatus`."""
 
     id: int
     address: str
     state: Literal["up", "silent", "down"]
-    """Up: it has answered, or one that has is connected to it. Silent: it is connected, but its admin port hangs."""
+    """"up" if the node answered, or is connected to a node that did. "silent" if it is connected but its admin port
+    hangs. Otherwise "down".
+    """
     admin: str
-    """The URL at which it has answered; empty if it has not."""
+    """The admin URL at which the node answered, or empty if it did not answer."""
     problem: str
-    """The reason why it has not answered."""
+    """Why the node's admin port did not answer, or empty if it did."""
     release: str
-    """Of pyraft, as it says itself or has announced to the others; empty if that is not known."""
+    """The node's pyraft release, as reported by the node or announced to its peers. Empty if unknown."""
     is_draining: bool
     groups: int
     leads: int
     open_ports: list[OpenPort] | None = None
-    """Its ports beyond loopback without TLS; None if it has not answered, or runs release 0.3, which does not say."""
+    """The node's non-loopback ports without TLS. None if it did not answer, or runs release 0.3, which omits them."""
 
 
 class Replica(msgspec.Struct, frozen=True):
@@ -75,7 +78,9 @@ class Replica(msgspec.Struct, frozen=True):
 
 
 class GroupSummary(msgspec.Struct, frozen=True):
-    """One group. `version`: that of its members (`Members.version`). `code`: that of its state machine."""
+    """The status of one group. `version` is the membership version (`Members.version`), and `code` holds the state
+    machine's versions.
+    """
 
     name: str
     leader: int
@@ -91,9 +96,11 @@ class GroupSummary(msgspec.Struct, frozen=True):
     has_quorum: bool
     code: CodeVersions | None
     replicas: list[Replica]
-    """Its members, and other nodes that have it open. Those that have answered come first, the one asked in front."""
+    """The group's members, and other nodes that have it open. Nodes that answered come first, led by those at the given
+    addresses.
+    """
     level: CodeVersions | None = None
-    """That of a service's own formats; None if no node that has answered knows of one."""
+    """The protocol versions of a service's own formats. None if no answering node reports any."""
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
@@ -110,13 +117,13 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     groups: list[GroupSummary]
     problems: list[str]
     hints: list[str] = []
-    """For people: what could be done, though nothing is wrong."""
+    """Human-readable suggestions that do not indicate a problem."""
     removed: dict[int, str] = {}
-    """The last addresses of removed members, as far as a node that has answered knows them."""
+    """The last address of each removed member, if any answering node knows it."""
 
 
 def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mapping[int, AdminError]) -> ClusterStatus:
-    """Combine the states, by the URL of each. `failures`: why other nodes have not answered."""
+    """Combine the node states, keyed by admin URL, into a ClusterStatus. `failures` has the errors of other nodes."""
     urls = {state.id: url for url, state in states.items()}
     views: defaultdict[str, dict[int, GroupState]] = defaultdict(dict)
     for state in states.values():
@@ -189,7 +196,7 @@ def _nodes(
     for id in sorted(answered.keys() | counts.keys()):
         if id in answered:
             url, own = answered[id]
-            release = "0.3" if own.release == "0.1.0" else own.release  # the first with an admin port calls itself so
+            release = "0.3" if own.release == "0.1.0" else own.release  # release 0.3 reports itself as 0.1.0
             yield NodeSummary(
                 id, own.address, "up", url, "", release, own.is_draining, counts[id], leads[id], own.open_ports
             )
@@ -208,7 +215,7 @@ def _nodes(
 
 
 def _own_problems(state: NodeState) -> Iterator[Problem]:
-    """Yield the list of a node. Release 0.4 and those before it send only the facts, which are judged here."""
+    """Yield a node's own problems. For release 0.4 and earlier, which send no list, derive them from its state."""
     if state.problems is not None:
         yield from state.problems
         return
@@ -226,7 +233,7 @@ def _own_problems(state: NodeState) -> Iterator[Problem]:
 
 
 def _say(node: int, problems: Iterable[Problem]) -> list[str]:
-    """Return a line for each problem of a node, but for one whose text an earlier line has."""
+    """Format one line for each problem of a node, skipping problems whose text is already in an earlier line."""
     lines: list[str] = []
     for problem in problems:
         if not any(line.endswith(problem.text) for line in lines):
@@ -294,7 +301,7 @@ def _problems_of(
             yield f"node {one.node} has not opened the group"
             continue
         problems = own.get((one.node, group.name), [])
-        if not group.leader:  # That was said for the group, and no member is fit without a leader.
+        if not group.leader:  # Already reported for the group, and without a leader every member is unhealthy.
             problems = [problem for problem in problems if problem.code not in ("no_leader", "unfit")]
         elif reason := _why_unfit(one.node, views, group.leader):
             problems = [Problem("unfit", reason), *problems]
@@ -314,7 +321,10 @@ def _hints(groups: list[GroupSummary]) -> Iterator[str]:
 
 
 def _why_unfit(node: int, views: Mapping[int, GroupState], leader: int) -> str:
-    """Judge a member that does not judge itself: its admin port was not reached, or it runs release 0.3."""
+    """Return why a member that did not report its own health is unhealthy, or an empty string.
+
+    This covers members whose admin port was not reached, and members that run release 0.3.
+    """
     view = views.get(node)
     if view is None:
         witness = views.get(leader) or next(iter(views.values()))
@@ -325,7 +335,7 @@ def _why_unfit(node: int, views: Mapping[int, GroupState], leader: int) -> str:
 
 
 def name_groups(names: list[str]) -> str:
-    """Return some of `names`, for a message."""
+    """Describe groups for a message, as "group a" or "5 groups (a, b, c, ...)"."""
     if len(names) == 1:
         return f"group {names[0]}"
     return f"{len(names)} groups ({', '.join(names[:_NAMED])}{', ...' if len(names) > _NAMED else ''})"

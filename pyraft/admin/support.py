@@ -1,4 +1,4 @@
-"""What `pyraft.service` needs beyond the public names, to show its data at the admin port. Not for applications."""
+"""Internal names that `pyraft.service` needs to show its data at the admin port. Not for applications."""
 
 from pyraft.admin.metrics import Row, Values
 from pyraft.admin.paging import Wanted, cursor_of

@@ -1,9 +1,10 @@
-"""Tokens: the secrets by which clients are known, a line each.
+"""Access tokens, which identify clients. A token file has one token per line:
 
     # name    role    token
     grafana   read    s0mething-l0ng-and-rand0m
 
-The name is for the log, the token never is. `python -c 'import secrets; print(secrets.token_urlsafe(32))'` makes one.
+The name appears in logs, and the token never does. To generate a token, run
+`python -c 'import secrets; print(secrets.token_urlsafe(32))'`.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ LEAST_CHARACTERS: Final = 16
 
 
 class Role(IntEnum):
-    """Each role may do what those before it may, and more. Nobody: may ask whether the node is there, and load the page
-    of the dashboard.
+    """Access roles, in increasing order of permissions. Each role includes the ones before it.
+
+    `NOBODY` is an unauthenticated caller, who may only use the health probes and load the dashboard page.
     """
 
     NOBODY = 0
@@ -38,12 +40,12 @@ class Role(IntEnum):
 
 
 ROLES: Final = {role.name.lower(): role for role in Role if role}
-"""By name, as in the file of tokens."""
+"""The roles by their name in a token file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The owner of a token: a name for the log, and what it may do."""
+    """The owner of a token: a name for logging, and an access role."""
 
     name: str
     role: Role
@@ -59,10 +61,10 @@ class Tokens:
     """The access tokens that a node accepts. Only their hashes are kept."""
 
     def __init__(self, lines: list[str], place: str, *, may_be_empty: bool = False) -> None:
-        """Raises ValueError, which names the line and not its token."""
+        """Parse the lines of the token file `place`. A ValueError names the bad line but never shows its token."""
         self._tokens: list[_Token] = []
         for number, line in enumerate(lines, start=1):
-            words = re.split(r"(?:^|\s)#", line, maxsplit=1)[0].split()  # a token may have a # within
+            words = re.split(r"(?:^|\s)#", line, maxsplit=1)[0].split()  # a # inside a token does not start a comment
             if not words:
                 continue
             if len(words) != 3 or words[1].lower() not in ROLES:
@@ -113,27 +115,29 @@ class Tokens:
 
 
 class TokenFile:
-    """The tokens that a file has now. What is not in the file does not count, whatever has happened to it: if it is
-    emptied, deleted or unreadable no token counts, and a line that cannot be read is left out. Each is logged once.
+    """The tokens in a file, reloaded when the file changes.
+
+    Only the current content is accepted. If the file is emptied, deleted or unreadable, no token is valid. An invalid
+    line is skipped. Each such problem is logged once.
     """
 
     def __init__(self, path: Path, *, is_single: bool = False, seconds: float = 0.0) -> None:
-        """Read `path`, and again when it is needed after `seconds`. `is_single`: it has only an administrator's token.
+        """Read `path` now, and again on use at most every `seconds`. With `is_single`, it holds just one admin token.
 
-        Raises OSError, ValueError: a port does not begin with a file that cannot be used.
+        Raises OSError or ValueError, so that a port never starts with an unusable file.
         """
         self._path = path
         self._is_single = is_single
         self._seconds = seconds
         self._due = time.monotonic() + seconds
-        self._is_pipe = not path.is_file()  # can be read only once
+        self._is_pipe = not path.is_file()  # a pipe can be read only once
         text = read_secret(path)
         self._version: bytes | str = _digest(text)
-        """The digest of the file, or why it cannot be read."""
+        """The digest of the file at the last read, or the error text if that read failed."""
         self._tokens = self._parse(text)
 
     def caller(self, token: str) -> Caller | None:
-        """Return whose token it is."""
+        """Return the owner of `token`, or None if it is unknown. The file is reloaded first if that is due."""
         if not self._is_pipe and (now := time.monotonic()) >= self._due:
             self._due = now + self._seconds
             self._read_again()

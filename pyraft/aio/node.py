@@ -1,8 +1,8 @@
-"""Node: a RawNode that the tasks of one event loop share.
+"""Node wraps a RawNode so that the tasks of one event loop can share it.
 
-No task of its own runs here. A call changes the node at once, and then wakes whoever was waiting for that change: a
-proposal for a leader, `ready` for something to hand out. So no tick is ever missed and no queue lies between a caller
-and the node; what has to wait, waits in its caller.
+It has no background task. Each call changes the node immediately, and then wakes the calls that were waiting for that
+change, such as a proposal waiting for a leader or `ready` waiting for work. So no tick is ever missed, and a call that
+must wait does so in the caller's own task.
 
 Source: etcd node.go.
 """
@@ -39,7 +39,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 FINAL: Final = frozenset({DropReason.TOO_LARGE, DropReason.FORWARDING_DISABLED})
-"""Reasons that no waiting on this node changes."""
+"""Reasons for dropping a proposal that waiting cannot fix, so the call fails immediately."""
 
 
 class NodeStoppedError(RaftError):
@@ -139,7 +139,7 @@ def join_node(config: Config) -> Node:
 
 
 def _without_bool(number: int) -> int:
-    """The compiled core takes a bool for a number and the interpreted one refuses it. A Node takes it in both."""
+    """Convert a bool to an int. The compiled core accepts a bool and the interpreted one does not; Node always does."""
     return int(number) if isinstance(number, bool) else number
 
 
@@ -150,24 +150,24 @@ def _is_new(node: RawNode) -> bool:
 
 @final
 class _Queue:
-    """Calls that wait until the node can take them, first come, first served."""
+    """A FIFO queue of calls that wait until the node can accept them."""
 
     def __init__(self) -> None:
-        # To find its first item, a plain dict walks over all that were deleted before it.
+        # An OrderedDict, because a plain dict scans all deleted slots to find its first item.
         self._calls: OrderedDict[asyncio.Future[Exception | None], Callable[[], None]] = OrderedDict()
 
     def add(self, call: Callable[[], None]) -> asyncio.Future[Exception | None]:
-        """Put `call` at the end. The future is done when the call was made, with the error that it raised."""
+        """Enqueue `call`. Once it has run, the returned future holds the error that it raised, or None."""
         done: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         self._calls[done] = call
         return done
 
     def withdraw(self, done: asyncio.Future[Exception | None]) -> bool:
-        """Forget a call that nobody waits for any more; False if it was made already."""
+        """Remove a call whose caller has stopped waiting. Return False if the call has already run."""
         return self._calls.pop(done, None) is not None
 
     def resume(self) -> None:
-        """Make the calls that can be made, in order."""
+        """Run the queued calls in order, stopping at the first one that the node cannot accept yet."""
         while self._calls:
             done, call = next(iter(self._calls.items()))
             error = None if done.cancelled() else _error_of(call)
@@ -176,7 +176,7 @@ class _Queue:
             self._tell(done, error)
 
     def end(self, make_error: Callable[[], Exception]) -> None:
-        """Let every call fail."""
+        """Fail every queued call with an error from `make_error`."""
         for done in list(self._calls):
             self._tell(done, make_error())
 
@@ -195,7 +195,7 @@ def _error_of(call: Callable[[], None]) -> Exception | None:
 
 
 def _passes(error: Exception | None) -> bool:
-    """True if the same call may be taken later."""
+    """Return True if `error` is temporary, so that the same call may succeed later."""
     if isinstance(error, ProposalDroppedError):
         return error.reason not in FINAL
     return isinstance(error, ReadDroppedError)
@@ -229,14 +229,14 @@ class Node:
         self._proposals = _Queue()
         self._reads = _Queue()
         self._has_news = asyncio.Event()
-        """There may be a Ready to take, or a reason why there will be none."""
+        """Wakes `ready` when a Ready may be available, or when the node has stopped or failed."""
         self._is_taking = False
-        """A task is in `ready`."""
+        """True while a task is inside `ready`."""
         self._awaits_advance = False
         self._patience = config.election_tick
         """Ticks that `ready` waits for `advance` before a warning is logged."""
         self._overdue = 0
-        """Ticks for which a task has waited in `ready` for `advance`."""
+        """The number of ticks for which `ready` has been blocked by a missing `advance`."""
         self._was_removed = False
         self._is_stopped = False
 
@@ -273,7 +273,7 @@ class Node:
         """
         kept = data if isinstance(data, bytes) else bytes(memoryview(data))
         if len(kept) > self._max_entry_size:
-            raise ProposalDroppedError(DropReason.TOO_LARGE)  # at once, also while others wait
+            raise ProposalDroppedError(DropReason.TOO_LARGE)  # fail now instead of queueing behind other proposals
         await self._wait_in(self._proposals, lambda: self._propose(lambda: self._node.propose(kept)))
 
     async def propose_conf_change(self, change: AnyConfChange | None) -> None:
@@ -330,7 +330,7 @@ class Node:
             error = await done
         finally:
             if queue.withdraw(done):
-                self._wake()  # the next one may be smaller
+                self._wake()  # the next queued proposal may be smaller and fit
         if error is not None:
             raise error
 
@@ -347,7 +347,7 @@ class Node:
         self.step_nowait(message)
 
     def step_nowait(self, message: Message) -> None:
-        """Like `step`, but let no other task run. Messages that arrive together then share one Ready and one sync."""
+        """Like `step`, but without yielding to other tasks, so that a burst of messages shares one Ready and fsync."""
         self._call(self._node.step, message)
 
     # -- the Ready loop
@@ -421,7 +421,7 @@ class Node:
             self._logger.warning("%x: removed from its group; what is proposed here waits from now on", self._id)
         return conf_state
 
-    # -- time, roles, and news from the transport
+    # -- ticks, leadership, and reports from the transport
 
     def tick(self, count: int = 1) -> None:
         """Advance the node's clock by `count` ticks. Ticks take effect at once, and are never queued or dropped.
@@ -486,15 +486,15 @@ class Node:
         self._end(NodeStoppedError)
         await asyncio.sleep(0)
 
-    # -- how a call is made
+    # -- calling the wrapped node
 
     def _call(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Make a call of the node, then wake who was waiting for what it has changed."""
+        """Call a method of the wrapped node, then wake any waiting calls that can now proceed."""
         self._check_running()
         try:
             result = call(*args, **kwargs)
         except MisuseError:
-            raise  # nothing has changed; perhaps another call is under way
+            raise  # nothing changed, and another call may be in progress, so wake no one
         except BaseException:
             self._wake()
             raise
@@ -502,7 +502,7 @@ class Node:
         return result
 
     async def _let_others_run(self) -> None:
-        """Give way once, so that a task that calls without a pause does not keep ticks and Readys from their turn."""
+        """Yield to the event loop once, so that a task calling in a tight loop cannot starve ticks and Readys."""
         self._check_running()
         await asyncio.sleep(0)
         self._check_running()

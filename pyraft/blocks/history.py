@@ -1,7 +1,7 @@
-"""History: the latest changes of the store, for those who watch it.
+"""History keeps a store's most recent changes, for watches.
 
-It belongs to the replicated state, and snapshots have it, so every node has the same: a watcher whose node dies goes on
-at another one. It is bounded; who asks for what was forgotten is informed of it.
+The history is part of the replicated state and of snapshots, so it is the same on every node, and a watcher whose node
+dies can resume on another. Its size is bounded. Asking for dropped changes raises `HistoryLostError`.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ from bisect import bisect_left
 from typing import Final
 
 Event = tuple[int, bytes, bytes | None]
-"""The revision of a change, the key, and its value; None: it was deleted. A plain tuple, which the garbage collector
-does not have to visit again and again."""
+"""One change: (revision, key, value). The value is None if the key was deleted.
+
+It is a plain tuple, so that the garbage collector does not have to scan it repeatedly.
+"""
 
 MAX_EVENTS: Final = 20_000
 MAX_BYTES: Final = 4 << 20
-"""The most that is kept. Beyond it the older half is forgotten at once."""
+"""The history's size limits, in events and in bytes. When one is exceeded, the older half is dropped."""
 
 
 class HistoryLostError(Exception):
@@ -34,10 +36,10 @@ class HistoryLostError(Exception):
 
 
 class History:
-    """Events in the order of their revisions."""
+    """A bounded list of key changes, ordered by revision."""
 
     def __init__(self, oldest: int, events: list[Event] | None = None) -> None:
-        """Let it be complete from revision `oldest` on."""
+        """Create a history that is complete from revision `oldest` onward."""
         self.oldest = oldest
         self.events = events if events is not None else []
         self._size = sum(map(_size, self.events))
@@ -71,7 +73,10 @@ class History:
         return events[begin:end]
 
     def _forget_half(self) -> list[Event]:
-        """Forget the older revisions, until half of what may be kept is left, or one revision. Return their events."""
+        """Drop the oldest revisions until the history is at about half its limits, or only one revision is left.
+
+        Return the dropped events.
+        """
         events = self.events
         size, count = self._size, 0
         while count < len(events) and (len(events) - count > MAX_EVENTS // 2 or size > MAX_BYTES // 2):

@@ -1,4 +1,4 @@
-"""Holding: a lease as its holder sees it. The holder counts by its own clock, from before it sent the request."""
+"""A lease as its holder sees it. The holder times it on its own clock, starting before it sends the request."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final
 
 _RETRY_SECONDS: Final = 0.05
 _LOOK_SECONDS: Final = 0.25
-"""How often a holder looks for a suspend. No timer of asyncio counts one."""
+"""Seconds between checks for a machine suspend. asyncio's timers do not count suspended time."""
 
 
 class LockLostError(Exception):
@@ -46,8 +46,9 @@ def now() -> float:
 
 
 def suspended() -> float:
-    """Return the seconds for which this machine was suspended, which `now` does not count. 0 on a system without
-    CLOCK_BOOTTIME, and on an event loop with a time of its own.
+    """Return the total seconds for which this machine was suspended, which `now` does not count.
+
+    The result is 0 on a system without CLOCK_BOOTTIME, and on an event loop with its own clock.
     """
     clock = getattr(time, "CLOCK_BOOTTIME", None)
     if clock is None or _has_own_time():
@@ -81,7 +82,7 @@ class Held:
     until: float
     """The time, on the clock of `now()`, until which no one else can get the lock. It ignores a machine suspend."""
     slept: float = field(default_factory=suspended, kw_only=True, repr=False, compare=False)
-    """What `suspended` returned before the request that `until` rests on was sent."""
+    """The value of `suspended()` just before the request that set `until` was sent."""
 
     @property
     def seconds_left(self) -> float:
@@ -89,7 +90,7 @@ class Held:
 
         On Linux, this accounts for time during which the machine was suspended.
         """
-        slept = self.slept  # before `until`, which the renewal in another thread writes first
+        slept = self.slept  # read before `until`, since a renewing thread writes them in the opposite order
         return self.until - now() - max(0.0, suspended() - slept)
 
     @property
@@ -124,10 +125,10 @@ class Held:
 async def keep_renewed(
     held: Held, renew: Callable[[], Awaitable[bool]], seconds: float, no_answer: tuple[type[Exception], ...]
 ) -> None:
-    """Renew a lease whenever a third of it has passed; return when it is lost.
+    """Renew a lease each time a third of it has passed, and return when it is lost.
 
-    `seconds`: for how long the holder relies on a renewal. `renew` returns False if the lease has ended; if it raises
-    one of `no_answer`, it is called again.
+    `seconds` is how long the holder may rely on each renewal. `renew` returns False if the lease has ended. If it
+    raises one of the exceptions in `no_answer`, it is retried.
     """
     while (left := held.seconds_left) > 0:
         with suppress(TimeoutError, *no_answer):
@@ -135,14 +136,14 @@ async def keep_renewed(
                 await asyncio.sleep(max(min(_RETRY_SECONDS, seconds / 10), left - seconds * 2 / 3))
                 slept, asked_at = suspended(), now()
                 is_renewed = await renew()
-            # Once `is_held` was false, it stays so.
+            # A late renewal must not revive the lease: once `is_held` is false, it stays false.
             held.until = asked_at + seconds if is_renewed and held.is_held else 0.0
             held.slept = slept
 
 
 @asynccontextmanager
 async def _timeout_or_suspend(seconds: float) -> AsyncIterator[None]:
-    """As `asyncio.timeout`, and the time is also over soon after a suspend."""
+    """Like `asyncio.timeout`, but also expire soon after the machine resumes from a suspend."""
     loop, slept = asyncio.get_running_loop(), suspended()
     timer: asyncio.TimerHandle | None = None
 
@@ -160,4 +161,4 @@ async def _timeout_or_suspend(seconds: float) -> AsyncIterator[None]:
         finally:
             if timer is not None:
                 timer.cancel()
-            del look  # It names itself, which would leave a reference cycle for each renewal.
+            del look  # The closure refers to itself, which would leave a reference cycle per renewal.

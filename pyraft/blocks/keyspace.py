@@ -1,7 +1,8 @@
-"""Keyspace: the keys of a store in order, their values and revisions.
+"""Keyspace stores sorted keys with their values and revisions.
 
-The revision of the store begins at FIRST_REVISION and grows by one with each command that changes something. A key has
-the revision of the command that last wrote it, so equal revisions mean equal values, for as long as the store lives.
+The store's revision starts at FIRST_REVISION and increases by one with each command that changes something. A key has
+the revision of the command that last wrote it. So within a store's lifetime, the same revision of a key means the same
+value.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from sortedcontainers import SortedList
 from pyraft.blocks.history import Event, History
 
 FIRST_REVISION: Final = 1
-"""That of an empty store. 0 stands for a key that is absent."""
+"""The revision of an empty store. Revision 0 means that a key is absent."""
 
 DIGEST_BYTES: Final = 16
 PAIR_BYTES: Final = 240
-"""Counted for each pair, besides its key and value: the memory that its objects take."""
+"""The memory overhead in bytes that is counted for each key, in addition to the length of the key and value."""
 
 Pair = tuple[bytes, int, int]
-"""A value, its revision, and the hash of all. A plain tuple: the garbage collector need not visit a million of them."""
+"""(value, revision, hash of key, revision and value). A plain tuple, so the garbage collector can skip millions."""
 
 _HASHED: Final = struct.Struct(">IQ")
 
@@ -45,7 +46,9 @@ class Keyspace:
         self.size = 0
         self.hashes_sum = 0
         self.on_forget: Callable[[list[Event]], None] | None = None
-        """Not replicated. Called with the events that the history forgets."""
+        """An optional callback that receives the events dropped from the history. It is not part of the replicated
+        state.
+        """
 
     def revision_of(self, key: bytes) -> int:
         """Return the revision at which `key` was last written; 0 if it is absent."""
@@ -124,7 +127,9 @@ class Keyspace:
         return False
 
     def _hash(self, key: bytes, value: bytes, revision: int) -> int:
-        """Return what a pair adds to the digest. Members of different releases compare it, so it must not change."""
+        """Return one key's contribution to the digest. It must never change, because different releases compare
+        digests.
+        """
         hash = blake2b(_HASHED.pack(len(key), revision) + key, digest_size=DIGEST_BYTES)
         hash.update(value)
         return int.from_bytes(hash.digest())

@@ -18,7 +18,7 @@ class WhileLeading(Listener, ABC):
 
     def __init__(self) -> None:
         self._tasks: dict[asyncio.Task[None], int] = {}
-        """Those that have not ended, with their terms."""
+        """The unfinished `lead` tasks, each with its term."""
 
     @abstractmethod
     async def lead(self, term: int) -> None:

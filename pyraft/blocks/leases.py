@@ -1,11 +1,12 @@
-"""Leases: things that end after a time, in a state machine. No clock decides: time passes by steps in the log.
+"""Expiring leases for a state machine. Time advances only through clock updates (steps) in the log.
 
-All members see the steps between the same requests, so they agree on what has ended. A lease begins with the first
-step after its grant, because most of that step may have passed before the grant. So it can last longer than it says,
-and never shorter, provided that no step claims more time than has passed since the step before it was committed.
+All members apply each step between the same requests, so they agree on which leases have expired. A lease starts with
+the first step after its grant, because most of that step's time may have passed before the grant. So a lease can last
+longer than requested but never shorter, provided that no step claims more time than has passed since the previous step
+was committed.
 
-The time from measuring a step until its commit is then counted by no step, and adds up. Leases with `at_once` can be
-given that time afterwards (`make_up`), and each of their steps does a bounded amount of work.
+No step counts the time between measuring a step and committing it, and this error accumulates. With `at_once`,
+`make_up` can add that time afterwards, and each step does a bounded amount of work.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from sortedcontainers import SortedList
 K = TypeVar("K", str, bytes, tuple[int, str, int])
 
 _SORTED_PER_GRANT: Final = 2
-"""More than one, so that sorting keeps up with grants however rare steps are."""
+"""Batched leases that each grant moves into the expiry order. Above 1, so this keeps up even if steps are rare."""
 
 
 class Leases(Generic[K]):
-    """Leases by key. Times are whole numbers in a unit of your choice."""
+    """Tracks at most one expiring lease per key. Times are integers in a unit of your choice."""
 
     def __init__(
         self,
@@ -32,18 +33,18 @@ class Leases(Generic[K]):
         at_once: int = 0,
         batch: tuple[int | None, Iterable[tuple[K, int]]] = (None, ()),
     ) -> None:
-        """Begin empty, or with the `steps`, `rows()` and `batch()` of a snapshot."""
+        """Start empty, or restore the `steps`, `rows()` and `batch()` that were saved in a snapshot."""
         self.steps = steps
-        """The number of steps so far."""
+        """The number of calls to `step` so far."""
         self.at_once = at_once
-        """If not 0, the most leases that a step sorts in, and the most that it ends. The others wait."""
+        """The most leases that one step adds to the expiry order, and the most that it expires. 0 means no limit."""
         self._batch: dict[K, int] = dict(batch[1])
-        """With `at_once`: the lengths of those that have begun with one step, and are not in `_ends` yet."""
+        """With `at_once`: the lengths of leases that started in the same step and have not moved to `_ends` yet."""
         self._batch_age = batch[0]
-        """The time that they have used; None if they began with the last step."""
+        """The time since the leases in `_batch` started, or None if they started with the latest step."""
         self._time = 0
         self._new: dict[K, int] = {}
-        """The lengths of those that begin with the next step."""
+        """The lengths of newly granted leases, whose countdown starts with the next step."""
         self._ends: dict[K, int] = {}
         for key, left, has_begun in rows:
             (self._ends if has_begun else self._new)[key] = left
@@ -139,7 +140,7 @@ class Leases(Generic[K]):
         return max(0, self._ends[key] - self._time) if key in self._ends else self._new.get(key, 0)
 
     def is_behind(self) -> bool:
-        """Return True if the last step has left work to the next, because of `at_once`."""
+        """Return True if the `at_once` limit made the last step leave work for the next one."""
         return self._has_ended() or (bool(self._batch) and self._batch_age is not None)
 
     def next_step(self) -> int | None:
@@ -158,5 +159,5 @@ class Leases(Generic[K]):
         return begun + [(key, length, False) for key, length in self._new.items()]
 
     def batch(self) -> tuple[int | None, list[tuple[K, int]]]:
-        """Return the leases that `rows()` lacks, for a snapshot."""
+        """Return the age and lengths of the batched leases, which `rows()` omits, to store in a snapshot."""
         return self._batch_age, list(self._batch.items())

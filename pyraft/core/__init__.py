@@ -1,8 +1,8 @@
 """The core: Raft without I/O, clock or threads. Programs import its public names from `pyraft`.
 
-    rules/       what a node does at each message and tick
+    rules/       how a node reacts to each message and tick
     tracker/     a leader's view of its followers
-    confchange/  the arithmetic of membership changes
+    confchange/  computing the result of a membership change
 
-Nothing here imports another part of `pyraft`, or anything that could tell two runs apart.
+The core imports no other part of `pyraft`, and nothing that could make a run nondeterministic.
 """

@@ -1,6 +1,6 @@
-"""Anomalies: things that a healthy cluster does not do, counted so that somebody can look.
+"""Counters for events that do not happen in a healthy cluster, kept for diagnosis.
 
-None of them changes what the node does; `status()` shows them. A count that grows by itself means a misdirected
+They never affect the node's behavior, and `status()` reports them. A count that keeps growing indicates a misdirected
 transport, a node that lost its disk, or two clusters that talk to each other.
 """
 
@@ -22,46 +22,46 @@ class Anomalies:
     """
 
     log_loss_suspected: str = ""
-    """The reason to suspect that entries which this node once acknowledged are missing here; empty if there is none."""
+    """Why this node seems to have lost entries that it once acknowledged, or empty if nothing suggests that."""
 
     foreign_log_suspected: str = ""
-    """The reason to suspect that a leader's log contradicts the committed entries here; empty if there is none."""
+    """Why a leader's log seems to contradict this node's committed entries, or empty if nothing suggests that."""
 
     term_jump: bool = False
-    """A message would have raised the term by more than 2^32 at once. It was refused."""
+    """True if a message was refused because it would have raised the term by more than 2^32."""
 
     refused_messages: u64 = 0
     """Messages that `step` refused."""
 
     rival_leaders: u64 = 0
-    """Appends, heartbeats or snapshots of the current term that reached its leader, or a follower of another one."""
+    """Appends, heartbeats and snapshots from a second leader in the current term."""
 
     foreign_appends: u64 = 0
-    """Appends that contradict what is committed here. They are not acknowledged."""
+    """Appends that contradict this node's committed entries. They are not acknowledged."""
 
     foreign_snapshots: u64 = 0
     """Snapshots whose configuration does not list this node."""
 
     ignored_timeout_now: u64 = 0
-    """MsgTimeoutNow that this node could not follow."""
+    """MsgTimeoutNow messages that this node could not act on."""
 
     dropped_transfers: u64 = 0
-    """Transfer requests that were passed on to this node and that it could not follow."""
+    """Forwarded leadership transfer requests that this node could not act on."""
 
     dropped_reads: u64 = 0
-    """Reads that were passed on to this node and that it could neither queue nor pass on."""
+    """Forwarded reads that this node could neither queue nor forward again."""
 
     ignored_read_answers: u64 = 0
-    """Answers to reads that this node had not passed on, or from somebody else than its leader."""
+    """ReadIndex responses for reads that this node did not forward, or from a node other than its leader."""
 
     retracted_acks: u64 = 0
-    """Refusals, on a leader, of entries that the follower had acknowledged: was its disk emptied?"""
+    """On a leader: rejections of entries that the follower had already acknowledged, which suggest a wiped disk."""
 
     ignored_storage_answers: u64 = 0
-    """Answers of the storage threads about work that was never handed out."""
+    """Responses from the storage threads for work that was never requested."""
 
     def clone(self) -> Anomalies:
-        """An equal value of its own; `dataclasses.replace` takes five times as long."""
+        """Return an independent copy. `dataclasses.replace` would take five times as long."""
         made = Anomalies()
         made.log_loss_suspected = self.log_loss_suspected
         made.foreign_log_suspected = self.foreign_log_suspected

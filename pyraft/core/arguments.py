@@ -1,6 +1,6 @@
-"""Arguments: checks of what an application passes to a RawNode.
+"""Validation of the arguments that an application passes to a RawNode.
 
-Each error names the argument, what it was, and what was expected.
+Each error names the argument, its value, and what was expected.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def check_change(change: AnyConfChange) -> ConfChangeV2:
         raise TypeError(f"context is {context!r}; expected bytes")
     if not isinstance(asked.transition, ConfChangeTransition):
         raise TypeError(f"transition is {asked.transition!r}; expected a ConfChangeTransition")
-    steps: tuple[object, ...] = asked.changes  # so that the text below, not the compiler's, says what is wrong
+    steps: tuple[object, ...] = asked.changes  # typed as object, so our error below is raised instead of mypyc's
     for one in steps:
         if not isinstance(one, ConfChangeSingle):
             raise TypeError(f"{one!r} is among the steps; expected a ConfChangeSingle")
@@ -39,7 +39,10 @@ def check_change(change: AnyConfChange) -> ConfChangeV2:
 
 
 def _check_number(name: str, number: object) -> None:
-    """Check a number in a membership change. Compiled, what is no integer was refused when the change was made."""
+    """Check that a number in a membership change is an int in [0, 2^63).
+
+    In the compiled build, a non-integer was already rejected when the change was constructed.
+    """
     if not isinstance(number, int) or isinstance(number, bool):
         raise TypeError(f"{name} is {number!r}; expected an integer in [0, 2^63)")
     if not 0 <= number <= MAX_INTEGER:

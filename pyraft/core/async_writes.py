@@ -1,8 +1,8 @@
-"""Asynchronous storage writes: the Ready's disk work as messages to the append thread and the apply thread.
+"""Asynchronous storage writes: a Ready's disk work, as messages to the append thread and the apply thread.
 
-The application hands MsgStorageAppend to whatever writes its log, and MsgStorageApply to whatever applies entries, each
-in order and without losing one. When the work is done it delivers the message's `responses`: those to other nodes over
-the network, those to this node through `RawNode.step_storage`. Nothing else waits for the disk.
+The application passes each MsgStorageAppend to its log writer, and each MsgStorageApply to its state machine, in order
+and without losing any. When the work is done, it delivers the message's `responses`: over the network to other nodes,
+and through `RawNode.step_storage` to this node. Nothing else waits for the disk.
 
     MsgStorageAppend   write `snapshot`, `entries`, and HardState(term, vote, commit) unless all three are 0; make it
                        durable if there are responses; deliver them
@@ -33,7 +33,10 @@ from raftpb.message import (
 def append_request(
     r: Raft, entries: list[Entry], hard_state: HardState | None, snapshot: Snapshot | None, responses: list[Message]
 ) -> Message | None:
-    """The work for the append thread; None if there is none. `responses`: what promises something about it."""
+    """Build the MsgStorageAppend, or return None if there is no work.
+
+    `responses` are the messages that may be delivered only once the write is durable.
+    """
     if not entries and hard_state is None and snapshot is None and not responses:
         return None
     m = Message(MSG_STORAGE_APPEND, LOCAL_APPEND_THREAD, r.id, entries=entries)
@@ -43,7 +46,7 @@ def append_request(
         m.commit = hard_state.commit
     m.snapshot = snapshot
     response = append_response(r, snapshot)
-    # The answers to other nodes come first: this node's own acknowledgement then finds the entries still in memory.
+    # Responses to other nodes go first, so this node's own acknowledgement still finds the entries in memory.
     if response is not None:
         m.responses = [*responses, response]
     elif responses:
@@ -52,17 +55,18 @@ def append_request(
 
 
 def append_response(r: Raft, snapshot: Snapshot | None) -> Message | None:
-    """Build the append thread's answer: the log is durable up to its present end, and `snapshot` with it.
+    """Build the append thread's response, which confirms that `snapshot` and the log up to its current end are durable.
 
-    The answer names the last entry of the whole log and the term at which it was handed out, and counts only while that
-    term lasts. Suppose it named the end of its own write, and counted in any term. Entry 5 of term 1 is being written;
-    a leader of term 2 replaces it; a leader of term 3 brings entry 5 of term 1 back. Now the answer to the first write
-    arrives, and the third write is taken for durable while the disk holds the second. Within one term nothing that was
-    replaced can come back, so there a matching answer is about the entry that is here. For the same reason every write
-    asks for such an answer while anything is in memory, even one without entries: when an answer was void because the
-    term had changed, the next one makes up for it.
+    The response names the last entry of the whole log and the current term, and is ignored once the term has changed.
+    This avoids an ABA problem. Suppose it named only the end of its own write, and were valid in any term. Entry 5 of
+    term 1 is being written, a leader of term 2 replaces it, and a leader of term 3 restores it. The response to the
+    first write then arrives, and the third write looks durable while the disk holds the second. Within one term a
+    replaced entry cannot come back, so a matching response does refer to the current entry.
 
-    None if nothing is waiting to become durable.
+    While any entries are unstable, every write requests this response, even a write without entries. So a response that
+    was ignored after a term change is made up for by the next one.
+
+    Returns None if nothing is waiting to become durable.
     """
     if not r.log.unstable.has_entries() and snapshot is None:
         return None
@@ -75,13 +79,13 @@ def append_response(r: Raft, snapshot: Snapshot | None) -> Message | None:
 
 
 def apply_request(r: Raft, entries: list[Entry]) -> Message:
-    """The work for the apply thread. Its answer carries no term: what is applied stays applied."""
+    """Build the MsgStorageApply for `entries`. Its response has no term, since applied entries stay applied."""
     response = Message(MSG_STORAGE_APPLY_RESP, r.id, LOCAL_APPLY_THREAD, entries=entries)
     return Message(MSG_STORAGE_APPLY, LOCAL_APPLY_THREAD, r.id, entries=entries, responses=[response])
 
 
 def pop_request(messages: list[Message], is_append: bool) -> Message | None:
-    """Take the request to a storage thread from the end of `messages`, if there is one."""
+    """Pop and return the last message if it is a MsgStorageAppend (`is_append`) or a MsgStorageApply (otherwise)."""
     if not messages:
         return None
     wanted = MSG_STORAGE_APPEND if is_append else MSG_STORAGE_APPLY

@@ -1,8 +1,8 @@
-"""Bootstrap: the first configuration of a new cluster, as entries at the head of its log.
+"""Bootstrap a new cluster by writing its first configuration as entries at the start of the log.
 
-Every founding member is given the same peers in the same order. A node that joins later is not bootstrapped: it starts
-empty and learns everything from the leader that adds it. An alternative is a Storage that holds a snapshot of an index
-above 1 with the configuration in it.
+Every initial member must be given the same peers in the same order. A node that joins later is not bootstrapped: it
+starts empty and learns everything from the leader that adds it. Instead of bootstrapping, a node can start from a
+Storage that holds a snapshot with the configuration, at an index above 1.
 
 Source: etcd bootstrap.go.
 """
@@ -54,9 +54,9 @@ class Peer:
 
 
 def check_bootstrap(r: Raft, peers: Sequence[Peer]) -> None:
-    """Raise MisuseError unless `peers` can found a cluster on this node's empty Storage.
+    """Raise MisuseError unless this node is new and `peers` is a valid list of initial members.
 
-    Raises TypeError if one of them is no Peer, or holds something of a wrong type.
+    Raises TypeError if an item is not a Peer, or has a field of the wrong type.
     """
     if not peers:
         raise MisuseError("bootstrap needs at least one peer; a node that joins a cluster is not bootstrapped at all")
@@ -82,9 +82,9 @@ def check_bootstrap(r: Raft, peers: Sequence[Peer]) -> None:
 
 
 def bootstrap(r: Raft, peers: Sequence[Peer]) -> None:
-    """Append one membership change a peer, at term 1, commit them and act on them.
+    """Append one membership change per peer at term 1, then commit and apply them.
 
-    The application sees them again as committed entries, so that `apply_conf_change` has to bear being repeated.
+    The application receives them again as committed entries, so `apply_conf_change` must tolerate the repetition.
     """
     if r.id not in [peer.id for peer in peers]:
         r.logger.warning(
