@@ -1,12 +1,12 @@
-"""Agent: opens and closes the replicas of this node, as the map says, and changes the members of the groups it leads.
+"""Agent: opens and closes this node's replicas to match the map, and changes the members of the groups it leads.
 
-A change of members begins in the map. New nodes open a replica, which waits to join the group. The leader of the group
-adds the new members and removes the others (`pyraft.host.Group.change`: new ones are learners first), and then informs
-the meta group. Only after that do the removed nodes delete their replicas. Each new leader continues the change, so any
-of these nodes may crash.
+A membership change starts in the map. Each new node opens a replica, which waits to join the group. The group's leader
+adds the new members and removes the others (`pyraft.host.Group.change`; new members start as learners), then tells the
+meta group. Only then do the removed nodes delete their replicas. Any new leader resumes the change, so any of these
+nodes may crash.
 
-The members of the meta group change in the same way. A founder opens its replica of it when it starts, and other
-nodes when the map says so.
+The meta group's members change in the same way. An initial member opens its meta replica at startup; other nodes open
+theirs when the map says so.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ logger = logging.getLogger(__name__)
 _LOOK_SECONDS: Final = 0.2
 _SILENT: Final = "the meta group does not answer"
 _CHANGE_SECONDS: Final = 10.0
-"""After so long the map is looked at again: the operator may want other members by then."""
+"""Timeout for one attempt at a change. The map is then reread, since the wanted members may have changed."""
 
 
 class Agent:
@@ -69,29 +69,31 @@ class Agent:
         states: States | None = None,
         listener: Listener | None = None,
     ) -> None:
-        """Follow `meta`, the map on this node, while it is a member of the meta group that has a leader; otherwise ask
-        for the map. Keep the last one in `file`, if there is a disk. Without `states` pairs are kept in memory.
-        `listener` is that of the meta group.
+        """Create an agent that follows the cluster map.
+
+        It uses `meta`, the local replica, while this node is a meta group member with a leader; otherwise it fetches
+        the map. `file` stores the last map, if there is a disk. Without `states`, pairs are kept in memory. `listener`
+        is the meta group's listener.
         """
         self.shards: dict[int, BaseShard] = {}
-        """The state machines of the open groups, by group."""
+        """The state machines of the open groups, by group number."""
         self.refused_changes: dict[int, str] = {}
-        """Why a group that this node leads refuses the members that the map wants, for people; by group."""
+        """For each group led here that refuses the map's wanted members, a message that says why."""
         self._waiting: dict[int, str] = {}
-        """The reason why a change waits, as it was logged; by group."""
+        """The last logged reason why each group's membership change is waiting."""
         self._host = host
         self._server = server
         self._routes = routes
         self._options = options
         self._meta = meta
         self._opening: dict[int, asyncio.Task[None]] = {}
-        """Groups that are being opened: one whose state is lost here waits for its other members."""
+        """Tasks that are opening groups. A group whose local state was lost waits for its other members."""
         self._ended: set[int] = set()
-        """Groups that are gone from here, and of which nothing is left."""
+        """Groups that have left this node and whose local data is deleted."""
         self._changing: dict[int, asyncio.Task[None]] = {}
-        """Changes of members that this node carries out, by group."""
+        """Membership changes that this node is running, by group."""
         self._problem = ""
-        """The reason why the map cannot be followed, as it was logged."""
+        """The last logged reason why the map cannot be followed; empty if none."""
         self._states = states or States(StateOptions())
         self._file = file or MapFile(None)
         self._listener = listener
@@ -105,10 +107,10 @@ class Agent:
         return self._routes.map
 
     async def run(self) -> None:
-        """Look at the map again and again."""
+        """Poll the map and act on it, until cancelled."""
         try:
             self._has_map()
-            with suppress(GroupError):  # the next map decides what becomes of it
+            with suppress(GroupError):  # a later map decides whether the group is opened
                 await self._open_own(self.map)
             while True:
                 await self._look()
@@ -120,7 +122,9 @@ class Agent:
             await self._stop_opening(list(self._opening))
 
     def _has_map(self) -> bool:
-        """Take the map of the replica here, and serve it if it is a member; return True if it is kept up to date."""
+        """Adopt the local meta replica's map, and serve it while a member. Return True if the replica is kept
+        current.
+        """
         if self._meta is None:
             return False
         self._routes.learn(self._meta.map)
@@ -149,15 +153,17 @@ class Agent:
         )
 
     async def _read_map(self) -> ClusterMap:
-        """Return the map, perhaps as it was a little earlier. Raises NotServedError."""
+        """Return the map, possibly slightly stale. Raises NotServedError."""
         if not self._has_map():
             await self._routes.refresh()
-        found = self.map  # what is followed is on the disk, also if a later one is learned meanwhile
+        found = self.map  # return exactly the map that is saved, even if a newer one arrives during the save
         await self._file.save(found)
         return found
 
     async def _report(self, found: ClusterMap) -> None:
-        """Tell the meta group where this node is, unless the map has that. Raises NotServedError, RefusedError."""
+        """Report this node's addresses to the meta group, unless the map has them. Raises NotServedError,
+        RefusedError.
+        """
         node, here = self._host.node, [self._server.address, self._host.address]
         known = [found.nodes.get(node), found.peers.get(node)]
         if found.level >= CHANGES_NODES:
@@ -178,10 +184,10 @@ class Agent:
             await self._follow(found)
             self._problem = ""
         except NotServedError as error:
-            if self._problem != _SILENT and self.map.version:  # a new cluster elects its first leader
+            if self._problem != _SILENT and self.map.version:  # stay quiet while a new cluster elects its first leader
                 self._problem = _SILENT
                 logger.info("%s: %s", _SILENT, error)
-            with suppress(GroupError):  # the next map decides what becomes of it
+            with suppress(GroupError):  # a later map decides whether the group is opened
                 await self._open_own(self.map)
         except (HostError, RefusedError) as error:
             if str(error) != self._problem:
@@ -189,8 +195,9 @@ class Agent:
                 logger.info("the map cannot be followed yet: %s", error)
 
     async def _follow(self, found: ClusterMap) -> None:
-        """Open what is new, and destroy what is gone. Raises GroupError if the others of a group are not known yet, and
-        whatever else an opening raised.
+        """Open this node's new groups and destroy the groups it has left.
+
+        Raises GroupError if a group's other members are not known yet, and any other error from opening a group.
         """
         node, groups = self._host.node, found.all_groups()
         for number in range(META, found.last_group + 1):
@@ -200,9 +207,9 @@ class Agent:
         await self._open_own(found)
 
     async def _open_own(self, found: ClusterMap) -> None:
-        """Open the groups that belong here. Raises as `_follow`."""
+        """Open the groups that the map places on this node. Raises the same errors as `_follow`."""
         node = self._host.node
-        for id, address in found.peers.items():  # a group may begin with nodes that are in no other
+        for id, address in found.peers.items():  # a new group may include nodes that no other group has
             self._host.add_node(id, address)
         own = [number for number, group in found.all_groups().items() if node in group.members()]
         for number in own:
@@ -210,7 +217,7 @@ class Agent:
             if not is_open and number not in self._opening:
                 work = self._open(number, found) if number != META else self.open_meta()
                 self._opening[number] = asyncio.create_task(work)
-        if self._opening:  # most are open at once
+        if self._opening:  # most groups open immediately
             await asyncio.wait(self._opening.values(), timeout=_LOOK_SECONDS)
         for number, opening in list(self._opening.items()):
             if opening.done():
@@ -218,14 +225,14 @@ class Agent:
                 opening.result()
 
     async def _stop_opening(self, numbers: list[int]) -> None:
-        """Give up opening these groups."""
+        """Cancel the tasks that are opening the groups `numbers`."""
         openings = [self._opening.pop(number) for number in numbers if number in self._opening]
         for opening in openings:
             opening.cancel()
         await asyncio.gather(*openings, return_exceptions=True)
 
     async def open_meta(self) -> None:
-        """Open the replica of the meta group, unless this node has left that."""
+        """Open the meta group's replica, unless this node has left that group."""
         if self._meta is None:
             return
         with suppress(GroupDestroyedError):
@@ -252,11 +259,11 @@ class Agent:
         logger.info("group %d is open here", number)
 
     def _newest_map(self) -> ClusterMap:
-        """Return the map of the replica here if it has changed since the last look."""
+        """Return the local meta replica's map if it is newer than the cached map, otherwise the cached map."""
         return self._meta.map if self._meta is not None and self._meta.map.version > self.map.version else self.map
 
     def _change_members(self, found: ClusterMap) -> None:
-        """Carry out the changes of members of the groups that this node leads."""
+        """Start the pending membership changes of the groups that this node leads."""
         self._changing = {number: task for number, task in self._changing.items() if not task.done()}
         for number, wanted in found.all_groups().items():
             group = self._host.groups.get(group_name(number))
@@ -267,21 +274,21 @@ class Agent:
                 self._changing[number] = asyncio.create_task(self._change(number, wanted, group, found.peers))
 
     async def _change(self, number: int, wanted: ShardGroup, group: Group, peers: Mapping[int, str]) -> None:
-        """Let a group have the members that the map wants. What fails is tried again, by whoever leads then."""
+        """Change a group's members to match the map. After a failure, the current leader retries later."""
         members, nodes = group.members, {*wanted.nodes}
         coming = members.goal.voters | members.goal.learners if members.goal is not None else frozenset[int]()
-        # A voter that an unfinished change was to remove has to be asked for again.
+        # A voter that an unfinished change would remove must be added again explicitly.
         staying = members.voters & members.goal.voters if members.goal is not None else members.voters
         new = {node: "" if node in members.voters else peers[node] for node in wanted.nodes if node not in staying}
         try:
-            # A later change may have ended by now, and its nodes cannot come back once they are removed: so the change
-            # has to be the last one after its members were read, and is refused if they have changed since.
+            # A later change may have completed, and removed nodes can never return. So read the members first, then
+            # check that this change is still the latest; `version` rejects it if the members have changed since.
             version, gone = members.version, (members.ids | coming) - nodes
             if (await self._routes.refresh()).all_groups().get(number) != wanted:
                 return
             await group.change(add=new, remove=gone, version=version, seconds=_CHANGE_SECONDS)
-            # Who is not wanted deletes its replica after the next command. One of them does not know whether the others
-            # can elect a leader without them: the next leader sends it.
+            # Removed nodes delete their replicas after the `settled` command. A removed leader cannot know whether the
+            # rest can elect a leader without them, so it leaves that command to the next leader.
             if group.is_removed or group.members.ids != nodes:
                 return
             await self._routes.change(f"settled {number} {wanted.change}")
@@ -289,14 +296,14 @@ class Agent:
         except (HostError, RefusedError) as error:
             text = f"group {number or META_NAME} waits for its new members: {error}"
             self.refused_changes.pop(number, None)
-            if isinstance(error, ChangeRefusedError) and nodes & members.removed:  # by `pyraft recover`
+            if isinstance(error, ChangeRefusedError) and nodes & members.removed:  # removed by `pyraft recover`
                 self.refused_changes[number] = f"{text}; give it others with `shardkv ctl members`"
             if self._waiting.get(number) != text:
                 self._waiting[number] = text
                 logger.info("%s", text)
 
     async def _destroy(self, number: int) -> None:
-        """Delete a group, also one that was open when this node last stopped."""
+        """Delete a group's local data, even if the group was last open in an earlier run."""
         await self._stop_opening([number])
         self._server.remove(group_name(number))
         self.shards.pop(number, None)
@@ -304,7 +311,7 @@ class Agent:
             await self._host.destroy_group(group_name(number))
             await self._states.delete(number)
             logger.info("group %s is gone from here; its data is deleted", number or META_NAME)
-        except GroupBusyError:  # a thread still loads it: the next look will do
+        except GroupBusyError:  # a thread is still loading it; retry at the next poll
             return
         except GroupError:  # this node never had it
             pass

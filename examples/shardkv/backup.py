@@ -1,14 +1,14 @@
-"""Backup: reads each slot of a running store from the group that serves it. It only asks, so it holds up no move, and
-leaves nothing behind if it is interrupted.
+"""Backs up a running store by reading each slot from the group that serves it.
 
-Snapshots of groups would not do: they are taken at different moments, so a slot that moves may be in none or in two.
+A backup only reads, so it delays no move and leaves nothing behind if interrupted. Group snapshots would not work: they
+are taken at different moments, so a moving slot could be in none of them or in two.
 
-- **A page counts only if its group served the slot before and after it, with the same epoch.** Each change of the
-  status raises the epoch, so the group served it in between, and the page has all that was acknowledged until then.
-  Otherwise the page is read again, wherever the slot is by then.
-- **Sessions fit the pairs.** A slot of one page is as of one moment. Of a larger one the sessions are read before the
-  pairs and after them, and those that differ are left out: the pairs may or may not have their latest requests. A
-  request of such a session is refused as expired, and not applied again.
+- **A page is used only if its group served the slot, with the same epoch, before and after the read.** Every status
+  change raises the epoch, so the group served the slot throughout, and the page holds every write acknowledged by then.
+  Otherwise the page is reread from the slot's current owner.
+- **Sessions are consistent with the pairs.** A one-page slot is read atomically. For a larger slot, the sessions are
+  read before and after the pairs, and any that differ are dropped, since the pairs may or may not reflect their latest
+  requests. A retry in such a session is refused as expired instead of being applied again.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ from .shard.slot import SlotStatus, View
 from .slots import META
 
 OPENED: Final = b"n"
-"""The key of the number of sessions that a slot has opened (`shard.sessions`). Each slot in a backup has it."""
+"""Record key of a slot's count of opened sessions (`shard.sessions`). Every slot in a backup has this record."""
 _SESSION: Final = b"s"
-"""The keys of sessions begin with it. They follow those of all pairs."""
+"""Prefix of session record keys, which sort after all pairs."""
 
 _AT_ONCE: Final = 16
 _PAUSE_SECONDS: Final = 0.05
 
 
 async def save(routes: Routes, path: Path, *, seconds: float = 60.0, progress: Progress = lambda *_: None) -> None:
-    """Write all that was acknowledged before the call to a file. A failure leaves an earlier file as it was.
+    """Back up every write acknowledged before this call to `path`. A failure leaves an existing file intact.
 
-    `seconds`: how long a slot may be served by nobody. `progress` counts slots. Raises NotServedError, OSError;
+    `seconds` limits how long a slot may be unavailable. `progress` counts slots. Raises NotServedError, OSError, or
     ValueError if the store has no group.
     """
     found = await routes.refresh()
@@ -57,7 +57,7 @@ async def save(routes: Routes, path: Path, *, seconds: float = 60.0, progress: P
             async for records in _SlotReader(routes, slot, seconds).records():
                 writer.add(slot, records)
                 has_opened |= any(key == OPENED for key, _ in records)
-            if not has_opened:  # so it has no sessions either, and this is its last key
+            if not has_opened:  # then the slot has no sessions either, so this key sorts last
                 writer.add(slot, [(OPENED, bytes(8))])
             done += 1
             progress(done, len(found.owners))
@@ -73,14 +73,14 @@ async def save(routes: Routes, path: Path, *, seconds: float = 60.0, progress: P
 
 
 class _SlotReader:
-    """Follows one slot from group to group."""
+    """Reads one slot, following it if it moves between groups."""
 
     def __init__(self, routes: Routes, slot: int, seconds: float) -> None:
         self._routes = routes
         self._slot = slot
         self._seconds = seconds
         self._served: tuple[int, int] | None = None
-        """The group that served the slot at the last look, and its epoch."""
+        """The (group, epoch) last seen serving the slot; None if unknown."""
 
     async def records(self) -> AsyncIterator[list[tuple[bytes, bytes]]]:
         """Yield all records, page by page."""
@@ -100,7 +100,7 @@ class _SlotReader:
                 return
 
     async def _page(self, begin: bytes) -> Page:
-        """Return a page that a group had while it served the slot. Raises NotServedError."""
+        """Read the page that starts at `begin` from the group serving the slot. Raises NotServedError."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds
         while True:
@@ -117,7 +117,7 @@ class _SlotReader:
                 text = f"slot {self._slot} was not served for {self._seconds:g} s: {reason}; see `shardkv ctl status`"
                 raise NotServedError(text, may_still_happen=False)
             await asyncio.sleep(_PAUSE_SECONDS)
-            with suppress(NotServedError):  # the groups may serve all the same
+            with suppress(NotServedError):  # shard groups may serve even without the meta group
                 await self._routes.refresh()
 
     async def _find(self) -> tuple[int, int]:
@@ -134,7 +134,7 @@ class _SlotReader:
         raise failure
 
     async def _epoch(self, group: int) -> int | None:
-        """Return the epoch of the slot in a group; None if that does not serve it."""
+        """Return the slot's epoch in `group`, or None if the group does not serve the slot."""
         view = View.decode(await self._ask(group, ask_view(self._slot)))
         return view.epoch if view.status is SlotStatus.RUNNING else None
 

@@ -30,7 +30,7 @@ _REQUEST_SECONDS: Final = 10.0
 
 
 def main(arguments: list[str]) -> int:
-    """Do what the first word says; return the status to exit with."""
+    """Run the subcommand named by the first argument and return the exit status."""
     given = _parser().parse_args(arguments)
     try:
         print(printable(given.run(given)))
@@ -116,7 +116,7 @@ def _restore(given: Namespace) -> str:
 
 
 def _progress(verb: str) -> Progress:
-    """Return what says now and then how much is done."""
+    """Return a callback that periodically prints the percentage done."""
     said_at = time.monotonic()
 
     def say(done: int, total: int) -> None:

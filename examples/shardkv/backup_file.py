@@ -1,9 +1,9 @@
-"""The file of a backup: a map, and the records of all slots.
+"""The backup file format: the cluster map, and the records of all slots.
 
     file     magic | pieces | BLAKE2b of all before it
     piece    slot | length | records; the first one has the map instead
 
-The pieces of a slot are in the order of their keys, and those of other slots lie between them. Nothing in the file says
+A slot's pieces are in key order, interleaved with those of other slots. The file does not record
 which group a slot was read from.
 """
 
@@ -25,7 +25,7 @@ from .meta.cluster_map import ClusterMap
 from .shard.records import decode_records, encode_records
 
 Progress = Callable[[int, int], None]
-"""Is told how much is done, and of how much."""
+"""A progress callback, called with (done, total)."""
 
 _MAGIC: Final = b"shardkv backup 1\n"
 _PIECE: Final = Struct(">HI")
@@ -34,7 +34,7 @@ _BLOCK_BYTES: Final = 1 << 20
 
 
 class Writer:
-    """Writes a file, which gets its name in `finish`. Always `close` it. All methods raise OSError."""
+    """Writes a backup under a temporary name until `finish`. Always call `close`. All methods raise OSError."""
 
     def __init__(self, path: Path, found: ClusterMap) -> None:
         if path.exists() and not path.is_file():
@@ -57,7 +57,7 @@ class Writer:
             self._write(_piece(slot, encode_records(records)))
 
     def finish(self) -> None:
-        """Make the file durable under its name."""
+        """Append the digest, fsync the file and rename it to its final name."""
         self._file.write(self._digest.digest())
         self._file.close()
         sync_directory(self._unfinished)
@@ -76,7 +76,7 @@ def _piece(slot: int, data: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """A file that was checked, and is still open. `pieces`: their positions and lengths, by slot."""
+    """A verified backup file that is still open. `pieces` lists each slot's (offset, length) pairs."""
 
     file: IO[bytes]
     map: ClusterMap
@@ -84,7 +84,7 @@ class Contents:
     pieces: dict[int, list[tuple[int, int]]]
 
     def length(self, slot: int) -> int:
-        """Return the bytes that the records of a slot have in the file, and in a snapshot."""
+        """Return the size of a slot's records in bytes, which is the same in the file and in a snapshot."""
         return sum(length for _, length in self.pieces.get(slot, ()))
 
     def records(self, slot: int) -> Iterator[tuple[bytes, bytes]]:

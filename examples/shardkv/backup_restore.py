@@ -1,6 +1,6 @@
-"""Restore: makes the data directory of one founder of a new store from a backup.
+"""Restores a backup into the data directory of one initial member of a new store.
 
-Each founder computes the same map from the file and the list of founders, and writes a snapshot of the meta group and
+Each initial member computes the same map from the file and the member list, and writes a snapshot of the meta group and
 of each of its shard groups. In that map no slot is moving and no members are changing. When the node starts, it builds
 its states, of any kind, from the snapshots.
 """
@@ -34,19 +34,20 @@ from .shard.slot import SlotStatus
 from .shard.snapshot import Head, Pairs, encode_snapshot
 
 _GAP: Final = 10**9
-"""Added to the version of the map, and to the sessions that each slot has opened. The old store went on counting after
-the backup, and its clients may still run: they must take the new map, and share no session with a new client.
-Two restores add the same: `origin` and the nonces of sessions tell them apart."""
+"""Added to the map's version and to each slot's session count. The old store kept counting after the backup, and its
+clients may still be running: they must accept the new map and never share a session with a new client. Two restores add
+the same gap; `origin` and the session nonces tell them apart.
+"""
 
 
 def restore(
     path: Path, options: HostOptions, servers: Mapping[int, str], *, progress: Progress = lambda *_: None
 ) -> ClusterMap:
-    """Make the data directory of the founder with `options`; return the map of the new store. `servers`: where each
-    founder serves clients. `progress` counts to 100. All of the file is checked before anything is written.
+    """Create the data directory of the initial member described by `options`; return the new store's map.
 
-    If it is interrupted, no node starts on the directory: call it again. Raises ArchiveError, ValueError,
-    DataDirectoryError, OSError.
+    `servers` holds each initial member's client address. `progress` counts to 100. The whole file is verified before
+    anything is written. After an interruption no node starts on the directory; call this again. Raises ArchiveError,
+    ValueError, DataDirectoryError, OSError.
     """
     with path.open("rb") as file:
         contents = read_contents(file, lambda done, total: progress(20 * done // total, 100))
@@ -68,7 +69,7 @@ def restore(
 
 
 def _new_map(old: ClusterMap, founders: Mapping[int, str], servers: Mapping[int, str]) -> ClusterMap:
-    """Return the map in which the moves of `old` have ended, and its groups are on the founders."""
+    """Return `old` with all moves completed and its groups placed on the initial members."""
     if servers.keys() != founders.keys():
         raise ValueError(f"expected an address for clients for each of the initial members {sorted(founders)}")
     owners, staying = old.homes(), sorted(old.staying())
@@ -98,7 +99,7 @@ def _new_map(old: ClusterMap, founders: Mapping[int, str], servers: Mapping[int,
 
 
 class _Slots:
-    """Some slots of a backup, as the state of a group that serves them. It can only be captured."""
+    """A stand-in state machine that only writes a group's snapshot, from the backup's `slots`."""
 
     def __init__(self, contents: Contents, slots: list[int], count: Callable[[int], None]) -> None:
         self._contents = contents

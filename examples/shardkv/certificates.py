@@ -1,4 +1,4 @@
-"""Certificates: the arguments by which nodes and `ctl` speak TLS with each other."""
+"""The TLS command-line options shared by nodes and `ctl`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pyraft.user_input import argument, typed_path
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Add them to a command line."""
+    """Add the TLS options to `parser`."""
     add = parser.add_argument
     add(
         "--tls-ca",
@@ -27,7 +27,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def read(given: Namespace) -> TlsFiles | None:
-    """Return what was given; None for connections without TLS. Raises ValueError if something is missing."""
+    """Return the TLS files from the options, or None without TLS. Raises ValueError if only some are given."""
     authority, certificate, key = given.tls_ca, given.tls_cert, given.tls_key
     if authority is None and certificate is None and key is None:
         return None

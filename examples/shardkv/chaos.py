@@ -1,13 +1,13 @@
 """`shardkv chaos`: move slots and kill nodes while clients increment counters.
 
-Each client adds 1 to counters, one request after the other. So every addition that is lost, done twice or seen too
-early changes a sum:
+Each client adds 1 to counters, one request after the other. Any addition that is lost, applied twice or seen too early
+breaks one of these checks:
 
     each reply of a counter is a different number
     a request that began after the end of another one gets a higher sum
     at the end a counter equals the number of additions that clients requested
 
-For additions of 1 this is linearizability. An addition without an answer may count or not.
+For additions of 1 this is linearizability. An addition without an answer may or may not have been applied.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ _REST_SECONDS: Final = 120.0
 
 @dataclass
 class Counted:
-    """The additions to one counter: when each began and ended, and the sum. `unknown`: those without an answer."""
+    """One counter's additions: `answers` holds (start, end, resulting sum); `unknown` counts the unanswered."""
 
     answers: list[tuple[float, float, int]] = field(default_factory=list)
     unknown: int = 0
 
     def judge(self, total: int) -> str:
-        """Return what is wrong, if the counter ends as `total`; empty if nothing is."""
+        """Check the history against the counter's final value `total`; return the violation, or "" if none."""
         sums = [sum for _, _, sum in self.answers]
         if len({*sums}) != len(sums):
             return "two additions had the same sum"
@@ -60,8 +60,10 @@ class Counted:
 
 @dataclass
 class Report:
-    """Numbers of a run. `waits`: seconds that each answered addition took; `outages`: seconds from each kill until
-    every group had answered an addition that began after it.
+    """Statistics of a run.
+
+    `waits` holds the latency of each answered addition, in seconds. `outages` holds the seconds from each kill until
+    every group had answered an addition started after it.
     """
 
     counters: dict[bytes, Counted] = field(default_factory=dict)
@@ -73,7 +75,7 @@ class Report:
 
 
 def main(arguments: list[str]) -> int:
-    """Run a cluster under faults and judge what its clients saw; return the status to exit with."""
+    """Run a cluster under faults, check what its clients saw, and return the exit status."""
     parser = ArgumentParser(prog="shardkv chaos", description=__doc__.partition("\n")[0])
     add = parser.add_argument
     add("--seconds", type=float, default=60.0, help="duration of the test (%(default)s)")
@@ -137,7 +139,7 @@ async def _run(given: Namespace) -> int:
 
 
 async def _suffer(given: Namespace, processes: Processes, routes: Routes, report: Report) -> list[str]:
-    """Let clients count while faults happen; then wait for rest, and return what is wrong."""
+    """Run the clients under faults, wait for all moves to finish, and return the violations."""
     stop = asyncio.Event()
     faults = [asyncio.create_task(_move(routes, report, stop, given.move_every, Random(given.seed)))]
     if given.kill_every and not given.replace:
@@ -159,7 +161,7 @@ async def _suffer(given: Namespace, processes: Processes, routes: Routes, report
 
 
 async def _rest(routes: Routes) -> None:
-    """Wait until no slot is on its way."""
+    """Wait until no slot is moving."""
     while True:
         with suppress(NotServedError):
             if not (await routes.refresh()).moves:
@@ -168,7 +170,7 @@ async def _rest(routes: Routes) -> None:
 
 
 async def _count(routes: Routes, report: Report, stop: asyncio.Event, random: Random) -> None:
-    """Be one client."""
+    """Run one client that increments random counters until `stop` is set."""
     client = ShardClient(routes)
     while not stop.is_set():
         if (seconds := await _add(client, report, random.choice([*report.counters]))) is not None:
@@ -190,11 +192,11 @@ async def _add(client: ShardClient, report: Report, key: bytes) -> float | None:
 
 
 async def _move(routes: Routes, report: Report, stop: asyncio.Event, seconds: float, random: Random) -> None:
-    """Move the slots of the counters around."""
+    """Keep moving the counters' slots to random groups."""
     while not stop.is_set():
         slot = slot_of(random.choice([*report.counters]))
         to = random.choice([group for group in routes.map.groups if group != routes.map.owners[slot]])
-        with suppress(NotServedError, RefusedError):  # it is on its way, or there is no quorum for now
+        with suppress(NotServedError, RefusedError):  # the slot is already moving, or there is no quorum
             await routes.change(f"move {slot} {to}")
             report.moves += 1
             await routes.refresh()
@@ -202,7 +204,7 @@ async def _move(routes: Routes, report: Report, stop: asyncio.Event, seconds: fl
 
 
 async def _kill(processes: Processes, routes: Routes, report: Report, stop: asyncio.Event, given: Namespace) -> None:
-    """Kill one node after the other, see how long it takes until all groups serve, and start it again."""
+    """Repeatedly kill a random node, time the outage until all groups serve, and restart the node."""
     random, now = Random(given.seed), asyncio.get_running_loop().time
     while not stop.is_set():
         await asyncio.sleep(given.kill_every / 2)
@@ -220,8 +222,9 @@ async def _kill(processes: Processes, routes: Routes, report: Report, stop: asyn
 
 
 async def _replace(processes: Processes, report: Report, given: Namespace) -> None:
-    """Replace each founder with `ctl`, which is given only the founders' addresses. With three or more, the first one
-    is lost before; the others are killed afterwards.
+    """Replace each initial member using `ctl`, which is given only the initial members' addresses.
+
+    With three or more nodes, the first is killed before its replacement; the others are killed after theirs.
     """
     servers = ",".join(processes.servers[id] for id in processes.founders)
     for id in processes.founders:
@@ -238,7 +241,7 @@ async def _replace(processes: Processes, report: Report, given: Namespace) -> No
 
 
 async def wait_for_node(routes: Routes, address: str) -> None:
-    """Return once a node has opened its groups: if another one were killed before, they would have no quorum."""
+    """Wait until a node has opened its groups. Killing another node sooner would cost them their quorum."""
     (node,) = (id for id, known in routes.map.nodes.items() if known == address)
     while True:
         own = {number for number, group in routes.map.all_groups().items() if node in group.nodes}
@@ -248,7 +251,7 @@ async def wait_for_node(routes: Routes, address: str) -> None:
 
 
 async def _serve(routes: Routes, report: Report, key: bytes) -> None:
-    """Return once an addition is answered."""
+    """Retry an addition to `key` until it is answered."""
     client = ShardClient(routes)
     while await _add(client, report, key) is None:
         pass

@@ -1,10 +1,10 @@
 """ShardClient: PUT, GET, DELETE, ADD, APPEND and SCAN. It finds the group of each key, also while slots move.
 
-    key ─> slot ─> the group that owns it, as far as is known here ─> done
+    key ─> slot ─> the group that owns it, by the cached map ─> done
               └── another group owns it: ask there; it is moving: ask again until it has arrived
 
-Each write counts once, even if it is sent several times or to several groups. It belongs to a session in its slot, and
-the session moves with the slot.
+Each write is applied once, even if it is sent several times or to several groups. It belongs to a session in its slot,
+and the session moves with the slot.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ _NONCE_BYTES: Final = 16
 _FIRST_DELAY_SECONDS: Final = 0.002
 _LAST_DELAY_SECONDS: Final = 0.1
 _PATIENCE_SECONDS: Final = 0.25
-"""After so long without an answer the client looks whether the group is still in the map; then after twice as long."""
+"""Wait before checking that an unresponsive group is still in the map. Doubles after each check."""
 
 
 class KeyValueError(Exception):
-    """The store refuses an operation. Another attempt would be refused, too, as long as nothing else changes."""
+    """The store refused an operation. A retry would also be refused unless the store changes."""
 
 
 class NoSpaceError(KeyValueError):
@@ -44,15 +44,17 @@ class NoSpaceError(KeyValueError):
 
 @dataclass(eq=False)
 class _Session:
-    """A session in one slot. `waiting`: its requests without an answer, by number, ascending."""
+    """A client session in one slot. `waiting` holds its pending requests by ascending number."""
 
     number: int
     last: int = 0
     waiting: dict[int, asyncio.Future[None]] = field(default_factory=dict)
 
     async def begin(self, deadline: float) -> int:
-        """Return the number of a new request. The slot keeps MAX_REPLIES, so the oldest may have to end first. Raises
-        NotServedError if it has not by then.
+        """Allocate the next request number.
+
+        The slot keeps only MAX_REPLIES replies, so this may wait for the oldest request to finish. Raises
+        NotServedError if it has not finished by `deadline`.
         """
         loop = asyncio.get_running_loop()
         while self.waiting and self.last + 1 - next(iter(self.waiting)) >= MAX_REPLIES:
@@ -64,7 +66,7 @@ class _Session:
         return self.last
 
     def end(self, number: int) -> None:
-        """Note that nobody waits for a request any more."""
+        """Mark request `number` as finished."""
         self.waiting.pop(number).set_result(None)
 
 
@@ -74,15 +76,15 @@ class ShardClient:
     """
 
     def __init__(self, routes: Routes, seconds: float = 30.0) -> None:
-        """Try each request for `seconds`."""
+        """Create a client that retries each request for up to `seconds`."""
         self.refusals = 0
-        """Refusals so far: the slot was not where it was asked for, or on its way."""
+        """Number of requests refused because their slot was in another group or moving."""
         self._routes = routes
         self._seconds = seconds
         self._session_seconds = seconds
-        """Seconds for which a session is tried to open: several writes may wait for it, each for its own time."""
+        """Timeout for opening a session. Separate from `_seconds`, since writes with different timeouts share it."""
         self._places: dict[int, int] = {}
-        """Groups of slots that a group has named, and the map did not."""
+        """Slot owners learned from redirects, which override the map."""
         self._sessions: dict[int, asyncio.Future[_Session]] = {}
 
     async def get(self, key: bytes) -> bytes | None:
@@ -99,7 +101,7 @@ class ShardClient:
         return await self.write(Kind.DELETE, key) == b"1"
 
     async def add(self, key: bytes, amount: int) -> int:
-        """Add to the number at `key`; return the sum. Raises KeyValueError if there is something else."""
+        """Add to the number at `key` and return the sum. Raises KeyValueError if the value is not a number."""
         return int(await self.write(Kind.ADD, key, b"%d" % amount))
 
     async def append(self, key: bytes, value: bytes) -> int:
@@ -107,9 +109,11 @@ class ShardClient:
         return int(await self.write(Kind.APPEND, key, value))
 
     async def scan(self, prefix: bytes = b"", slot: int = 0, key: bytes = b"", count: int = 100) -> Found:
-        """Return up to `count` pairs whose keys begin with `prefix`, from `key` in `slot` on, in the order of slots and
-        then of keys, and the position of the next pairs. The position stays valid while slots move. What one call
-        returns of a slot is as of one moment; the rest of the slot, and other slots, may be as of others.
+        """Return up to `count` pairs whose keys begin with `prefix`, and the position at which to continue.
+
+        The scan starts at `key` in `slot`, and is ordered by slot, then key. The position stays valid while slots move.
+        The pairs that one call returns from one slot are consistent with each other, but not with the rest of the
+        store.
         """
         return decode_found((await self._ask(slot, ask_scan(slot, key, prefix, count))).data)
 
@@ -123,7 +127,7 @@ class ShardClient:
             slot, key = found.slot, found.key
 
     async def _ask(self, slot: int, question: bytes) -> Reply:
-        """Return an answer of the group that has the slot."""
+        """Send a query to the group that owns `slot`, and return its reply."""
         try:
             reply, _ = await self._find(slot, lambda group: self._routes.ask(group, question))
         except NotServedError as error:
@@ -131,7 +135,7 @@ class ShardClient:
         return reply
 
     def within(self, seconds: float) -> ShardClient:
-        """Return this client, with its sessions and with a time limit of `seconds` for each request."""
+        """Return a copy of this client that shares its sessions and has a request timeout of `seconds`."""
         other = copy(self)
         other._seconds = seconds
         return other
@@ -139,8 +143,9 @@ class ShardClient:
     # -- writes
 
     async def send(self, operation: Operation) -> bytes:
-        """Send an operation that has its own session, or that opens one; return the data of the reply. It may be sent
-        again, also by another client. Raises KeyValueError.
+        """Send an operation that carries its own session, or opens one, and return the reply's data.
+
+        The operation may be resent, even by another client. Raises KeyValueError.
         """
         if operation.kind is Kind.OPEN:
             operation = operation._replace(argument=secrets.token_bytes(_NONCE_BYTES))
@@ -150,7 +155,7 @@ class ShardClient:
             if not operation.session:
                 raise
             reason = error.reason if isinstance(error, NotServedError) else str(error)
-            raise NotServedError(reason, may_still_happen=True) from None  # an earlier attempt may have been done
+            raise NotServedError(reason, may_still_happen=True) from None  # an earlier attempt may have been applied
         if reply.code in (Code.SESSION_EXPIRED, Code.REPLY_FORGOTTEN):
             raise NotServedError(f"an earlier attempt may have been done: {reply.code.name}", may_still_happen=True)
         if reply.code is not Code.DONE:
@@ -181,14 +186,14 @@ class ShardClient:
         return self._routes.propose(group, command)
 
     def _open_session(self, slot: int, key: bytes) -> asyncio.Future[_Session]:
-        """Return the session in a slot, which is opened if there is none."""
+        """Return a future for this client's session in `slot`, opening a session if needed."""
         if slot not in self._sessions:
             opening = self._sessions[slot] = asyncio.ensure_future(self._open(key))
             opening.add_done_callback(partial(self._note_opened, slot))
         return self._sessions[slot]
 
     async def _wait_for(self, opening: asyncio.Future[_Session], deadline: float) -> _Session:
-        """Return a session once it is open. Raises NotServedError: the write that needs it was not sent."""
+        """Wait for a session to open. Raises NotServedError, in which case the write was never sent."""
         seconds = max(0.0, deadline - asyncio.get_running_loop().time())
         try:
             if opening.done() or (await asyncio.wait([opening], timeout=seconds))[0]:
@@ -196,16 +201,16 @@ class ShardClient:
             reason = f"no session was opened in {round(self._seconds, 2)} s"
         except NotServedError as error:
             reason = error.reason
-            error.__traceback__ = None  # `opening` has the error, so this frame would be in a cycle with it.
+            error.__traceback__ = None  # `opening` holds the error, so its traceback would form a reference cycle.
         raise NotServedError(reason, may_still_happen=False)
 
     def _note_opened(self, slot: int, opening: asyncio.Future[_Session]) -> None:
-        """Let the next write try again if no session was opened, also if nobody waits for this one any more."""
+        """Drop a session that failed to open, even if no write awaits it, so that the next write retries."""
         if opening.cancelled() or opening.exception() is not None:
             self._forget_session(slot, opening)
 
     def _forget_session(self, slot: int, opening: asyncio.Future[_Session]) -> None:
-        """Forget a session, unless another write has opened the next one."""
+        """Drop the session `opening`, unless another write has already replaced it."""
         if self._sessions.get(slot) is opening:
             del self._sessions[slot]
 
@@ -215,20 +220,21 @@ class ShardClient:
     # -- the group that has the slot
 
     def _deadline(self) -> float:
-        """Return the time at which a request that begins now is given up, by the clock of the loop."""
+        """Return the deadline for a request that starts now, on the event loop's clock."""
         return asyncio.get_running_loop().time() + self._seconds
 
     async def _find(
         self, slot: int, send: Callable[[int], Awaitable[bytes]], deadline: float | None = None
     ) -> tuple[Reply, bool]:
-        """Send a request to one group after the other until the one that owns the slot answers. Return the reply, and
-        whether an attempt before it may have had an effect. Raises NotServedError.
+        """Send a request, following redirects until the slot's owner answers.
+
+        Return the reply and whether an earlier attempt may have taken effect. Raises NotServedError.
         """
         loop = asyncio.get_running_loop()
         deadline = self._deadline() if deadline is None else deadline
         delay, is_doubtful = 0.0, False
         gone: set[int] = set()
-        """Groups that have given the slot away: a map in which it is theirs is old."""
+        """Groups that have handed the slot over. A map that names one of them as owner is stale."""
         while True:
             group = self._places.get(slot, self._routes.map.owners[slot])
             try:
@@ -266,9 +272,7 @@ class ShardClient:
             delay = min(_LAST_DELAY_SECONDS, max(_FIRST_DELAY_SECONDS, 1.5 * delay))
 
     async def _send(self, group: int, send: Callable[[int], Awaitable[bytes]], deadline: float) -> Reply:
-        """Send a request to a group; give it up at `deadline`, or if the group turns out to have ended. Raises
-        NotServedError.
-        """
+        """Send a request to a group. Raises NotServedError at `deadline`, or if the group has left the map."""
         if group == META:
             return Reply(Code.NOT_HERE)
         loop = asyncio.get_running_loop()
@@ -289,11 +293,12 @@ class ShardClient:
             request.cancel()
             if looking is not None:
                 looking.cancel()
-            del request  # It has the error, whose traceback has this frame: that would be a cycle.
+            del request  # It holds the error, whose traceback holds this frame: a reference cycle.
 
     def _is_elsewhere(self, slot: int, reply: Reply) -> bool:
-        """Return True if the slot was not served, and note where it may be. While a group receives records, the one
-        before it may serve the slot.
+        """Return True if `reply` says that the group does not serve the slot, and record any redirect.
+
+        While a group is importing a slot, the previous owner may still serve it.
         """
         if reply.code in (Code.MOVED, Code.MIGRATING):
             self._places[slot] = int.from_bytes(reply.data)
@@ -305,7 +310,7 @@ class ShardClient:
         return True
 
     async def _refresh(self, deadline: float) -> None:
-        """Look at the map; without an answer go on with what is known."""
+        """Refresh the map; keep the cached map if there is no answer."""
         with suppress(NotServedError, TimeoutError):
             async with asyncio.timeout_at(deadline):
                 await self._routes.refresh()
