@@ -1,8 +1,8 @@
-"""Transport: messages between hosts, over connections that stay, never waiting for anybody.
+"""Carries messages between hosts over persistent connections, without ever blocking the sender.
 
-One port serves every group of a process. `send` queues or drops; what is dropped is reported, because Raft wants to
-know; nothing that a peer sends, or does not send, is an error here. Connections carry messages one way, from the node
-that opened them. Without TLS, peers are trusted to be who they say they are: bind to a network of your own.
+One port serves all groups of a process. `send` queues a message, or drops it and reports the loss to Raft. Nothing that
+a peer sends or omits raises an error here. Messages flow one way on a connection, from the node that opened it. Without
+TLS, peers are not authenticated, so bind to a private network.
 
 Source: etcd server/etcdserver/api/rafthttp.
 """
@@ -47,7 +47,7 @@ from raftpb.enums import MSG_APP, MSG_PROP, MSG_SNAP
 logger = logging.getLogger(__name__)
 
 _DATA = (MSG_APP, MSG_PROP)
-"""On a link that is full, all other messages overtake these: heartbeats, votes, answers and reads."""
+"""Bulk message types. On a congested link, all others (heartbeats, votes, responses, reads) overtake these."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,32 +55,32 @@ class PeerStatus:
     """One peer as the transport sees it."""
 
     address: str
-    """Empty if it is not known."""
+    """The peer's address; empty if unknown."""
     connected: bool
-    """This node can send to it."""
+    """True if this node can send to the peer."""
     heard: bool
-    """It can send to this node."""
+    """True if the peer can send to this node."""
     queued_messages: int
     queued_bytes: int
     queued_snapshots: int
     snapshot_bytes: int
-    """The size of the snapshot that is on its way to it, or from it; 0 if there is none."""
+    """Size of the snapshot being sent to or received from the peer; 0 if there is none."""
     snapshot_done_bytes: int
-    """So much of it has arrived."""
+    """Bytes of that snapshot transfer that have arrived."""
     snapshot_is_sent: bool
-    """It is on its way to that peer."""
+    """True if this node is sending a snapshot to the peer."""
     dropped: int
-    """Messages that were not sent."""
+    """Number of messages to the peer that were dropped."""
     refused: int
-    """Messages of its own that made no sense, or that the host refused."""
+    """Number of messages from the peer that were invalid or that the host rejected."""
     problem: str | None
-    """The reason why it is not connected, for people."""
+    """A readable reason why the peer is not connected; None if it is."""
     refuses_directory: bool = False
-    """It refuses this node's directory: as that of a removed node, as an old copy, or as one of another cluster."""
+    """True if the peer refuses this node's data directory as removed, as an old copy, or as another cluster's."""
 
 
 def _take_all(sender: int, group: int, founding: int, message: Message) -> None:
-    """Want every snapshot."""
+    """Accept every snapshot offer."""
 
 
 def _ignore(*_: object) -> None:
@@ -92,21 +92,22 @@ class Transport:
 
     The callbacks run on the loop, never from within a call to this object:
 
-    - `receive(sender, group, founding, message)`: a message came. A StepError that it raises is counted;
-      GroupNotHereError is reported to the sender; anything else goes to the loop's exception handler.
+    - `receive(sender, group, founding, message)`: a message arrived. If it raises, StepError is counted,
+      GroupNotHereError is reported to the sender, and anything else goes to the loop's exception handler.
     - `unreachable(group, peer)`: messages were lost.
-    - `snapshot_done(group, peer, ok)`: exactly once for each MsgSnap given to `send`.
-    - `note(sender, kind, data)`: a note came.
-    - `group_refused(peer, group, founding, text)`: `peer` does not serve the group; once a connection, group and text.
-    - `offered(sender, group, founding, message)`: a snapshot is offered, or on its way; raises, as `receive`, if it
-      need not come. Its files go to `snapshots`, and then its message to `receive`.
-    - `asked(sender, ask)`: a node has lost its state; returns a snapshot for it, or raises as `receive`.
-    - `snapshot_damaged(group)`: the snapshot that was to be sent cannot be read here.
-    - `verdict(peer, refusal)`: `peer` has refused this node; None: it has accepted it.
-    - `met(peer, nonce)`: that process of `peer` has connected, and has sent nothing yet.
-    - `first_notes()`: returns the notes, each with its kind, that a new connection carries before any message.
+    - `snapshot_done(group, peer, ok)`: called exactly once for each MsgSnap given to `send`.
+    - `note(sender, kind, data)`: a note (a non-Raft message) arrived.
+    - `group_refused(peer, group, founding, text)`: `peer` does not serve the group. Called once per connection, group
+      and text.
+    - `offered(sender, group, founding, message)`: a snapshot is offered or arriving. It raises like `receive` to
+      decline. Otherwise the files go to `snapshots`, and then the message goes to `receive`.
+    - `asked(sender, ask)`: returns a snapshot for a node that has lost its state, or raises like `receive`.
+    - `snapshot_damaged(group)`: this node cannot read the snapshot that it was to send.
+    - `verdict(peer, refusal)`: `peer` refused this node, or accepted it if `refusal` is None.
+    - `met(peer, nonce)`: the process `nonce` of `peer` has connected, and has sent no message yet.
+    - `first_notes()`: returns the (kind, data) notes to send first on each new connection.
 
-    Peers are reached where `nodes` says that they are, at every moment.
+    Peers are always dialed at their current address in `nodes`.
     """
 
     def __init__(
@@ -134,7 +135,7 @@ class Transport:
         self._nodes = nodes
         self._limits = limits
         self._append_bytes = min(limits.message_bytes, CONTROL_BYTES - MESSAGE_OVERHEAD)
-        """A longer append is split. Every peer takes so much, whatever its own limits are."""
+        """Appends larger than this are split. Every peer accepts this size, whatever its own limits."""
         self._tls = tls
         self._streams = streams
         self._verdict = verdict
@@ -172,11 +173,10 @@ class Transport:
         nodes.watch_addresses(self._note_move)
 
     async def start(self, listen: str) -> str:
-        """Listen at `listen` (host:port; the host may be 0.0.0.0, the port 0) and begin to connect; return where.
+        """Listen at `listen` (host:port; 0.0.0.0 and port 0 are allowed), start connecting, and return the address.
 
-        If the node has no address yet, that is the one where others will look for it. Raises ValueError if `listen` is
-        no such text, or if others could not reach the node there; OSError if it cannot be bound, or files for TLS are
-        missing.
+        If the node has no address yet, it advertises this one. Raises ValueError if `listen` is malformed or unusable
+        for other nodes, and OSError if it cannot be bound or TLS files are missing.
         """
         streams = self._streams
         if streams is None:
@@ -209,11 +209,11 @@ class Transport:
         return address
 
     async def close(self) -> None:
-        """Hang up and stop listening. Snapshots that are still on their way are reported as failed."""
+        """Close all connections and stop listening. Unfinished snapshot transfers are reported as failed."""
         self._shared = None
         if self._open_port is not None:
             self._open_port.close()
-        await self._listener.close()  # first: peers that are hung up on call again at once
+        await self._listener.close()  # first, because disconnected peers redial at once
         links = list(self._links.values())
         self._links.clear()
         if self._introduction is not None:
@@ -224,17 +224,17 @@ class Transport:
             connection.end(ConnectionResetError("this node is stopping"))
             ended.append(connection.wait_ended())
         await asyncio.gather(*ended)
-        await self._workers.join()  # they may be writing a snapshot that was arriving
-        await asyncio.sleep(0)  # the last reports
+        await self._workers.join()  # they may be writing an incoming snapshot
+        await asyncio.sleep(0)  # deliver the last reports
 
     def open_ports(self, groups: Iterable[object]) -> list[tuple[str, str]]:
-        """Return the kind and the address of this port and of those for the clients of `groups`, if they are open."""
+        """Return (kind, address) for the node port and the client ports of `groups` that are exposed without TLS."""
         return open_ports_of(self, *groups)
 
     # -- peers
 
     def set_peer(self, id: int) -> None:
-        """Stay connected to node `id`, wherever it is. A removed node is a peer again."""
+        """Keep a connection to node `id`, following address changes. This also undoes an earlier removal."""
         self._nodes.add(id)
         if id == self._nodes.me.id or id in self._peers:
             return
@@ -246,17 +246,17 @@ class Transport:
             self._link(id)
 
     def forget_peer(self, id: int) -> None:
-        """Disconnect node `id`, which has left all groups that it had in common with this one."""
+        """Disconnect node `id`, which has left all groups that it shared with this node."""
         self._nodes.remove(id)
         self._peers.discard(id)
         self._unlink(id)
         self._listener.dismiss(id)
 
     def introduce(self, addresses: Iterable[str]) -> None:
-        """Have this node let into its cluster by one of the members at `addresses`, however long it takes.
+        """Keep asking the members at `addresses` in the background until one admits this node to its cluster.
 
-        If it was let in before, they are asked only if some peer is not where it was: so nodes that have all moved at
-        once find each other. Raises ValueError for an address that is none.
+        If this node was already admitted, they are asked only while a peer is unreachable, so that nodes that all moved
+        at once find each other. Raises ValueError for an invalid address.
         """
         self._members = [normalize_address(address) for address in addresses]
         if self._introduction is not None:
@@ -266,13 +266,13 @@ class Transport:
             self._introduction = self._spawn(introduce(self._members, self._shared, is_done))
 
     async def ask_all(self) -> dict[str, str]:
-        """Ask the nodes that `introduce` was given; see `pyraft.host.net.introduction.ask_all`."""
+        """Ask the nodes passed to `introduce` for admission, and return the obstacles to a bootstrap, by address."""
         if self._shared is None:
             return dict.fromkeys(self._members, "this node is not running")
         return await ask_all(self._members, self._shared)
 
     async def find_refusals(self) -> dict[str, str]:
-        """Ask the same nodes; see `pyraft.host.net.introduction.find_refusals`."""
+        """Return the answers of the nodes passed to `introduce` that refuse this node's directory, by address."""
         return {} if self._shared is None else await find_refusals(self._members, self._shared)
 
     def _is_let_in(self) -> bool:
@@ -283,11 +283,11 @@ class Transport:
         return bool(links) and all(link.messages.connection is not None for link in links)
 
     def peers(self) -> dict[int, PeerStatus]:
-        """Return every peer by id, and other nodes for as long as there is something to tell them."""
+        """Return the status of each peer, and of other nodes that have an on-demand link, by id."""
         return {id: self._status(id, link) for id, link in sorted(self._links.items())}
 
     def connected(self) -> list[int]:
-        """Return the nodes that `peers` has as connected, at a fraction of its cost."""
+        """Return the ids of the connected nodes. This is much cheaper than `peers`."""
         return [id for id, link in self._links.items() if link.messages.connection is not None]
 
     def hears(self, id: int) -> bool:
@@ -295,26 +295,27 @@ class Transport:
         return self._listener.hears(id)
 
     def process_of(self, id: int) -> int:
-        """Return the nonce of the process that runs as node `id`; 0 if nobody listens there, or none is known."""
+        """Return the nonce of node `id`'s process; 0 if it is unknown or nothing listens at its address."""
         link, node = self._links.get(id), self._nodes.get(id)
         return 0 if node is None or (link is not None and link.is_refused) else node.nonce
 
     def arriving(self, pause: float) -> dict[int, float]:
-        """Return, by node, for how many seconds one frame after the other has been arriving from it, and the last is
-        not whole yet. Those of which nothing has come for `pause` seconds are left out.
+        """Return the seconds for which frames have been arriving nonstop, for each node with a partly received frame.
+
+        Nodes that have sent nothing for `pause` seconds are left out.
         """
         return self._listener.arriving(pause)
 
     @property
     def refusals(self) -> Mapping[Refusal, int]:
-        """Handshakes that came to nothing, counted by reason, whichever side refused."""
+        """Counts of refused handshakes by reason, whichever side refused."""
         return self._refusals
 
     # -- sending
 
     def send(self, group: int, founding: int, message: Message, patience: float = 0.0) -> None:
-        """Queue `message` for the node in its `to`, or drop it and report that. Never waits. `patience`: the seconds
-        for which it may be kept, to leave with others.
+        """Queue `message` for the node in its `to`, or drop it and report that. Never blocks. The message may be
+        delayed by `patience` seconds to batch it with others.
 
         Raises ValueError unless 0 <= group < 2^63 and 0 <= founding < 2^32.
         """
@@ -352,7 +353,7 @@ class Transport:
         link.messages.offer(group, pack_message(group, founding, data), patience, message.type not in _DATA)
 
     def send_note(self, id: int, kind: int, data: bytes) -> None:
-        """Send a note to node `id`, or lose it without a report. Raises ValueError if it is longer than 64 KiB."""
+        """Send a note to node `id`; a loss is not reported. Raises ValueError if `data` exceeds 64 KiB."""
         frame = encode_note(kind, data)
         link = self._reach(id)
         if link is not None and link.messages.connection is not None and link.messages.connection.is_writable:
@@ -366,7 +367,7 @@ class Transport:
                 link.messages.offer_note(frame)
 
     async def fetch_snapshot(self, id: int, ask: Ask) -> Snapshot:
-        """Ask node `id` for a snapshot; return it once its files are here. Raises NoSnapshotError."""
+        """Fetch a snapshot from node `id`, and return it once its files are stored. Raises NoSnapshotError."""
         if self._shared is None:
             raise NoSnapshotError("this node is stopping")
         return await ask_for_snapshot(self._shared, id, ask)
@@ -374,7 +375,7 @@ class Transport:
     # -- links
 
     def _reach(self, id: int) -> Link | None:
-        """Return the link to node `id`, a new one if its address is known; None if it cannot be reached."""
+        """Return the link to node `id`, creating it if the node's address is known. Otherwise return None."""
         link = self._links.get(id)
         if link is None and self._shared is not None and id != self._nodes.me.id:
             node = self._nodes.get(id)
@@ -396,9 +397,9 @@ class Transport:
             self._spawn(link.close())
 
     def _met(self, id: int) -> None:
-        """Connect to node `id` soon: it has connected, so it is there.
+        """Reconnect to node `id` at once, since its incoming connection shows that it is up.
 
-        A connection to an earlier process of it is dead, though its end may have been lost on the way.
+        A connection to an earlier process of that node is dead even if no close was seen, so it is replaced.
         """
         link = self._links.get(id)
         node = self._nodes.get(id)
@@ -422,7 +423,7 @@ class Transport:
         self._moved.add(id)
 
     def _follow_moves(self) -> None:
-        """Connect to nodes where they are now, and tell the others."""
+        """Reconnect to the nodes whose address has changed, and send the new addresses to the peers."""
         moved, self._moved = self._moved, set()
         if self._shared is None:
             return

@@ -1,1 +1,1 @@
-"""What exists once for each group. Nothing here opens a socket, or imports `pyraft.host.runtime`."""
+"""The per-group components of a host. Nothing here opens a socket or imports `pyraft.host.runtime`."""

@@ -1,7 +1,7 @@
-"""Applier: gives the committed entries of one group to its state machine. It owns the pace of that, the snapshots and
-the digests, and it knows when the log is replayed.
+"""Applies the committed entries of one group to its state machine. It also owns the pacing, snapshots and digests, and
+detects the end of the log replay.
 
-A job that needs the state machine in a thread belongs to `pyraft.host.replica.machine.machine_owner`.
+Jobs that use the state machine from a thread belong to `pyraft.host.replica.machine.machine_owner`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ _APPLYING: Final = Mode.APPLYING
 
 
 class Applier:
-    """See the module. `members_changed` gets the members as they were before; `announce` takes a level of the host."""
+    """Applies one group's committed entries, and manages its snapshots and digests.
+
+    `members_changed` is called with the previous members. `announce(name, value)` announces a value to the peers.
+    """
 
     def __init__(
         self,
@@ -71,7 +74,7 @@ class Applier:
         driven.joins_batches = replica.state.is_async
         self._announce = announce
         self._announced: dict[int, int] = {}
-        """The differences that this node has announced."""
+        """The state mismatches that this node has announced: the log index, by member."""
         self._replica = replica
         self._state = replica.state
         self._driven = driven
@@ -81,13 +84,13 @@ class Applier:
         self._clock = asyncio.get_running_loop().time
         self._replay_to = replica.storage.initial_state()[0].commit
         self._last_at_start = replica.storage.last_index()
-        """An earlier process may have applied the log up to here: the commit index is written later."""
+        """The last log index at startup. An earlier run may have applied up to it, as the stored commit index lags."""
         self._held_reads: list[ReadState] = []
-        """Reads that the core has answered while a snapshot is being installed."""
+        """Reads that the core has confirmed while the state machine was busy, as during a snapshot install."""
 
     @property
     def index(self) -> int:
-        """That of the last entry that is applied."""
+        """Index of the last applied entry."""
         return self._state.index
 
     @property
@@ -103,19 +106,19 @@ class Applier:
 
     @property
     def why_waiting(self) -> str:
-        """Why nothing is applied, for people: a request has failed, or a call takes too long. Otherwise empty."""
+        """A readable reason why applying is stalled (a failed request or a slow `apply`); empty if it is not."""
         if self._async_apply is not None:
             return self._async_apply.why_waiting
         return "" if self._skipper is None else self._skipper.why_waiting
 
     def removing(self, ids: frozenset[int], force: bool) -> AbstractContextManager[None]:
-        """As `Skipper.removing`."""
+        """Return a context in which a failed request can be skipped without waiting for the learners among `ids`."""
         if self._skipper is None:
             return nullcontext()
         return self._skipper.removing(ids, force)
 
     async def wait_readable(self) -> None:
-        """Return once `is_readable`. Raises NotServedError."""
+        """Wait until `is_readable` is true. Raises NotServedError."""
 
         def reason() -> str:
             return self.why_waiting or "the state is being saved or replaced"
@@ -125,8 +128,10 @@ class Applier:
         await replica.life.until(lambda: self.is_readable, self.owner.changed, seconds, reason, may_still_happen=False)
 
     def wait_until_whole(self) -> asyncio.Future[None]:
-        """For a reader who was let in before a request failed, or a call began: return a future that is done once the
-        state is no longer half changed. Either raises NotServedError.
+        """Return a future that completes once the state is no longer half changed.
+
+        This is for a read that was confirmed before a request failed or an `apply` call began. Both this method and the
+        future can raise NotServedError.
         """
         life = self._replica.life
         if life.refusal:
@@ -134,7 +139,7 @@ class Applier:
         return self._requests.reads.defer()
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: save, compare digests and make a snapshot, as far as that is due."""
+        """Advance by `ticks`: save the state, send a digest and start a snapshot, if these are due."""
         self.snapshots.on_ticks(ticks)
         self.owner.on_ticks(ticks)
         if self._skipper is not None:
@@ -150,8 +155,9 @@ class Applier:
     # -- entries and reads
 
     def apply(self, entries: list[Entry]) -> None:
-        """Apply requests in order, in calls that `Pace` sizes and that end at digests; leave the rest for another
-        turn once that has taken long.
+        """Apply `entries` in order, and leave the rest for a later turn once the time budget is spent.
+
+        `Pace` sets the size of each state machine call, and no call crosses a digest index.
         """
         applying, state = self._turns.applying, self._state
         if self._is_unfinished():  # the leader's snapshot is about to replace the state
@@ -170,7 +176,7 @@ class Applier:
         self._go_on()
 
     def _is_unfinished(self) -> bool:
-        """A call, since mypyc would take an attribute that it has once seen to be None for None."""
+        """Return True if a call is unfinished. An inline check would fail: mypyc assumes that None stays None."""
         return self._state.unfinished is not None
 
     def _go_on(self) -> None:
@@ -194,14 +200,14 @@ class Applier:
         self._turns.ask()
 
     def _apply_requests(self, entries: Sequence[Entry]) -> float:
-        """Apply the first of `entries`, as many as go into one call; return the seconds that it took."""
+        """Apply as many of `entries` as fit into one state machine call, and return the seconds it took."""
         state, first = self._state, entries[0].index
         before, count, began = state.members, state.requests_applied, self._clock()
         try:
             decisions = state.apply_requests(entries, CALL_REQUESTS if state.is_async else self.pace.requests)
         except (Exception, asyncio.CancelledError) as raised:
             error = as_error(raised)
-            if not isinstance(error, NewerVersionError):  # That refuses a request before it runs.
+            if not isinstance(error, NewerVersionError):  # raised before the request changes anything
                 self._requests.reads.note_torn()
             raise with_cause(self._apply_error(entries[: max(1, state.index - first + 1)], error), error) from error
         seconds = self._clock() - began
@@ -220,7 +226,7 @@ class Applier:
         return seconds
 
     async def _finish(self, call: Unfinished, entries: Sequence[Entry], before: Members) -> bool:
-        """Await a call, or have its failed request skipped or run; return False if the state is incomplete then."""
+        """Await an async `call`, or skip or rerun its failed request. Return False if the state is left incomplete."""
         try:
             if self._async_apply is not None:
                 self.snapshots.note_apply_seconds(await self._async_apply.finish(call))
@@ -240,7 +246,7 @@ class Applier:
         return True
 
     def _answer(self, decisions: list[Decided | Registered], term: int, before: Members) -> None:
-        """Pass on what a call has decided. `term`: that of its last entry; `before`: the members before it."""
+        """Deliver the results of a call. `term` is its last entry's term, and `before` the members before the call."""
         state, outbox = self._state, self._requests.outbox
         for decided in decisions:
             if isinstance(decided, Registered):
@@ -268,13 +274,13 @@ class Applier:
         return ApplyError(text, self._replica.group, error)
 
     def note_replayed(self) -> None:
-        """Let the group serve if all is applied that was committed when it last stopped."""
+        """Start serving once all entries that were committed at the last shutdown are applied."""
         life = self._replica.life
         if life.phase is _REPLAYING and self._state.index >= self._replay_to:
             life.advance(Phase.SERVING)
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
-        """Release the readers whose question is answered, unless a thread has the state machine."""
+        """Complete the reads whose ReadIndex request is confirmed, or hold them while the state machine is busy."""
         if self.owner.access.mode is not _APPLYING:
             self._held_reads += reads
             return
@@ -287,7 +293,7 @@ class Applier:
     # -- snapshots that this node makes
 
     async def snapshot(self, seconds: float | None) -> int:
-        """As `Group.snapshot`."""
+        """Take a snapshot, waiting up to `seconds`, and return its index. Raises NotServedError."""
         replica, snapshots = self._replica, self.snapshots
         index, refusals = self._state.index, snapshots.refusals
 
@@ -305,21 +311,21 @@ class Applier:
         return replica.storage.snapshot().metadata.index
 
     def make_snapshot(self) -> None:
-        """Report one that is ready, and begin one that is due; part of a turn."""
+        """Report a finished snapshot, and start a new one if it is due. Called in each of the group's turns."""
         if index := self.snapshots.end():
             self._replica.leadership.notify("snapshot_made", index)
         if self.snapshots.is_due():
             self.snapshots.begin(self._replica.wake)
 
     def _needed_from(self) -> int:
-        """Return the lowest index that a follower which answers, or to which something is in flight, has not got."""
+        """Return the lowest index still needed by a follower that is responsive or has data in flight."""
         replica, applied = self._replica, self._state.index
         if not replica.leads:
             return applied + 1
         needed = needed_from(replica.node.status().progress, replica.id, applied)
         return min(needed, self.snapshots.files.begun.needed_from(applied))
 
-    # -- snapshots of the leader
+    # -- snapshots from the leader
 
     def check_snapshot(self, message: Message) -> None:
         """Raise StepError unless the snapshot in a message refers to files."""
@@ -339,7 +345,7 @@ class Applier:
         self.owner.install(self._replica.log.write_snapshot(write), partial(self.snapshots.restore, snapshot), finish)
 
     def restore(self, index: int) -> None:
-        """Go on from the snapshot that was installed."""
+        """Resume applying and reading after the snapshot at `index` was installed."""
         replica, outbox, before = self._replica, self._requests.outbox, self._state.members
         self.owner.finish_install()
         self._requests.reads.note_whole()
@@ -360,10 +366,10 @@ class Applier:
     # -- digests
 
     def send_digest(self) -> None:
-        """Send the digest of the state as it is to the members of this digest version: release 0.4 compares any.
+        """Send the current state digest to the members with the same digest version. Release 0.4 would compare any.
 
-        A database that has outlived the last process is ahead of the entries that are replayed. So a digest of such an
-        index goes only to members that have differed there, for which it may end the difference.
+        A database that survived a restart is ahead of the replayed entries. So during replay, a digest goes only to
+        members that differed at that index, where it may clear the mismatch.
         """
         replica, state = self._replica, self._state
         if state.unfinished is not None:
@@ -381,7 +387,7 @@ class Applier:
         replica.network.send_digest(replica.group, readers, state.index, digest)
 
     def compare_digest(self, member: int, index: int, digest: bytes) -> None:
-        """Take the digest of another member's state."""
+        """Compare `member`'s state digest at `index` with this node's, and report a mismatch."""
         if not self._has_same_digest_version(member):
             return
         if self.digests.compare(member, index, digest):
@@ -394,7 +400,7 @@ class Applier:
         self._announce_differing()
 
     def differing(self) -> dict[int, int]:
-        """Return the members whose state differs from this one's, as either has seen, and since which index."""
+        """Return the members whose state differs from this node's, as seen by either side, with the index of each."""
         replica = self._replica
         return differing_from(replica.id, self._state.members.ids, replica.announced)
 
@@ -402,7 +408,7 @@ class Applier:
         return self._replica.announced(member).get(DIGEST_VERSION, 0) == self._digest_version
 
     def _owes_digest(self) -> bool:
-        """Return True if a member that has seen a difference waits for the digest of the state as it is now."""
+        """Return True if a member with a known mismatch waits for this node's digest at the current index."""
         waiting = self.digests.waiting_at(self._state.index)
         return bool(waiting) and not self.differing().keys().isdisjoint(waiting)
 

@@ -1,4 +1,4 @@
-"""AsyncApply: runs the calls of an `async def apply`, one at a time, as jobs of the MachineOwner.
+"""Runs the calls of an `async def apply`, one at a time, as jobs of the MachineOwner.
 
     entries ─> an unfinished call ─> applying pauses ─> await apply ─> replies, reads, other jobs ─> the next call
 
@@ -20,14 +20,15 @@ from pyraft.host.replica.requests.reads import Reads
 logger = logging.getLogger("pyraft.host.driver")
 
 CALL_REQUESTS: int = 1024
-"""A call ends with the entry that brings it to this many requests."""
+"""An `apply` call takes no further entries once it has this many requests."""
 _STEPS: Final = 2
-"""Steps of the event loop between the last reader who is let in and the call. A read inside `asyncio.wait_for` may run
-in a task of its own, and its caller resumes that much later."""
+"""Event loop iterations to wait between serving a read and calling `apply`. A read inside `asyncio.wait_for` may run in
+its own task, so its caller resumes this much later.
+"""
 
 
 class AsyncApply:
-    """The calls of one state machine."""
+    """Runs the `async def apply` calls of one state machine."""
 
     def __init__(self, replica: Replica, reads: Reads) -> None:
         self._replica = replica
@@ -37,14 +38,14 @@ class AsyncApply:
 
     @property
     def why_waiting(self) -> str:
-        """Says so if the running call makes requests time out, which may have to wait for two calls; else empty."""
+        """A message if `apply` has run for half the request timeout (a request may wait for two calls); else empty."""
         limit = self._replica.options.request_seconds / 2
         if self._began is None or self._clock() - self._began <= limit:
             return ""
         return f"the state machine's `apply` has been running for more than {limit:g} s"
 
     async def finish(self, call: Unfinished) -> float:
-        """Give `call` its replies, and return the seconds that this took. Raises what the state machine does."""
+        """Run `call` to get its replies, and return the seconds it took. Raises whatever the state machine raises."""
         self._reads.note_torn()
         if self._reads.has_served:
             self._reads.has_served = False

@@ -1,4 +1,4 @@
-"""core_config: what the options of a group mean to its core."""
+"""Translates a group's options into the `Config` of its Raft core."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from pyraft.host.replica.core_log import CoreLog
 from pyraft.host.replica.snapshots.loading import Loaded
 
 _APPLIED_BYTES: Final = 32 << 10
-"""Entries that are applied at once: small ones take a few milliseconds, and nothing else happens meanwhile."""
+"""Maximum bytes of entries applied in one batch. With small entries, a batch blocks the loop for a few milliseconds."""
 CALL_BYTES: Final = 1 << 20
-"""The bytes of committed entries that wait in memory for an `async def apply`. The rest waits in the log."""
+"""Maximum bytes of committed entries held in memory for an `async def apply`. The rest stays in the log."""
 
 
 def core_config(id: int, name: str, loaded: Loaded, options: GroupOptions, random: RandomSource | None) -> Config:
-    """Return the configuration of a core that goes on from what was `loaded`."""
+    """Return the `Config` of a Raft core that resumes from the `loaded` state."""
     state = loaded.state
     lease = ReadOnlyOption.ReadOnlyLeaseBased
     return Config(
-        step_down_on_removal=False,  # it leads until another one does: see `Driver.tick`
+        step_down_on_removal=False,  # a removed leader leads until another takes over: see `Driver.tick`
         id=id,
         storage=loaded.storage,
         applied=state.index,

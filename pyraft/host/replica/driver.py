@@ -1,18 +1,18 @@
-"""Driver: the turn of one group on this node. It makes the parts, and gives each what concerns it.
+"""Drives one group on this node: creates its components and routes each event to the right one.
 
     requests, reads, messages, ticks ─> RawNode ─> messages, at once ─────────> the other members
                                           └──────> log, in its thread ─> acknowledgements, applying, answers
 
-    requests      what callers here wait for              applier      the state machine, its snapshots and digests
-    sender        what leaves the node                    membership   changes of the members
-    elections     campaigns, leases, the core's clock     fitness      whether this member keeps up
-    transfers     moving the leadership
+    requests      pending local requests and reads        applier      the state machine, its snapshots and digests
+    sender        outgoing messages                       membership   membership changes
+    elections     campaigns, leases, the core's clock     fitness      health: whether this member keeps up
+    transfers     leadership transfers
 
-Ticks and messages move the node at any time; its Readys are taken in the host's turns (`base.turns`). Writes to
-the log are asynchronous: a leader's entries leave for its followers while they are on the way to its own disk. What
-says something about the disk waits for it; the core sees to that.
+Ticks and messages step the node at any time. Its Readys are handled in the host's turns (`base.turns`). Log writes are
+asynchronous: a leader sends entries while it writes them to its own disk. The core holds back messages that depend on a
+write until it is durable.
 
-The rest of the host talks to the part that it means. Each command of a part schedules the turn that it needs.
+The rest of the host calls the components directly. Each component schedules a turn when it needs one.
 
 Source: docs/ready.md; thesis §10.2.1.
 """
@@ -72,7 +72,7 @@ logger = logging.getLogger("pyraft.host.driver")
 
 
 class Driver(Duties):
-    """The node of one group, and its parts."""
+    """The Raft node of one group, and the components around it."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Driver(Duties):
         random: RandomSource | None = None,
         make_node: Callable[[Config], RawNode | NodeProxy] = RawNode,
     ) -> None:
-        """Go on from what was `loaded`; `founders` only with an empty log, on each founding member alike."""
+        """Resume from the `loaded` state. Pass `founders` only with an empty log, the same on each initial member."""
         hard_state, _ = loaded.storage.initial_state()
         self.group = group
         self.name = name
@@ -108,7 +108,7 @@ class Driver(Duties):
         self.log = GroupLog(group, log, turns, hard_state)
         self.node = make_node(core_config(id, name, loaded, options, random))
         self.is_resting = False
-        """No time passes for the group (`pyraft.host.runtime.rest`)."""
+        """True while the group is quiesced and gets no ticks (`pyraft.host.runtime.rest`)."""
         self._dropped_proposals = 0
         self._turns = turns
         if founders is not None:
@@ -145,7 +145,7 @@ class Driver(Duties):
         self._start()
 
     def _start(self) -> None:
-        """Register what to do at the end, and begin to replay the log."""
+        """Register the shutdown callbacks, and start replaying the log."""
         life = self.life
         life.on_failure(partial(self.leadership.notify, "failed"))
         life.on_refusal(self._fail_waiters)
@@ -157,11 +157,11 @@ class Driver(Duties):
         self.applier.note_replayed()
         self.wake()
 
-    # -- what others may know
+    # -- status
 
     @property
     def members(self) -> Members:
-        """The members, as far as applied here."""
+        """The membership as of the last entry applied on this node."""
         return self.state.members
 
     @property
@@ -170,7 +170,7 @@ class Driver(Duties):
         return self.leadership.leader
 
     def basic_status(self) -> BasicStatus:
-        """Return that of the core."""
+        """Return the Raft core's basic status."""
         return self.node.basic_status()
 
     def status(self) -> GroupStatus:
@@ -208,7 +208,7 @@ class Driver(Duties):
         self._turns.mark(self)
 
     def _schedule_turn(self) -> None:
-        """Take a turn, and one with `prepare` if requests or reads wait for the node."""
+        """Schedule a turn, which includes `prepare` if requests or reads have yet to be passed to the node."""
         requests = self.requests
         if requests.outbox.has_unsent or requests.reads.has_unasked:
             self.wake()
@@ -216,7 +216,7 @@ class Driver(Duties):
             self._turns.ask()
 
     def prepare(self) -> None:
-        """Give the node the requests and reads that wait for it, and see to snapshots; part of a turn."""
+        """Pass pending requests and reads to the node, and start or finish a snapshot. Called during a turn."""
         if self.life.reason:
             return
         requests = self.requests
@@ -227,12 +227,13 @@ class Driver(Duties):
         self.applier.make_snapshot()
 
     def tick(self, count: int, due: float, is_crowded: bool = False) -> None:
-        """Time passed: so many ticks, the last of which was `due` at that time of the loop. Of a long time at once only
-        half an election timeout counts: it was this process that was held up and heard nobody. On a host that
-        `is_crowded` with groups, only one tick does.
+        """Advance the group by `count` ticks, the last of which was `due` at that loop time.
+
+        At most half an election timeout counts at once: after a longer gap, this process was stalled and could not hear
+        its peers. If the host `is_crowded` with groups, only one tick counts.
         """
         self.elections.begin_tick()
-        if self.life.suspended and not self.leadership.leader:  # it must not elect itself
+        if self.life.suspended and not self.leadership.leader:  # a suspended node must not elect itself
             return
         missed, count = count, min(count, max(1, self.options.election_ticks // 2))
         self.log.on_ticks(count)
@@ -262,18 +263,19 @@ class Driver(Duties):
         )
 
     def set_resting(self, is_resting: bool) -> None:
-        """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
+        """Record whether the group is quiesced. While it is, it gets no ticks until `wake` asks for them."""
         self.is_resting = is_resting
         if is_resting:
             self.fitness.note_rest()
             self.log.write_commit()
             self.applier.send_digest()
 
-    # -- what comes from the network
+    # -- input from the network
 
     def step(self, message: Message) -> bool:
-        """Take a message of another member. Return False if it is a proposal that was dropped, which its proposer
-        should hear of. Raises StepError if it makes no sense.
+        """Process a message from another member. Raises StepError if it is invalid.
+
+        Returns False if it is a proposal that was dropped, so that the caller can tell the proposer.
         """
         kind = message.type
         if kind is MSG_APP_RESP:
@@ -301,8 +303,10 @@ class Driver(Duties):
         return True
 
     def check_offer(self, message: Message) -> None:
-        """Raise StepError if a snapshot need not come: an old leader sends it, or the log is beyond it. Then the core
-        takes the message alone: a leader that does not hear how far this node is would offer snapshots for ever.
+        """Raise StepError if an offered snapshot is not needed: its term is old, or its index is already committed.
+
+        The core then still gets the MsgSnap, without the files. Without its response, the leader would offer snapshots
+        forever.
         """
         assert message.snapshot is not None
         state = self.node.basic_status().hard_state
@@ -312,20 +316,20 @@ class Driver(Duties):
         self.fitness.note_snapshot(message.snapshot.metadata.index)
 
     def note_loss(self, id: int) -> None:
-        """Take note that something was dropped on its way to node `id`, there, or on its way back."""
+        """Record that a message to node `id`, or its response, was dropped in transit or by that node."""
         self.sender.forget_append(id)
         if id == self.leadership.leader:
             self.requests.retries.note_loss()
             self.fitness.doubt()
 
     def report_unreachable(self, id: int) -> None:
-        """Messages to `id` were lost."""
+        """Tell the core that messages to node `id` were lost."""
         self.node.report_unreachable(id)
         self.note_loss(id)
         self.wake()
 
     def note_announcements(self) -> None:
-        """The members have changed, or what one of them announces."""
+        """React to a change in the membership or in the values that a member announces."""
         self.elections.note_announcements()
         self.requests.note_announcements()
 
@@ -335,30 +339,30 @@ class Driver(Duties):
     def _announce_failure(self, key: int) -> None:
         self.sender.announce_own(FAILED, key)
 
-    # -- the duties of a Ready
+    # -- callbacks for a Ready
 
     def persist(self, write: LogWrite) -> None:
-        """Write it in the log's thread."""
+        """Perform `write` in the log's thread, and install its snapshot if it has one."""
         if write.snapshot is None:
             self.log.persist(write)
         else:
             self.applier.install(write, write.snapshot)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Go on from a snapshot of the leader, which a thread has put into the state machine."""
+        """Resume from the leader's snapshot, after a thread has loaded it into the state machine."""
         self.applier.restore(snapshot.metadata.index)
 
     def channel(self, to: int) -> Callable[[list[Message]], object]:
-        """The network finds out by itself where each message goes."""
+        """Return the send function. It is the same for all peers, because the network routes each message."""
         return self.sender.send
 
     def send_snapshot(self, message: Message) -> bool | None:
-        """The network reports later what becomes of it."""
+        """Start sending a MsgSnap. Return None, since the network reports the outcome later."""
         self.life.scope.spawn(self.sender.send_snapshot(message))
         return None
 
     def change_role(self, soft_state: SoftState) -> None:
-        """Another node leads, or none."""
+        """Notify the components that the leader or this node's role has changed."""
         self.elections.note_leader(soft_state.leader)
         if self.leadership.note(self.node.basic_status().term, soft_state):
             self.requests.retries.note_leader()
@@ -369,7 +373,7 @@ class Driver(Duties):
             self.wake()
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
-        """Release the readers whose question is answered."""
+        """Complete the reads whose ReadIndex request is confirmed."""
         self.applier.answer_reads(reads)
 
     def abort_reads(self, reads: Sequence[AbortedRead]) -> None:
@@ -382,24 +386,24 @@ class Driver(Duties):
         self.applier.apply(entries)
 
     def allows_change(self, entry: Entry) -> bool:
-        """Refuse a membership change that was overtaken."""
+        """Return False for a committed membership change that another change has made obsolete."""
         if self.state.unfinished is not None:  # the leader's snapshot is about to replace the members
             return False
         self.applier.snapshots.note_applied(entry)
         is_allowed = self.membership.allows(entry)
-        self.applier.note_replayed()  # also if it is refused: it may be the last one
+        self.applier.note_replayed()  # even a refused change may be the last entry to replay
         return is_allowed
 
     def apply_change(self, entry: Entry, conf_state: ConfState, error: ConfChangeError | None) -> None:
-        """Take the members that follow a change."""
+        """Adopt the membership that results from a committed change."""
         before = self.state.members
         if self.membership.apply(entry, conf_state, error):
             self._note_members(before)
-            if entry.type is not EntryType.EntryConfChange:  # while a group is founded, founders know all of it already
+            if entry.type is not EntryType.EntryConfChange:  # the initial members already know the bootstrap entries
                 self.applier.send_digest()
 
     def found(self, founders: Collection[int]) -> None:
-        """Begin the log, which must be empty, with these voters."""
+        """Bootstrap the empty log with `founders` as the voters."""
         self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
 
     def _note_members(self, before: Members) -> None:
@@ -411,17 +415,17 @@ class Driver(Duties):
             self.note_announcements()
             self.leadership.notify("members_changed", now)
 
-    # -- the end
+    # -- shutdown
 
     def _fail_waiters(self) -> None:
-        """Give an error to everybody who waits: the group serves no more, or not now."""
+        """Fail all waiting callers, because the group has stopped serving, for now or for good."""
         self.requests.fail_all(self.life.refusal, self.life.cause)
         applier = self.applier
         for flag in (self.membership.changed, self.leadership.changed, applier.snapshots.made, applier.owner.changed):
             flag.set()
 
     def _stop(self) -> None:
-        """Take no more Readys, and tell the callers that wait and the listener."""
+        """Stop handling Readys, and notify the waiting callers and the listener."""
         self._turns.remove(self._driven)
         self.applier.owner.stop()
         self.sender.stop()

@@ -1,18 +1,16 @@
-"""Fitness: whether this member keeps up with its group, so that the others can do without any one node. Each check of a
-member's own health is in `why_unfit`.
+"""Tracks this member's health: whether it keeps up with its group, so that the group can afford to lose any one node.
 
-A member is behind from its start until it has applied what its leader has committed, while it gets a snapshot, and
-whenever it takes longer than an election timeout to apply what it knows to be committed. It announces that
-(`announcements.BEHIND`), so nobody has to ask, and a group that keeps up sends nothing. It announces the same while a
-call of an `async def apply` runs for so long that requests time out.
+`why_unfit` has all checks of a member's own health. A member is behind from startup until it has applied the leader's
+commit index, while it receives a snapshot, and whenever it needs more than an election timeout to apply entries known
+to be committed. It announces this (`announcements.BEHIND`), so nobody has to poll and a healthy group sends nothing. It
+does the same while an `async def apply` runs long enough for requests to time out.
 
-A heartbeat does not say how far the leader is: its commit index ends where this member's log does. An append says so,
-as do a read and the question whether the group may rest. After a start, a new leader, a lost message or a snapshot the
-member needs one of these. If none comes, it makes a read.
+A heartbeat does not reveal the leader's commit index, because it is capped at the end of this member's log. An append,
+a read and a request to quiesce do reveal it. The member needs one of these after a start, a leader change, a lost
+message or a snapshot. If none arrives, it issues a read.
 
-Each of them says how far the leader was when it was sent, and on a slow link that is long ago. So a member that
-still gets entries after an election timeout of catching up is fit only after a read that has taken less, or that has
-found nothing more to apply.
+On a slow link, that index is stale when it arrives. So a member that still receives entries after catching up for an
+election timeout is healthy only after a read that took less than that, or that found nothing more to apply.
 
 A new leader's commit index is stale until it has committed an entry of its own term (thesis §6.4), so a member that is
 behind also has to apply such an entry.
@@ -38,35 +36,41 @@ _ASK_TICKS: Final = 3
 
 
 class Fitness:
-    """What one member knows of its lag."""
+    """Tracks how far this member lags behind its leader."""
 
     def __init__(self, replica: Replica, requests: Requests, sender: Sender, snapshots: SnapshotStore) -> None:
         self.is_asking = False
-        """One of the reads that wait is this part's."""
+        """True while a read that this object issued to learn the commit index is pending."""
         self._replica = replica
         self._requests = requests
         self._sender = sender
         self._lag_ticks = max(replica.options.election_ticks, requests.timeout_ticks if replica.state.is_async else 0)
-        """How long committed entries may wait. An async `apply` is slow on all members at once, which still serve."""
+        """Ticks for which committed entries may stay unapplied. Longer for an async `apply`, which is slow on all
+        members at once while they still serve.
+        """
         self._was_fit = False
         self._was_behind = True
         self._known = self._mark = replica.storage.initial_state()[0].commit
-        """The highest index that is known to be committed; and the one to reach, since `_age` ticks."""
+        """The highest known commit index, and the index that this member has been trying to apply for `_age` ticks."""
         self._age = 0
         self._unsure_ticks: int | None = 0
-        """The ticks for which it has had a leader and not known how far that is; None if it knows."""
+        """Ticks for which this member has had a leader without knowing its commit index; None if it knows."""
         self._snapshot_index = 0
-        """That of the last snapshot that a leader has sent."""
+        """Index of the last snapshot that a leader sent."""
         self._behind_ticks = 0
-        """The ticks since it has begun to catch up with a leader; 0 while it is not behind."""
+        """Ticks since this member began to catch up with a leader; 0 while it is not behind."""
         self._early_index = 0
-        """The end of its log in the first election timeout of these ticks. Later entries may have taken long."""
+        """The last log index reached in the first election timeout of catching up. Later entries may have been slow to
+        arrive.
+        """
         self._snapshots = snapshots
         self._old_loss = ""
-        """The core never withdraws its suspicion of a lost log. This one was followed by catching up."""
+        """The core's `log_loss_suspected` when this member last caught up. It is ignored, as the core never clears
+        it.
+        """
 
     def why_unfit(self) -> str:
-        """Return why the others cannot count on this member; empty if they can."""
+        """Return the reason why this member is unhealthy, or an empty string if it is healthy."""
         replica = self._replica
         if replica.life.refusal:
             return replica.life.refusal
@@ -81,7 +85,7 @@ class Fitness:
         return "its disk is slow" if replica.log.ticks_under_way > replica.options.election_ticks else ""
 
     def why_stuck(self) -> str:
-        """Return why this member will not catch up by waiting, and what the operator can do; otherwise empty."""
+        """Return why this member cannot catch up by itself and what the operator can do, or an empty string."""
         if not self._is_behind():
             return ""
         if reason := self._snapshots.why_not_taken(self._replica.group):
@@ -111,7 +115,7 @@ class Fitness:
         replica = self._replica
         try:
             return replica.storage.term(replica.state.applied) == replica.node.basic_status().term
-        except (CompactedError, UnavailableError):  # The log and the state take a snapshot at different times.
+        except (CompactedError, UnavailableError):  # The log and the state install a snapshot at different times.
             return False
 
     def _has_applied_mark(self) -> bool:
@@ -123,38 +127,40 @@ class Fitness:
         return is_slow and replica.state.applied > self._early_index and not replica.leads
 
     def note_commit(self, index: int) -> None:
-        """Take the leader's commit index."""
+        """Record the leader's commit index."""
         if index > self._known:
             self._known = index
         if self._unsure_ticks is not None:
             self._unsure_ticks, self._mark, self._age = None, self._known, 0
 
     def note_snapshot(self, index: int) -> None:
-        """Take note that the leader sends a snapshot. It goes on committing, and sends no appends that say so."""
+        """Record that the leader is sending a snapshot. Meanwhile it keeps committing, without sending appends."""
         self.note_commit(index)
         self._snapshot_index, self._unsure_ticks = index, 0
         self._was_behind, self._mark, self._age = True, self._known, 0
 
     def note_rest(self) -> None:
-        """Take note that the group rests: this node has applied the leader's last entry, and gets no more ticks."""
+        """Record that the group has quiesced: this node has applied the leader's last entry and gets no more ticks."""
         self._behind_ticks = 0
         self.note_commit(self._replica.state.applied)
         self.on_ticks(0)
 
     def note_leader(self) -> None:
-        """Take note that there is a new leader."""
+        """Record a leader change."""
         self.doubt()
         if self._replica.leads:
             self.note_commit(self._replica.node.basic_status().last_index)
 
     def doubt(self) -> None:
-        """Forget how far the leader is: it is another one, or something of it was lost."""
+        """Mark the leader's commit index as unknown, after a leader change or a lost message."""
         self._was_behind = self._is_behind()
         if self._unsure_ticks is None:
             self._unsure_ticks, self._known = 0, self._replica.state.applied
 
     def on_ticks(self, ticks: int, is_in_long_call: bool = False) -> None:
-        """Time passed: judge anew, announce a change, and ask how far the leader is if nothing else says so."""
+        """Advance by `ticks`: reassess the lag, announce any change, and issue a read if the commit index is
+        unknown.
+        """
         replica = self._replica
         commit, has_leader = replica.node.basic_status().commit, replica.leadership.leader != 0
         self._known = max(self._known, commit)
@@ -165,7 +171,7 @@ class Fitness:
         has_reached = self._has_reached()
         if has_reached and (self._was_behind or self._behind_ticks):
             self._note_caught_up()
-        elif self._was_behind and (has_leader or self._behind_ticks):  # A large append holds up the heartbeats.
+        elif self._was_behind and (has_leader or self._behind_ticks):  # A large append delays the heartbeats.
             self._behind_ticks += ticks
             if self._behind_ticks <= self._lag_ticks:
                 self._early_index = replica.node.basic_status().last_index
@@ -175,7 +181,7 @@ class Fitness:
         is_unsure = (self._unsure_ticks or 0) >= _ASK_TICKS
         needs_read = is_unsure or (self._needs_prompt_read() and self._has_applied_mark())
         if has_leader and needs_read and not (replica.life.refusal or self.is_asking):
-            with suppress(NotServedError):  # too many reads wait
+            with suppress(NotServedError):  # too many pending reads
                 self._requests.read().add_done_callback(
                     partial(self._note_answer, replica.state.applied, self._behind_ticks)
                 )
@@ -189,7 +195,7 @@ class Fitness:
 
     def _note_answer(self, applied_before: int, behind_ticks_before: int, read: asyncio.Future[None]) -> None:
         self.is_asking = False
-        # A read that has waited for a snapshot says only how far the leader was before that.
+        # A read that waited for a snapshot shows only the commit index from before that snapshot.
         if read.exception() is None and applied_before >= self._snapshot_index:
             self.note_commit(self._replica.state.applied)
             is_prompt = self._behind_ticks - behind_ticks_before <= self._lag_ticks
