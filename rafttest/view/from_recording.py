@@ -1,9 +1,8 @@
-"""Recordings: a segment of a recording as a timeline. It has one node that saw everything, and its peers, known by
-their messages.
+"""Builds a timeline from one segment of a node's recording. The node's peers are known only from their messages.
 
-A moment is the number of the input. The node is run again, as `rafttest.record.player` does; an output that differs
-from the recorded one is shown as a violation, and is the end. Ticks from which nothing came are left out, and so are
-questions.
+An event's moment is the number of the input. The node is replayed as in `rafttest.record.player`. An output that
+differs from the recorded one is shown as a violation and ends the timeline. Ticks without effect and status queries are
+omitted.
 """
 
 from __future__ import annotations
@@ -29,11 +28,13 @@ _KINDS: Final[dict[str, Kind]] = {
     "step_storage": Kind.ANSWER,
     "tick": Kind.TICK,
 }
-"""Kind of event, by the name of the call; any other call is a request."""
+"""The event kind for each recorded call name. Any other call is a `Kind.REQUEST`."""
 
 
 def timeline_of_recording(path: Path) -> Timeline:
-    """Run a segment. Raises RecordingError or OSError if there is none that can be read."""
+    """Replay the segment file at `path` and return its timeline. Raises RecordingError or OSError if it is
+    unreadable.
+    """
     watcher = _RecordingWatcher(read_segment(path))
     watcher.watch()
     watcher.timeline.title = path.name
@@ -41,7 +42,7 @@ def timeline_of_recording(path: Path) -> Timeline:
 
 
 class _RecordingWatcher(Player):
-    """Player that fills a timeline."""
+    """A `Player` that builds a timeline while it replays a segment."""
 
     def __init__(self, segment: Segment) -> None:
         super().__init__(segment)
@@ -49,7 +50,7 @@ class _RecordingWatcher(Player):
         self.timeline = Timeline("", unit="input", witness=self.id, nodes=[self.id])
         self.recorder = Recorder(self.timeline, self._look)
         self._refusal: list[str] = []
-        """Reason why the message that comes next was refused; empty if it was not."""
+        """The lines of the error with which the next message was refused; empty if it was accepted."""
         self._seen: tuple[int, Entry | None, list[Entry]] = (0, None, [])
         self._log = SharedLog(1)
 
@@ -140,9 +141,7 @@ class _RecordingWatcher(Player):
         return state_of(core, self._log)
 
     def _log_below(self, base: int) -> SharedLog:
-        """Log just below `base`, as far as it is remembered: mostly the one seen last, without some entries at either
-        end.
-        """
+        """Return the remembered entries below index `base`. Usually this is the previous log, trimmed at either end."""
         entry = self.entries.get(base - 1)
         if entry is None:
             return SharedLog(base)

@@ -1,7 +1,7 @@
-"""Traces: a trace of a cluster as a timeline. Its commands run in an environment that reports what happens.
+"""Builds a timeline from a cluster trace, by running its commands in an instrumented environment.
 
-A moment is the number of the command, from 1 on. Commands that only show something leave no event; one that answers
-something else than the trace expects leaves a note.
+An event's moment is the number of the command, counted from 1. Commands that only print state add no event. A command
+whose output differs from the expected output adds a note.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ _REQUESTS: Final = frozenset(
         "transfer-leadership",
     )
 )
-"""Commands that ask something of one node, which they name first."""
+"""The commands that make a request to one node, named by their first argument."""
 
 
 def timeline_of_trace(path: str | os.PathLike[str]) -> Timeline:
-    """Run a trace file. Raises OSError, or MalformedTraceError if it is no trace of a cluster."""
+    """Run a trace file and return its timeline. Raises OSError, or MalformedTraceError if it is not a cluster trace."""
     trace = read_trace(path)
     for directive in trace.directives:
         if directive.command.name not in COMMANDS:
@@ -56,7 +56,7 @@ def timeline_of_trace(path: str | os.PathLike[str]) -> Timeline:
 
 
 class _Run:
-    """Run of one trace from its first command to its last."""
+    """Runs all commands of one trace and builds its timeline."""
 
     def __init__(self, trace: Trace) -> None:
         self.trace = trace
@@ -104,7 +104,7 @@ class _Run:
 
 
 def _comment_above(trace: Trace, directive: Directive) -> str:
-    """Comment directly above a command; empty if there is none."""
+    """Return the comment lines directly above a command, joined into one; empty if there are none."""
     at = directive.line - 1
     begin = at
     while begin > 0 and trace.lines[begin - 1].lstrip().startswith("#"):
@@ -113,7 +113,7 @@ def _comment_above(trace: Trace, directive: Directive) -> str:
 
 
 class _WatchedNode(InteractionNode):
-    """Node that reports when it writes and applies."""
+    """A node that reports its writes and applied entries to its `watcher`."""
 
     watcher: _WatchedCluster | None = None
 
@@ -132,7 +132,7 @@ class _WatchedNode(InteractionNode):
 
 
 class _WatchedCluster(InteractionCluster):
-    """Cluster that fills a timeline."""
+    """A cluster that records its events in a timeline."""
 
     node_class = _WatchedNode
 
@@ -150,7 +150,7 @@ class _WatchedCluster(InteractionCluster):
         return self._inspector.see(id, node.raw, node.storage, 0, before.conf if before is not None else "")
 
     def note(self, kind: Kind, text: str) -> None:
-        """Add an event that is about no single node."""
+        """Add an event that does not belong to any one node."""
         self.recorder.add(kind, self.moment, WORLD, text)
 
     def add_node(self, config: Config, storage: EnvironmentStorage) -> None:
@@ -189,7 +189,7 @@ class _WatchedCluster(InteractionCluster):
     def writes(
         self, node: InteractionNode, state: HardState | None, entries: list[Entry], snapshot: Snapshot | None
     ) -> None:
-        """Add a write to the node's disk."""
+        """Add timeline events for a write to the node's storage."""
         if snapshot is not None:
             self.recorder.add(Kind.SNAPSHOT, self.moment, node.id, f"installs a snapshot at {snapshot.metadata.index}")
         parts = []
@@ -201,5 +201,5 @@ class _WatchedCluster(InteractionCluster):
             self.recorder.add(Kind.WRITE, self.moment, node.id, "; ".join(parts))
 
     def applies(self, node: InteractionNode, entry: Entry) -> None:
-        """Add an entry that the node's application applies."""
+        """Add a timeline event for an entry that the node applies."""
         self.recorder.add(Kind.APPLY, self.moment, node.id, describe_entry(entry))

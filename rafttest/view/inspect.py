@@ -11,16 +11,16 @@ from rafttest.view.timeline import Follower, NodeState
 
 
 class Inspector:
-    """Reader of the states of nodes. A log that has not changed stays the same object."""
+    """Reads the states of nodes for a timeline. While a node's log is unchanged, the same log object is reused."""
 
     def __init__(self) -> None:
         self._logs: dict[int, SharedLog] = {}
 
     def see(self, id: int, raw: RawNode, storage: Storage, applied: int, conf: str) -> NodeState:
-        """Read the state of a node that runs. One whose core has stopped for good counts as down.
+        """Read the state of a running node. A node whose core has failed permanently is shown as down.
 
-        `applied`: index that the application has applied, which may be ahead of what the core knows. `conf`: the
-        configuration seen last, in case it is not known now.
+        `applied` is the application's applied index, which may be ahead of the core's. `conf` is the last known
+        configuration, used if the core has failed.
         """
         try:
             core = raw.export_state()
@@ -48,7 +48,7 @@ class Inspector:
         )
 
     def _log(self, id: int, first: int, tail: Unstable, storage: Storage) -> SharedLog:
-        """Read only what is new: a log that still has an entry has the same ones below it."""
+        """Return the node's log, reading only what changed: if an entry is unchanged, so are all entries before it."""
         end = min(tail.base, storage.last_index() + 1)
 
         def entries(lo: int, hi: int) -> list[Entry]:
@@ -69,7 +69,7 @@ class Inspector:
 
 
 def state_of(core: CoreState, log: SharedLog, applied: int = 0) -> NodeState:
-    """State of a node that runs, with its log."""
+    """Build the `NodeState` of a running node from its exported core state and its log."""
     return NodeState(
         is_up=True,
         role=core.role,

@@ -1,11 +1,11 @@
-"""Log: the entries of a node at some moment, which share memory with those of the moments before.
+"""An immutable view of a node's log at one moment, which shares memory with earlier views.
 
     shared list    [ 1/1  1/2  1/3  2/4  2/5 ]
-    one moment       ^--------------^             first 1, last 4
-    a later one           ^--------------^        first 2, last 5: one entry was added, one was compacted
+    one view         ^--------------^             first 1, last 4
+    a later view          ^--------------^        first 2, last 5: one entry was added, one was compacted
 
-Invariants: the shared list only grows, at its end, so that what a Log shows never changes. Adding an entry costs the
-same in a long log as in a short one.
+The shared list is append-only, so the contents of a view never change. The cost of appending an entry does not depend
+on the length of the log.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftpb.message import Entry
 
 @final
 class SharedLog:
-    """Entries `first` to `last`; empty if `last` is one below."""
+    """An immutable view of the log entries from index `first` to `last`. It is empty if `last == first - 1`."""
 
     __slots__ = ("_shared", "_shared_first", "first", "last")
     __hash__ = None  # type: ignore[assignment]
@@ -46,15 +46,15 @@ class SharedLog:
         return self._shared is other._shared or all(mine == its for mine, its in zip(self, other, strict=True))
 
     def entry(self, index: int) -> Entry | None:
-        """The entry at `index`; None outside."""
+        """Return the entry at `index`, or None if it is outside the log."""
         return self._shared[index - self._shared_first] if self.first <= index <= self.last else None
 
     def entries_from(self, index: int) -> list[Entry]:
-        """Entries `index` to `last`."""
+        """Return the entries from `index` to the end of the log."""
         return self._shared[max(index, self.first) - self._shared_first : self.last - self._shared_first + 1]
 
     def then(self, index: int, entries: Sequence[Entry]) -> SharedLog:
-        """Build the log that is this one below `index`, which is at most one above `last`, and then `entries`."""
+        """Return a log with this log's entries below `index`, followed by `entries`. `index` is at most `last + 1`."""
         if not self.first <= index <= self.last + 1:
             raise ValueError(f"expected an index from {self.first} to {self.last + 1}, got {index}")
         same = 0
@@ -67,7 +67,7 @@ class SharedLog:
         return self._window(self.first, index + len(entries) - 1)
 
     def compacted(self, first: int) -> SharedLog:
-        """Build the log without what lies below `first`."""
+        """Return a log without the entries below index `first`."""
         return self if first == self.first else self._window(first, max(self.last, first - 1))
 
     def _window(self, first: int, last: int) -> SharedLog:
@@ -77,7 +77,9 @@ class SharedLog:
         return made
 
     def common(self, before: SharedLog) -> int:
-        """The highest index up to which `before` has the same entries, from this log's first on; 0 if none."""
+        """Return the highest index up to which `before` matches this log from its first entry on; 0 if there is
+        none.
+        """
         end = min(before.last, self.last)
         if before.first > self.first or end < self.first:
             return 0

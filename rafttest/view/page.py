@@ -1,6 +1,6 @@
-"""Page: one HTML file that holds a timeline and everything that shows it. It loads nothing from anywhere.
+"""Renders a timeline as one self-contained HTML file that loads no external resources.
 
-What comes from a trace goes in as JSON, in which no `<` is left; the scripts put it on the page as text.
+Data from a trace is embedded as JSON with every `<` escaped, and the scripts insert it into the page as plain text.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ SCRIPTS: Final = (
     "help.js",
     "page.js",
 )
-"""Each uses what those before it define."""
+"""The page's scripts in dependency order: each uses definitions from earlier ones."""
 
 
 def page(timeline: Timeline) -> str:
-    """The page of a timeline. The same timeline gives the same text."""
+    """Return the HTML page for a timeline. The output is deterministic."""
     data = json.dumps(encode(timeline), separators=(",", ":")).replace("<", "\\u003c")
     script = "\n".join(_asset(name) for name in SCRIPTS)
     parts = {"title": html.escape(timeline.title), "style": _asset("page.css"), "data": data, "script": script}
@@ -39,7 +39,7 @@ def page(timeline: Timeline) -> str:
 
 
 def _pieces(template: str, names: dict[str, str]) -> list[str]:
-    """The template, cut so that each name in double braces is a piece; what is filled in is not looked at again."""
+    """Split the template so that each `{{name}}` becomes its own piece, and substituted text is never rescanned."""
     pieces = [template]
     for name in names:
         (place,) = [at for at, piece in enumerate(pieces) if f"{{{{{name}}}}}" in piece]

@@ -1,9 +1,10 @@
-"""Timeline: the events of some nodes in order, and the state of each node after its events.
+"""The viewer's data model: the events of some nodes in order, and each node's state after its events.
 
-One order of events; each belongs to a node or, as node 0, to the simulation around them. A message is sent by one event
-and received, refused or lost by any number of later ones. States are values; equal ones are the same object.
+Events are totally ordered. Each belongs to a node, or to the surrounding simulation (node 0). A message is sent by one
+event, and received, refused or lost by any number of later events. States are immutable, and an unchanged state is the
+same object.
 
-Invariant: the state of an event is that of its node when the next event began.
+Invariant: an event's state is the state of its node at the start of the next event.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raftpb.message import Message
 from rafttest.view.log import SharedLog
 
 WORLD: Final = 0
-"""Node of an event that is not about one node."""
+"""The node ID used for events that do not belong to any one node."""
 
 
 class Kind(StrEnum):
@@ -34,9 +35,9 @@ class Kind(StrEnum):
     SEND = "send"
     RECEIVE = "receive"
     REFUSE = "refuse"
-    """A message arrives and changes nothing."""
+    """A message arrives, but the node refuses it and does not change."""
     LOSE = "lose"
-    """A message is lost; the event is its receiver's."""
+    """A message is lost. The event belongs to the intended recipient."""
     READY = "ready"
     WRITE = "write"
     APPLY = "apply"
@@ -60,10 +61,10 @@ class Follower:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeState:
-    """State of a node, as it shows from outside.
+    """The externally visible state of a node.
 
-    `stable`: the highest index that the core knows to be on disk. `conf`: the applied configuration. A node that is
-    down shows what its disk holds.
+    `stable` is the highest index that the core knows to be on disk. `conf` is the applied configuration. For a node
+    that is down, the fields show what its disk holds.
     """
 
     is_up: bool
@@ -85,13 +86,15 @@ class NodeState:
 
     @property
     def last(self) -> int:
-        """Index of the last entry, or one below the first."""
+        """Index of the last entry; `first - 1` in an empty log."""
         return self.log.last
 
 
 @dataclass(slots=True)
 class Event:
-    """Event of a timeline. `message`: its number in the timeline; `state`: of its node, afterwards."""
+    """One event of a timeline. `message` is an index into `Timeline.messages`. `state` is the node's state
+    afterwards.
+    """
 
     kind: Kind
     moment: int
@@ -112,11 +115,12 @@ class Section:
 
 @dataclass(slots=True)
 class Timeline:
-    """Data that the viewer shows.
+    """The data that the viewer shows.
 
-    `unit`: the unit of moments, or of `moments_per_tick` moments; 0: of each one. `witness`: the node that saw
-    everything here; 0 unless there is only one. `spaces_evenly`: the page opens with an axis of events, and not of
-    time. `describe_data` returns the text for the data of a normal entry.
+    `unit` names the unit of time, which is `moments_per_tick` moments long, or one moment if that is 0. `witness` is
+    the node that observed all events, if there is only one observer, and otherwise 0. If `spaces_evenly` is true, the
+    page opens with events evenly spaced instead of on a time axis. `describe_data` returns the text for a normal
+    entry's data.
     """
 
     title: str
@@ -133,26 +137,24 @@ class Timeline:
     sections: list[Section] = field(default_factory=list)
 
     def of_kind(self, kind: Kind) -> list[Event]:
-        """Events of a kind, in order."""
+        """Return the events of the given kind, in order."""
         return [event for event in self.events if event.kind is kind]
 
 
 class Recorder:
-    """Writer of a timeline, while things happen. `look` returns the present state of a node; None if there is none to
-    see.
-    """
+    """Appends events to a timeline as they happen. `look` returns a node's current state, or None if unavailable."""
 
     def __init__(self, timeline: Timeline, look: Callable[[int], NodeState | None]) -> None:
         self.timeline = timeline
         self._look = look
         self._known: dict[int, NodeState] = {}
         self._numbers: dict[int, int] = {}
-        """Number of each message that the timeline holds, by the identity of the object."""
+        """Maps the `id()` of each message object to its index in the timeline's messages."""
         self._alike: dict[bytes, int] = {}
-        """Number of the last message with these bytes."""
+        """Maps an encoded message to the index of the latest message with that encoding."""
 
     def add(self, kind: Kind, moment: int, node: int, text: str = "") -> Event:
-        """Add an event, which ends the one before."""
+        """Record the node state of the previous event, then add a new event."""
         self.settle()
         if node != WORLD and node not in self.timeline.nodes:
             self.timeline.nodes = sorted([*self.timeline.nodes, node])
@@ -161,20 +163,23 @@ class Recorder:
         return event
 
     def sent(self, moment: int, m: Message, text: str = "") -> Event:
-        """Add a message that leaves its node."""
+        """Add an event for the sending of `m`."""
         event = self.add(Kind.SEND, moment, m.from_, text)
         event.message = self._add_message(m)
         return event
 
     def arrived(self, kind: Kind, moment: int, m: Message, text: str = "", at: int | None = None) -> Event:
-        """Add a message that reaches its node, or node `at`, or is lost; nobody needs to have seen it leave."""
+        """Add an event for the arrival or loss of `m` at node `at`, by default its recipient. No send need precede
+        it.
+        """
         event = self.add(kind, moment, m.to if at is None else at, text)
         event.message = self._number(m)
         return event
 
     def came_from_outside(self, kind: Kind, moment: int, m: Message, text: str, at: int) -> Event:
-        """Add a message that reaches node `at` and that nobody here could see leaving. It is a new one each time,
-        however alike.
+        """Add an event for the arrival of `m` at node `at` from an unobserved sender.
+
+        The message always counts as new, even if it equals an earlier one.
         """
         event = self.add(kind, moment, at, text)
         event.message = self._add_message(m)
@@ -187,21 +192,21 @@ class Recorder:
         return number
 
     def _number(self, m: Message) -> int:
-        """Number of a message: that of the object that was sent, or of the last one that equals it, or a new one."""
+        """Return the index of `m`, matching by identity first, then the latest equal message. Add `m` if it is new."""
         number = self._numbers.get(id(m))
         if number is None:
             number = self._alike.get(codec.encode_message(m))
         return self._add_message(m) if number is None else number
 
     def settle(self) -> None:
-        """Add to the last event the state of its node."""
+        """Store in the last event the current state of its node."""
         if self.timeline.events:
             event = self.timeline.events[-1]
             if event.node != WORLD:
                 event.state = self._see(event.node)
 
     def changed(self, moment: int, node: int, text: str) -> None:
-        """Add an event if the node has changed by something that has none yet."""
+        """Add an event if the node's state has changed and no event accounts for the change."""
         events = self.timeline.events
         if events and events[-1].node == node and events[-1].moment == moment:
             return
@@ -214,7 +219,7 @@ class Recorder:
         del self.timeline.events[-1]
 
     def known(self, node: int) -> NodeState | None:
-        """State of the node when last seen."""
+        """Return the node's most recently observed state, or None."""
         return self._known.get(node)
 
     def _see(self, node: int) -> NodeState | None:

@@ -1,6 +1,6 @@
-"""Database: what the durable state machine of one group has on a virtual disk, as one process uses it.
+"""The database of one group's durable state machine on a virtual disk.
 
-While it is written, nothing may use the state machine: that is the promise of a host.
+A host guarantees that nothing uses the state machine while it is being written, and this module checks that.
 """
 
 from __future__ import annotations
@@ -18,35 +18,38 @@ _LONG_SECONDS: Final = 1.0
 
 
 class Database:
-    """See the module. `misuse` is called with what a host must not do."""
+    """One process's handle on the stored state of a group's durable state machine.
+
+    `misuse` is called with a description if the host uses the state while it is being written.
+    """
 
     def __init__(self, disk: VirtualDisk, group: str, process: Process, misuse: Callable[[str], None]) -> None:
         self.on_write: Callable[[bytes], None] = lambda _: None
-        """Is called with what the host has saved, after each commit and each install."""
+        """Called with the host's saved metadata after each commit and each snapshot install."""
         self._disk = disk
         self._commits = disk.states.setdefault(group, [(b"", b"")])
         self._process = process
         self._misuse = misuse
         self._free_at = 0.0
-        """When the last write ends."""
+        """The virtual time at which the latest write finishes."""
 
     @property
     def saved(self) -> bytes:
-        """What the host saved last."""
+        """The metadata that the host saved with the latest commit."""
         return self._commits[-1][0]
 
     @property
     def state(self) -> bytes:
-        """The state that belongs to it; empty for a new database."""
+        """The application state of the latest commit; empty for a new database."""
         return self._commits[-1][1]
 
     def replace(self, saved: bytes, state: bytes) -> None:
-        """Keep what came in a snapshot; large files take long. Raises OSError."""
+        """Durably install the state from a snapshot, taking as long as a large file would. Raises OSError."""
         self._write(saved, state, _LONG_SECONDS)
         self.sync()
 
     def commit(self, saved: bytes, state: bytes) -> None:
-        """Keep both. Raises OSError."""
+        """Write the host's metadata `saved` and the application's `state` together, without syncing. Raises OSError."""
         if self._disk.refuses_state:
             self._disk.refuses_state, self._disk.has_refused = False, True
             raise OSError(errno.ENOSPC, "the virtual disk has no space for it")
@@ -62,12 +65,12 @@ class Database:
         self._free_at = asyncio.get_running_loop().time() + self._disk.wait(seconds)
 
     def sync(self) -> None:
-        """Make durable what was committed. Raises OSError."""
+        """Make the latest commit durable. Raises OSError."""
         self._check_disk()
         del self._commits[:-1]
 
     def check_use(self, what: str) -> None:
-        """Report `what` if a commit is under way."""
+        """Report the operation `what` as a misuse if a write is in progress."""
         if asyncio.get_running_loop().time() < self._free_at:
             self._misuse(f"{what} while the state is being written")
 

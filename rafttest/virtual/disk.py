@@ -1,9 +1,8 @@
-"""VirtualDisk: the data directory of one node, and the states of its durable state machines. It remains when a process
-dies.
+"""A simulated disk with one node's data directory and the states of its durable state machines. It outlives processes.
 
-It keeps the data of a LogStore and knows which part was synced. If a process is killed, everything that it wrote
-remains. A power failure removes unsynced commits, the last ones first. A write may fail. Then the process cannot write
-any more, and only the next process sees whether the failed write is there.
+The disk holds a LogStore's data and tracks which part was synced. Killing a process loses none of its writes. A power
+failure drops unsynced commits, newest first. After a failed write, the process cannot write any more, and only the next
+process can see whether that write took effect.
 """
 
 from __future__ import annotations
@@ -28,59 +27,63 @@ class ReopenableStore(LogStore, Protocol):
     """A LogStore in memory that another process can continue to use."""
 
     def reopen(self) -> None:
-        """Begin the next incarnation, with all that was committed."""
+        """Start the next incarnation of the store, keeping all committed data."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class _Commit:
-    """What was written in one go."""
+    """The records of one commit, and whether it was synced."""
 
     records: tuple[Record, ...]
     is_synced: bool
 
 
 class VirtualDisk:
-    """See the module. `spend` is called with the seconds that a commit takes besides."""
+    """One node's simulated disk, which outlives processes and can be slow, fail or lose unsynced data.
+
+    `spend` is called with the extra seconds that a slow write takes.
+    """
 
     def __init__(
         self, node: int, random: Random, spend: Callable[[float], None], make_store: Callable[[], ReopenableStore]
     ) -> None:
         self.node = node
         self.slow_seconds = 0.0
-        """The longest time that a commit takes."""
+        """The maximum duration of a commit; 0 unless the disk is slow."""
         self.fails_after: int | None = None
-        """The number of commits after which one fails; None: none does."""
+        """The number of commits that will succeed before one fails; None if none will fail."""
         self.reads_back = False
-        """A process has old entries only here, and not in memory."""
+        """If True, a process reads old entries back from this disk instead of keeping them in memory."""
         self.has_failed = False
-        """A commit has failed since `open`."""
+        """True if a commit has failed since the last `open`."""
         self.is_locked = False
-        """A store is open."""
+        """True while a process has the store open."""
         self.refuses_state = False
-        """The next commit of a durable state machine fails, for want of space, and the one after it does not."""
+        """If True, the next commit of a durable state machine fails with ENOSPC. Later commits succeed."""
         self.has_refused = False
-        """One has failed so since `open`."""
+        """True if `refuses_state` has made a commit fail since the last `open`."""
         self.wrote: Callable[[Sequence[Record]], None] = lambda _: None
-        """Is called with what was committed."""
+        """Called with the records of each commit."""
         self.reverted: Callable[[list[tuple[Record, ...]]], None] = lambda _: None
-        """Is called with all that is left after a power cut that has taken something away."""
+        """Called with all surviving commits after a power failure that lost at least one."""
         self.files = VirtualFiles()
-        """The snapshots."""
+        """The snapshot files."""
         self.states: dict[str, list[tuple[bytes, bytes]]] = {}
-        """For each group with a durable state machine, what the host saved and the state: from the last commit that was
-        synced to the present one."""
+        """For each group with a durable state machine, its (host metadata, state) pairs from the last synced commit
+        on.
+        """
         self._random = random
         self._spend = spend
         self._make_store = make_store
         self._store = make_store()
         self._is_new = True
         self.opened = 1
-        """The number of processes that have had it."""
+        """The number of processes that have opened this disk, counting the first in advance."""
         self._commits: list[_Commit] = []
 
     def open(self) -> LogStore:
-        """Return the store, for a new process; what it finds there is durable from then on."""
+        """Open the log store for a new process. Everything already in it becomes durable."""
         if not self._is_new:
             self._store.reopen()
             self.opened += 1
@@ -93,25 +96,25 @@ class VirtualDisk:
 
     @property
     def nodes(self) -> str:
-        """What is written there of other nodes."""
+        """The stored list of the other nodes."""
         return self._store.nodes
 
     @property
     def identity(self) -> Identity:
-        """The node, the cluster and the number of starts that are written there."""
+        """The stored identity: the node, its cluster and its number of starts."""
         return self._store.identity
 
     @property
     def directory(self) -> int:
-        """The number that tells this directory from others."""
+        """The unique ID of this data directory."""
         return self._store.identity.directory
 
     def read(self, group: int) -> WritableStorage:
-        """Return the log of a group, as it is written; a store must be open."""
+        """Return a group's stored log. The store must be open."""
         return self._store.load(group)
 
     def snapshots(self) -> dict[int, Snapshot]:
-        """Return the snapshots that the logs name, by group. No store needs to be open."""
+        """Return the latest snapshot recorded in each group's log, by group ID. The store need not be open."""
         named = {}
         for commit in self._commits:
             for record in commit.records:
@@ -122,12 +125,12 @@ class VirtualDisk:
         return named
 
     def sync(self) -> None:
-        """Make durable what is there."""
+        """Make all log commits durable."""
         if self._commits:
             self._commits[-1] = _Commit(self._commits[-1].records, True)
 
     def lose_power(self) -> int:
-        """Lose some of what was not synced; return how many commits."""
+        """Drop a random part of the unsynced data, and return the number of log commits lost."""
         apart = Random(f"{self.node} {self.opened} {len(self._commits)}")
         self.files.lose_power(apart)
         for commits in self.states.values():
@@ -156,7 +159,7 @@ class VirtualDisk:
         return copied
 
     def _fill(self) -> None:
-        """Make a store that holds the commits that are left."""
+        """Rebuild the in-memory store from the surviving commits."""
         self._store = self._make_store()
         for commit in self._commits:
             self._store.commit(commit.records)
@@ -168,7 +171,7 @@ class VirtualDisk:
         self.reverted([commit.records for commit in self._commits])
 
     def wait(self, least: float = 0.0) -> float:
-        """Let a write take its time, and return that in seconds. `least`: the longest time if the disk is not slow."""
+        """Spend a write's random duration and return it in seconds. Its upper bound is `max(least, slow_seconds)`."""
         most = max(least, self.slow_seconds)
         if not most:
             return 0.0
@@ -177,7 +180,7 @@ class VirtualDisk:
         return seconds
 
     def commit(self, store: ReopenableStore, records: Sequence[Record]) -> None:
-        """Write for a process. Raises OSError."""
+        """Commit `records` to a process's `store`, with any injected delay or failure. Raises OSError."""
         self.wait()
         if self.fails_after is not None:
             self.fails_after -= 1
@@ -192,7 +195,7 @@ class VirtualDisk:
 
 
 class _Store:
-    """The store as one process has it."""
+    """One process's handle on the disk's log store. It is unusable after a failed write."""
 
     def __init__(self, disk: VirtualDisk, store: ReopenableStore) -> None:
         self._disk = disk

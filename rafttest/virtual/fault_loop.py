@@ -1,11 +1,11 @@
-"""FaultLoop: the faults that any machine can have, and the loop that repeats them and a simulator's own.
+"""The faults that any machine can have, and the loop that repeatedly injects them and a simulator's own faults.
 
-    for each kind, independently:  wait a random time ─> cause it ─> wait ...  until the faults are over
+    for each kind, independently:  wait a random time ─> inject the fault ─> wait ...  until the faults end
 
-A simulator derives its nemesis from FaultLoop. It says which machines there are, starts those that have died, and
-adds the faults that need to know its program. A row in COMMON_FAULTS reaches every simulator.
+A simulator subclasses FaultLoop. The subclass lists the machines, restarts dead ones, and adds faults specific to its
+program. A row added to COMMON_FAULTS applies to every simulator.
 
-The order of the draws is the meaning of a seed: `sim-host` has planted bugs that depend on it.
+The order of random draws determines what a seed does, and the planted bugs of `sim-host` depend on that order.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.network import VirtualNetwork
 
 Cause = Callable[[], object]
-"""Causes a fault. If it returns a coroutine, the next fault of that kind waits until the coroutine has ended."""
+"""A function that injects a fault. If it returns a coroutine, the next fault of that kind waits for it to finish."""
 
 
 class FaultLoop(ABC):
-    """See the module. `pace` stretches all its times, for a cluster whose ticks are longer."""
+    """Base class that injects faults at random times. `pace` scales all its times, for clusters with longer ticks."""
 
     pause_seconds = 0.5
-    """The length of a pause, on average."""
+    """The mean duration of a process pause."""
 
     def __init__(self, network: VirtualNetwork, random: Random, pace: float = 1.0) -> None:
         self._network = network
@@ -42,11 +42,11 @@ class FaultLoop(ABC):
         for name, fault in COMMON_FAULTS.items():
             self.add(name, partial(fault.cause, self), fault.mean_seconds)
 
-    # -- what a simulator supplies
+    # -- hooks for subclasses
 
     @abstractmethod
     def machines(self) -> list[VirtualMachine]:
-        """Return the machines that may have faults, whether they are up or not."""
+        """Return the machines that faults may target, whether they are up or not."""
 
     @abstractmethod
     def note(self, text: str) -> None:
@@ -58,7 +58,7 @@ class FaultLoop(ABC):
 
     @abstractmethod
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run `work` outside all processes; what it raises must end the run."""
+        """Run `work` outside all simulated processes. An exception from it must end the run."""
 
     def choose(self) -> VirtualMachine | None:
         """Return a machine that is up, for the next fault; None if there is none."""
@@ -66,26 +66,26 @@ class FaultLoop(ABC):
         return self._random.choice(up) if up else None
 
     def leader(self) -> VirtualMachine | None:
-        """Return the machine of a leader, if one is known. Half of the cuts are around it."""
+        """Return the machine of a leader, if one is known. Half of the network partitions isolate that machine."""
         return None
 
     def expect_death(self, machine: VirtualMachine) -> None:  # noqa: B027
-        """Prepare for the death of this machine's process, now or soon. Without this, `on_death` has to restart it."""
+        """Prepare for the imminent death of the machine's process. Unless overridden, `on_death` must restart it."""
 
     def is_over(self) -> bool:
-        """Return True once no fault may begin any more."""
+        """Return True once the fault phase has ended, so that no new fault may start."""
         return self._has_ended
 
     # -- the loop
 
     def add(self, name: str, cause: Cause, mean_seconds: float = 2.0) -> None:
-        """Add a kind of fault, with the average time between two of them."""
+        """Register a kind of fault, with the mean time between two occurrences."""
         self._causes[name] = (cause, mean_seconds)
 
     def begin(self, names: Iterable[str], mean_seconds: Mapping[str, float] | None = None) -> None:
-        """Repeat these kinds until the faults are over. `mean_seconds` replaces their usual times.
+        """Start injecting the named kinds of faults. `mean_seconds` overrides their mean intervals.
 
-        A name without a cause is left out: it stands for something that holds for a whole run.
+        Names without a registered function are skipped: they denote conditions that last for the whole run.
         """
         for name in names:
             if name in self._causes:
@@ -93,7 +93,7 @@ class FaultLoop(ABC):
                 self.repeat(cause, (mean_seconds or {}).get(name, usual))
 
     def repeat(self, cause: Cause, mean_seconds: float) -> None:
-        """Repeat something until the faults are over, whatever faults the seed has."""
+        """Call `cause` at random intervals until the faults end, regardless of which faults the seed enables."""
         self.run_beside(self._repeat(cause, mean_seconds))
 
     async def _repeat(self, cause: Cause, mean_seconds: float) -> None:
@@ -106,7 +106,7 @@ class FaultLoop(ABC):
                 await result
 
     async def end(self) -> None:
-        """Let no fault begin, wait for those in progress, and heal the network and all machines."""
+        """Stop injecting faults, wait for those in progress, and heal the network and all machines."""
         self._has_ended = True
         while running := [task for task in self._tasks if not task.done()]:
             await asyncio.wait(running)
@@ -119,11 +119,11 @@ class FaultLoop(ABC):
         self._tasks.append(self.create_task(work))
 
     def draw_seconds(self, mean: float) -> float:
-        """Return a random time with about this mean."""
+        """Return a random duration whose mean is about `mean` seconds times `pace`."""
         return self._pace * min(self._random.expovariate(1.0 / mean), 4.0 * mean)
 
     async def wait(self, mean: float) -> None:
-        """Sleep for a random time with about this mean."""
+        """Sleep for a random duration whose mean is about `mean` seconds times `pace`."""
         await asyncio.sleep(self.draw_seconds(mean))
 
     def _later(self, seconds: float, call: Callable[[], object]) -> None:
@@ -136,7 +136,7 @@ class FaultLoop(ABC):
     # -- the common faults
 
     def crash(self) -> None:
-        """Kill a process: now, between two of its next steps, or in the midst of one."""
+        """Kill a random process: immediately, between two upcoming steps, or in the middle of a step."""
         machine = self.choose()
         if machine is None:
             return
@@ -151,7 +151,7 @@ class FaultLoop(ABC):
             self.count("crashes in the midst of a step")
 
     def lose_power(self) -> None:
-        """Let the power of a machine fail between two of its next steps."""
+        """Cut a random machine's power between two of its upcoming steps."""
         machine = self.choose()
         if machine is None:
             return
@@ -160,8 +160,8 @@ class FaultLoop(ABC):
         machine.process.doom_after_steps(self._random.randint(1, 60))
 
     def reload(self, machine: VirtualMachine, origin: str) -> None:
-        """Perhaps kill a process that has just `made` or `installed` a snapshot, so that the next one loads it."""
-        share = 0.5 if origin == "installed" else 0.15  # Far more are made than installed.
+        """Sometimes kill a process that has just `made` or `installed` a snapshot, so that its successor loads it."""
+        share = 0.5 if origin == "installed" else 0.15  # Snapshots are made far more often than installed.
         if self.is_over() or self._random.random() >= share:
             return
         self.expect_death(machine)
@@ -169,19 +169,19 @@ class FaultLoop(ABC):
         machine.process.doom_after_steps(self._random.randint(1, 30))
 
     def pause(self, machine: VirtualMachine | None = None) -> None:
-        """Let a process stand still for a while, as on a virtual machine that is moved."""
+        """Suspend a process for a while, as during the live migration of a virtual machine."""
         machine = machine or self.choose()
         if machine is None or not machine.is_up:
             return
         self.note(f"pause {machine.number}")
         self.count("processes paused")
         machine.pause()
-        # Resume this process and not the machine: by then it may run another process, in a pause of its own.
+        # Resume the process, not the machine, which by then may run another process that is itself paused.
         resume = partial(self._network.loop.resume, machine.process)
         self._later(self.draw_seconds(self.pause_seconds), resume)
 
     def cut(self, machine: VirtualMachine | None = None) -> None:
-        """Let nothing through in one or both directions for a while: around `machine`, a leader, or any machines."""
+        """Temporarily partition `machine` (by default a leader or random machines) from the rest, one way or both."""
         random = self._random
         numbers = [one.number for one in self._up()]
         if len(numbers) < 2 or self.is_over():
@@ -203,7 +203,7 @@ class FaultLoop(ABC):
         self._later(seconds, partial(self._network.open, directions))
 
     def slow_link(self) -> None:
-        """Let all data of one machine, or of all, take long for a while."""
+        """Temporarily add latency to the traffic of one machine or of all machines."""
         machines = self.machines()
         delay = self._pace * self._random.choice((0.05, 0.2, 0.5, 1.0, 2.0))
         self.count("links slowed down")
@@ -215,7 +215,7 @@ class FaultLoop(ABC):
             self._later(2 * delay + self.draw_seconds(1.5), partial(machine.slow_down_link, 0.0))
 
     def slow_disk(self) -> None:
-        """Let every write of a machine take long for a while."""
+        """Temporarily slow down all writes to one machine's disk."""
         machine = self.choose()
         if machine is None or machine.disk is None:
             return
@@ -229,13 +229,13 @@ class FaultLoop(ABC):
 
 @dataclass(frozen=True, slots=True)
 class CommonFault:
-    """A kind of fault that every simulator has. A simulator may give it another time and another share."""
+    """A kind of fault that every simulator has. A simulator may override its `mean_seconds` and `share`."""
 
     cause: Callable[[FaultLoop], None]
     mean_seconds: float
-    """The time between two of them, on average."""
+    """The mean time between two faults of this kind."""
     share: float
-    """The share of the seeds that have it."""
+    """The fraction of seeds that enable this fault."""
 
 
 COMMON_FAULTS: Final[Mapping[str, CommonFault]] = {
@@ -247,4 +247,4 @@ COMMON_FAULTS: Final[Mapping[str, CommonFault]] = {
     "slow-disk": CommonFault(FaultLoop.slow_disk, 4.0, 0.25),
 }
 COMMON_SHARES: Final[Mapping[str, float]] = {name: fault.share for name, fault in COMMON_FAULTS.items()}
-"""The first rows in a simulator's table of faults."""
+"""The fraction of seeds that enable each common fault. A simulator's fault table starts with these rows."""

@@ -1,8 +1,7 @@
-"""VirtualFiles: snapshots on a disk whose power may fail.
+"""Simulated snapshot files on a disk that may lose power.
 
-Each file and each directory remembers its state at the last sync and all states since then. After a power failure it
-has any of these states, independently of the others. Directories that `DiskFiles` syncs when it creates them are also
-durable here.
+Each file and directory keeps its state at the last sync and all later states. A power failure reverts it to any one of
+these, independently of the others. Directories that `DiskFiles` syncs on creation are durable from creation here too.
 """
 
 from __future__ import annotations
@@ -19,82 +18,76 @@ from rafttest.virtual.process import Process
 
 
 class _File:
-    """The contents of a file, from the synced ones to the present ones."""
+    """Every version of a file's contents, from the last synced one to the current one."""
 
     def __init__(self) -> None:
         self.versions = [b""]
 
     def lose(self, random: Random) -> None:
-        """Lose some of what was not synced."""
+        """Revert to a random version, no older than the last sync."""
         self.versions = [random.choice(self.versions)]
 
 
 class _Directory:
-    """The names in a directory, from the synced ones to the present ones."""
+    """Every version of a directory's entries, from the last synced one to the current one."""
 
     def __init__(self) -> None:
         self.versions: list[dict[str, _File | _Directory]] = [{}]
 
     def lose(self, random: Random) -> None:
-        """Lose some of what was not synced, here and below."""
+        """Revert this directory and everything under it to random versions, no older than their last sync."""
         self.versions = [random.choice(self.versions)]
         for _, one in sorted(self.versions[0].items()):
             one.lose(random)
 
     def change(self, names: dict[str, _File | _Directory | None]) -> None:
-        """Give these names to others; None: to nothing."""
+        """Add a version in which `names` are rebound. None removes a name."""
         changed = {**self.versions[-1], **names}
         self.versions.append({name: one for name, one in changed.items() if one is not None})
 
 
 class VirtualFiles:
-    """Works like MemoryFiles, and adds `lose_power`."""
+    """An in-memory implementation of `Files`, like `MemoryFiles`, that can lose unsynced data in `lose_power`."""
 
     def __init__(self) -> None:
         self.free_bytes = PLENTY
-        """What `free` returns. It limits no write."""
+        """The value that `free` returns. Writes are not limited by it."""
         self._root = _Directory()
 
     def copy(self) -> VirtualFiles:
-        """Return a copy of all of them."""
+        """Return a deep copy of all files and directories."""
         return deepcopy(self)
 
     def lose_power(self, random: Random) -> None:
-        """Lose some of what was not synced."""
+        """Simulate a power failure, losing a random part of the unsynced changes."""
         self._root.lose(random)
 
     def names(self, directory: str) -> list[str]:
-        """As in Files."""
         found = self._find(directory)
         return sorted(found.versions[-1]) if isinstance(found, _Directory) else []
 
     def size(self, path: str) -> int:
-        """As in Files."""
         return len(self._file(path).versions[-1])
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        """As in Files."""
         return self._file(path).versions[-1][offset : offset + size]
 
     def create(self, path: str) -> None:
-        """As in Files."""
         self._make(path).versions.append(b"")
 
     def write(self, path: str, offset: int, data: bytes) -> None:
-        """As in Files."""
         file = self._make(path)
         before = file.versions[-1].ljust(offset, b"\0")
         file.versions.append(before[:offset] + data + before[offset + len(data) :])
 
     def sync(self, path: str) -> None:
-        """As in Files."""
         found = self._find(path)
         if found is None:
             raise FileNotFoundError(path)
         del found.versions[:-1]
 
     def rename(self, old: str, new: str) -> None:
-        """As in Files; within one directory."""
+        """Rename `old` to `new`. Both must be in the same directory."""
         (place, name), (_, other) = _split(old), _split(new)
         found, parent = self._find(old), self._find(place)
         if found is None or not isinstance(parent, _Directory):
@@ -102,7 +95,7 @@ class VirtualFiles:
         parent.change({name: None, other: found})
 
     def remove(self, path: str) -> None:
-        """As in Files: one name after the other, and none of it is synced."""
+        """Remove a directory and its contents one entry at a time, without syncing."""
         place, name = _split(path)
         found, parent = self._find(path), self._find(place)
         if isinstance(found, _Directory) and isinstance(parent, _Directory):
@@ -112,12 +105,11 @@ class VirtualFiles:
             parent.change({name: None})
 
     def take(self, source: Path, path: str) -> None:
-        """As in Files."""
+        """Move the real file `source` to the virtual `path`."""
         self.write(path, 0, source.read_bytes())
         source.unlink()
 
     def free(self) -> int:
-        """As in Files."""
         return self.free_bytes
 
     def _find(self, path: str) -> _File | _Directory | None:
@@ -133,7 +125,7 @@ class VirtualFiles:
         return found
 
     def _make(self, path: str) -> _File:
-        """Return a file, which is made if it is not there."""
+        """Return the file at `path`, creating it and its directories if needed."""
         place, name = _split(path)
         directory = self._root
         for one in filter(None, place.split("/")):
@@ -149,28 +141,28 @@ class VirtualFiles:
 
 
 class ProcessEndedError(Exception):
-    """The process has died during its work. Nobody sees this error."""
+    """Aborts a disk operation of a simulated process that has died. The error is never reported."""
 
 
 _NEED_SPACE: Final = frozenset({"create", "write", "sync", "take"})
-"""Calls that fail on a full disk; a system may notice only when a file is synced."""
+"""The calls that fail on a full disk. `sync` is included because an OS may report the error only then."""
 
 
 class FilesOfProcess:
-    """VirtualFiles as one process uses them. The process may die at any call, and its later calls have no effect."""
+    """One process's handle on VirtualFiles. The process may die at any call, and its later calls have no effect."""
 
     def __init__(self, files: VirtualFiles, process: Process) -> None:
         self.calls_left: int | None = None
-        """The process dies at the call after so many; None: at none."""
+        """The number of calls that succeed before the process dies; None means no limit."""
         self.is_full = False
-        """The disk has no space for more."""
+        """If True, calls that need disk space fail with ENOSPC."""
         self.on_use: Callable[[str], None] = lambda _: None
-        """Is called with the name of each call."""
+        """Called with the method name before each file operation."""
         self._files = files
         self._process = process
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
-        """Return a method of VirtualFiles."""
+        """Return the VirtualFiles method `name`, wrapped with fault injection."""
         call: Callable[..., Any] = getattr(self._files, name)
 
         def reach(*arguments: Any) -> Any:

@@ -17,7 +17,7 @@ from rafttest.virtual.network import VirtualNetwork
 
 
 class HostArguments(TypedDict):
-    """The arguments of `Host.open` that put a host on a virtual machine."""
+    """The arguments of `Host.open` that make a host run on a virtual machine."""
 
     store: LogStore
     snapshots: SnapshotStore
@@ -25,12 +25,12 @@ class HostArguments(TypedDict):
 
 
 def make_system(machine: VirtualMachine, seed: float) -> System:
-    """Return the sockets and the random numbers for a host on `machine`."""
+    """Return a `System` with virtual sockets and a seeded random generator for a host on `machine`."""
     return System(Random(seed), machine.network.make_socket)
 
 
 def make_disk(loop: VirtualLoop, random: Random, cluster: str, node: int, founders: Mapping[int, str]) -> VirtualDisk:
-    """Return the empty data directory of a founder or, without `founders`, of a node that will join."""
+    """Return the empty disk of an initial member or, if `founders` is empty, of a node that will join."""
     directory = random.getrandbits(61)
     founded = cluster_id(cluster, founders) if founders else ""
 
@@ -41,7 +41,7 @@ def make_disk(loop: VirtualLoop, random: Random, cluster: str, node: int, founde
 
 
 class HostMachine(VirtualMachine):
-    """See the module. `random` gives each host its seed."""
+    """A virtual machine that runs a Host, with its log and snapshots on `disk`. `random` seeds each host it starts."""
 
     disk: VirtualDisk
 
@@ -50,11 +50,11 @@ class HostMachine(VirtualMachine):
     ) -> None:
         super().__init__(network, number, disk, clock_rate)
         self.files: FilesOfProcess | None = None
-        """The snapshots, as the last host has opened them."""
+        """The latest host's handle on the snapshot files; None before the first start."""
         self._random = random
 
     def host_arguments(self) -> HostArguments:
-        """Open the disk for the process that runs, and return what its `Host.open` needs."""
+        """Open the disk for the current process, and return the arguments for its `Host.open`."""
         self.files = FilesOfProcess(self.disk.files, self.process)
         return HostArguments(
             store=self.disk.open(),
