@@ -29,7 +29,7 @@ class LocalNode(Protocol):
 
     @property
     def level(self) -> int:
-        """The level in force."""
+        """The active protocol version."""
         ...
 
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -43,11 +43,11 @@ class LocalNode(Protocol):
         ...
 
     def state(self, cls: type[S]) -> S:
-        """Return the state as it is here."""
+        """Return this node's local copy of the state, which may lag behind the leader's."""
         ...
 
     async def changed(self) -> None:
-        """Return when the state may have changed."""
+        """Wait until the state may have changed."""
         ...
 
 
@@ -64,16 +64,18 @@ class Caller(ABC):
         """
 
     def look(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> Awaitable[R]:
-        """For the ready-made parts: as `call`, for a query of level 2 whose result shares nothing that can change with
-        the state. A node spares it the way through bytes.
+        """Like `call`, but on a node the result is not encoded and copied.
+
+        Only for built-in queries of protocol version 2 whose result shares no mutable object with the state.
         """
         return self.call(method, *args, **kwargs)
 
     async def call_held(
         self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R] | None:
-        """For the ready-made parts: call a query that the node holds until it has news, or for some seconds. Return
-        None if it was not answered; then `call` finds out why.
+        """Long-poll a built-in query: the node answers when the result changes, or after a few seconds.
+
+        Return the result in a 1-tuple, or None if there was no answer; a plain `call` then reveals the cause.
         """
         return None
 
@@ -135,9 +137,7 @@ LeadingTask = TypeVar("LeadingTask", bound=Callable[[Any, int], Awaitable[object
 
 
 class Tasks:
-    """The coroutine functions that each node of a service runs. One that raises is logged, and started again after a
-    second.
-    """
+    """The background tasks that each node runs. A task that raises is logged, and restarted after a second."""
 
     def __init__(self) -> None:
         self.running_tasks: list[Callable[[Any], Awaitable[object]]] = []
@@ -149,8 +149,9 @@ class Tasks:
         return task
 
     def while_leading(self, task: LeadingTask) -> LeadingTask:
-        """Run `await task(node, term)` when a node begins to lead, and cancel it when that ends. Use it as a decorator.
-        A leader may learn late that it was replaced: `node.call_in_term(term, ...)` then has no effect.
+        """Run `await task(node, term)` while a node is the leader. Use it as a decorator.
+
+        A leader may learn late that it was replaced; `node.call_in_term(term, ...)` has no effect in that case.
         """
         self.leading_tasks.append(_checked(task, "node", "term"))
         return task

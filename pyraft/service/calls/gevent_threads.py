@@ -1,6 +1,6 @@
-"""Real threads, also in a process in which gevent has made `threading` start greenlets.
+"""Native threads and locks, even when gevent has monkey-patched `threading` to start greenlets.
 
-asyncio keeps the running loop by real thread, so a loop in a greenlet would seem to run in all others.
+asyncio tracks the running loop per native thread, so a loop in one greenlet would appear to run in all of them.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ def _real(name: str) -> Any:
 
 
 def real_lock() -> threading.Lock:
-    """Return a lock between real threads. A greenlet must not wait for anything while it holds it."""
+    """Return a native thread lock. A greenlet must not block while holding it."""
     lock: threading.Lock = _real("allocate_lock")()
     return lock
 
 
 def real_ident() -> int:
-    """Return the identity of the real thread."""
+    """Return the id of the current native thread."""
     return int(_real("get_ident")())
 
 
 def start_thread(run: Callable[[], None], name: str) -> None:
-    """Call `run` in a real daemon thread."""
+    """Call `run` in a native daemon thread."""
     if _is_patched():
         _real("start_new_thread")(run, ())
     else:
@@ -43,16 +43,16 @@ def start_thread(run: Callable[[], None], name: str) -> None:
 
 
 def new_selector() -> BaseSelector:
-    """Return a selector for a loop in this thread. Under gevent the loop's executor runs in greenlets beside it."""
+    """Return a selector for this thread's event loop. Under gevent, it lets the executor's greenlets run too."""
     if _is_patched():
         selector: BaseSelector = import_module("gevent.selectors").GeventSelector()
     else:
-        selector = import_module("selectors").PollSelector()  # a forked child would share an epoll
+        selector = import_module("selectors").PollSelector()  # a forked child would share an epoll instance
     return selector
 
 
 class Signal:
-    """Any thread sets it, once. The thread or greenlet that has made it waits for it, once; other greenlets go on."""
+    """A one-shot event that any thread may set. Only its creator waits, once, without blocking other greenlets."""
 
     def __init__(self) -> None:
         self._lock = real_lock()
@@ -66,7 +66,7 @@ class Signal:
             self._lock.acquire()
 
     def set(self) -> None:
-        """End the waiting."""
+        """Wake the waiter."""
         if self._event is None:
             self._lock.release()
             return
@@ -75,7 +75,7 @@ class Signal:
                 self._watcher.send()
 
     def wait(self) -> None:
-        """Return when it is set."""
+        """Block until `set` is called."""
         if self._event is None:
             self._lock.acquire()
             return

@@ -2,10 +2,10 @@
 
 The clock moves only by logged commands, called steps.
 
-The leader proposes a step when a lease begins or ends, and when it stops. In between, the pauses grow from a second to
-a minute. So a crash of all nodes loses no more than a second, or the time for which the leader had led before its last
-step. A node that starts asks the others for a step, so a rolling restart loses none. At protocol version 1, a step with
-which a lease begins does not count the time of its own commit.
+The leader proposes a step when a lease begins or ends, and when it shuts down. In between, the interval grows from a
+second to a minute. So a crash of all nodes loses at most a second, or as long as the leader had been in office at its
+last step. A starting node asks the others for a step, so a rolling restart loses no time. At protocol version 1, a step
+that starts a lease does not count its own commit time.
 """
 
 from __future__ import annotations
@@ -23,19 +23,21 @@ from pyraft.service.store.state import ASK, MAX_SECONDS, PartsState
 _SHORTEST_STEP: Final = 100
 _LONGEST_FIRST_STEP: Final = 1000
 _LONGEST_STEP: Final = 60_000
-"""Milliseconds between steps while there is a lease. A crash of all nodes forgets the time since the last step, so a
-new leader begins with short ones."""
+"""Maximum milliseconds between clock steps while a lease exists.
+
+A crash of all nodes loses the time since the last step, so a new leader begins with short intervals.
+"""
 _POLL_SECONDS: Final = 0.02
 _RETRY_SECONDS: Final = 0.1
-"""After a step or a question has failed. It is short, because nothing expires while the leader has to ask."""
+"""Delay before retrying a failed clock step or request for one. Short, as no lease expires while the leader asks."""
 _ANSWER_SECONDS: Final = 1.0
-"""The longest that a node that has started waits for the step of another, and a leader that stops for its own."""
+"""How long a starting node waits for another node's clock step, and a stopping leader for its own last step."""
 _NO_STEP: Final = ASK - 1
-"""No step has this number, so one that follows it changes nothing."""
+"""A step number that never occurs, so a step proposed after it is a no-op."""
 
 
 def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
-    """Return the argument `name` as the log has it, rounded up. Raises TypeError, ValueError."""
+    """Validate the argument `name`, and convert it to milliseconds, rounded up. Raises TypeError, ValueError."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise TypeError(f"expected {name} as a number of seconds, got {type(seconds).__name__}")
     if not least <= seconds <= MAX_SECONDS:
@@ -44,10 +46,10 @@ def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
 
 
 async def keep_time(node: LocalNode, term: int) -> None:
-    """On the leader: propose a step whenever a lease is to begin or to end, and a last one when the node stops.
-    Without a lease nothing is proposed.
+    """On the leader, propose a clock step whenever a lease is due to begin or end, and a last one on shutdown.
 
-    A step counts from the one before, which this node has applied as leader or not, so an election loses no time.
+    Nothing is proposed while no lease exists. Each step measures the time since this node applied the previous one, as
+    leader or follower, so an election loses no time.
     """
     began = now()
     try:
@@ -69,7 +71,7 @@ async def keep_time(node: LocalNode, term: int) -> None:
 
 
 def _until_step(state: PartsState, led: int) -> int | None:
-    """Return the milliseconds until the next step; None if there is no lease. `led`: those of this node as leader."""
+    """Return milliseconds until the next clock step; None without leases. `led`: milliseconds spent as leader."""
     if (due := state.next_step()) is None:
         return None
     if state.leases.is_behind() or state.holds.is_behind():
@@ -80,9 +82,9 @@ def _until_step(state: PartsState, led: int) -> int | None:
 
 
 async def share_time(node: LocalNode) -> None:
-    """On every node: ask for a step after the start and after a snapshot, and propose one when another node asks.
+    """On every node, request a clock step after startup or loading a snapshot, and answer other nodes' requests.
 
-    A node that has loaded the last step cannot know how long ago that was. As leader it would lose that time.
+    A node that has loaded the last step cannot know how long ago it happened, and as leader would lose that time.
     """
     known = None
     while True:
@@ -103,7 +105,7 @@ async def share_time(node: LocalNode) -> None:
 
 
 async def _ask(node: LocalNode) -> None:
-    """Ask the other nodes for a step, and wait a little for it. Raises HostError."""
+    """Ask the other nodes to propose a clock step, and wait briefly for it. Raises HostError."""
     await node.group.read()
     if node.state(PartsState).next_step() is None or node.group.members.ids == {node.id}:
         return
@@ -111,7 +113,7 @@ async def _ask(node: LocalNode) -> None:
     asked_at = asyncio.get_running_loop().time()
     with suppress(TimeoutError):  # nobody answers if all have just started
         async with asyncio.timeout(seconds):
-            if seconds > _ANSWER_SECONDS / 2:  # the question may have waited for a quorum: measure again
+            if seconds > _ANSWER_SECONDS / 2:  # the request may have waited for a quorum: measure again
                 seconds = await _answer_seconds(node, _NO_STEP)
             async with asyncio.timeout_at(asked_at + seconds):
                 while node.state(PartsState).clock.is_asked:
@@ -119,14 +121,14 @@ async def _ask(node: LocalNode) -> None:
 
 
 async def _answer_seconds(node: LocalNode, after: int) -> float:
-    """Propose a step that counts no time. Return how long to wait for that of another node, judging by this one."""
+    """Propose a clock step of zero length, and derive from its latency how long to wait for another node's step."""
     began = now()
     await node.call(PartsState.step, after, 0)
     return min(_SHORTEST_STEP / 1000 + 2 * (now() - began), _ANSWER_SECONDS)
 
 
 async def _step(node: LocalNode, term: int) -> bool:
-    """Propose the time that this node has measured, in `term` unless that is 0. Return False if there is no answer."""
+    """Propose the elapsed time as a clock step, only in `term` unless that is 0. Return False on failure."""
     state = node.state(PartsState)
     after, (elapsed, uncounted) = state.leases.steps, state.clock.measure()
     state.clock.offered.append((after, elapsed + uncounted))
@@ -144,4 +146,4 @@ async def _wait_for_change(node: LocalNode, seconds: float | None) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await node.changed()
-            await asyncio.sleep(_POLL_SECONDS)  # a busy group does not wake this task for each request
+            await asyncio.sleep(_POLL_SECONDS)  # avoid waking for every request in a busy group

@@ -16,7 +16,7 @@ T = TypeVar("T")
 _FIRST_POLL_SECONDS: Final = 0.02
 _LAST_POLL_SECONDS: Final = 0.25
 _QUIET_SECONDS: Final = 5.0
-"""After so long without a change, a node that waits checks that it has a leader."""
+"""After this long without a state change, a waiting node checks that it has a leader."""
 
 
 async def wait_for(
@@ -26,10 +26,11 @@ async def wait_for(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
-    """Return the first answer to a query that `is_wanted`. Raises as `call`.
+    """Wait for a result of the query `method` that satisfies `is_wanted`, and return it. Raises as `call`.
 
-    The query is one that `Waiters` knows, with its arguments by position. A node looks at its own state, which may be
-    behind the leader's. A client has the leader hold the query, and asks again and again only if that does not.
+    The query must be known to `Waiters`, and take positional arguments. A node reads its local state, which may lag
+    behind the leader's. A client long-polls the leader, and falls back to polling if the leader does not hold the
+    query.
     """
     if (node := caller.local) is not None:
         while not is_wanted(answer := method(node.state(PartsState), *args, **kwargs)):
@@ -48,7 +49,7 @@ async def wait_for(
 
 
 async def _wait_here(node: LocalNode, query: str, arguments: tuple[Any, ...]) -> None:
-    """Return when the query may have the answer that is waited for. Raises NotServedError, RemovedError."""
+    """Wait until the query's local result may have changed. Raises NotServedError, RemovedError."""
     woken = asyncio.Event()
     if not node.group.closed:
         remove = node.waiters.add(query, arguments, woken.set)

@@ -12,7 +12,7 @@ _FOR_ASYNCIO: Final = "asyncio code needs a Service or an AsyncClient"
 
 
 class NeedsAsyncWith:
-    """An object for `async with`."""
+    """Mixin for an async context manager: a plain `with` raises a helpful TypeError."""
 
     if not TYPE_CHECKING:
 
@@ -24,7 +24,7 @@ class NeedsAsyncWith:
 
 
 class NeedsWith:
-    """An object for `with`."""
+    """Mixin for a blocking context manager: `async with` raises a helpful TypeError."""
 
     if not TYPE_CHECKING:
 
@@ -36,7 +36,7 @@ class NeedsWith:
 
 
 class NeedsAsyncFor:
-    """An object for `async for`."""
+    """Mixin for an async iterator: a plain `for` raises a helpful TypeError."""
 
     if not TYPE_CHECKING:
 
@@ -47,7 +47,7 @@ class NeedsAsyncFor:
 
 
 class NeedsFor:
-    """An object for `for`."""
+    """Mixin for a blocking iterator: `async for` raises a helpful TypeError."""
 
     if not TYPE_CHECKING:
 
@@ -58,7 +58,7 @@ class NeedsFor:
 
 
 class OneBlock:
-    """A lock or turn, which is no iterator."""
+    """Mixin for the context manager of a lock or job run: iterating over it raises a helpful TypeError."""
 
     if not TYPE_CHECKING:
 

@@ -3,12 +3,12 @@
 A node id belongs to a data directory, so a replica with an empty directory is a new node that waits to join.
 
 - The first listed replica bootstraps the cluster once all others have answered that they are waiting too, unless a
-  replica with data is connecting to it.
+  replica with data contacts it.
 - Listed replicas become voters. Others stay learners, as do those with another cluster's list (`foreign_cluster`).
 - The service starts only when a majority of the listed replicas are voters.
 - With fewer voters, no call is served and no node is added while a listed replica belongs to another cluster.
 - A new node at the address of a disconnected member replaces that member, in one membership change.
-- So does a member that moves to that address, once the other cannot be moving too (`displaced_members`).
+- So does a member that moves to that address, once the displaced member cannot be moving too (`displaced_members`).
 
 Every acknowledged write is therefore in the directory of a listed replica. While that replica has data or is
 unreachable, no second cluster is bootstrapped. No data is deleted, and no timeout removes a member.
@@ -36,11 +36,11 @@ _ASK_TICKS: Final = 5
 _PAUSE_TICKS: Final = 2
 _CHECK_TICKS: Final = 10
 _LISTEN_TICKS: Final = 2 * _ASK_TICKS
-"""The founder listens for so long first: a replica that has data and is not listed calls it twice in that time."""
+"""Ticks to wait before bootstrapping. An unlisted replica that has data makes contact twice in that time."""
 
 
 class Template:
-    """How one replica enters the cluster, and lets others in."""
+    """Bootstraps or joins the cluster for one replica with identical settings, and admits other replicas."""
 
     def __init__(self, host: Host, group: Group, machine: Machine, settings: Settings) -> None:
         self._host = host
@@ -49,21 +49,23 @@ class Template:
         self._listed = settings.listed
         self._may_found = settings.new_cluster
         self._answers: dict[str, str] | None = None
-        """The listed replicas that did not say in the last round that they wait too; None before the first."""
+        """By address, the listed replicas not found waiting to join in the last poll, and why; None before any poll."""
         self._refusals: dict[str, str] | None = None
-        """The listed replicas that have refused this volume in the last round; None before the first."""
+        """By address, the listed replicas that refused this data directory in the last poll; None before any poll."""
         self._has_role = False
-        """This replica has had its role at some time since the start. It does not become False again."""
+        """True once this replica has become a voter (if listed) or a member (if not). Never reset."""
         announce_list(group, self._listed)
 
     @property
     def has_majority(self) -> bool:
-        """True if as many members vote as are a majority of the list."""
+        """True if the number of voters is more than half the number of listed addresses."""
         return 2 * len(self._group.members.conf_state.voters) > len(self._listed)
 
     def may_serve(self, has_begun: bool) -> bool:
-        """Return True if calls may be served, and the state may begin. A cluster that has begun goes on with fewer
-        voters than a majority of the list, as when the list was lengthened, unless another one is among the listed.
+        """Return True if this replica may serve calls and initialize the state.
+
+        This needs a majority of the listed replicas as voters. A cluster that already serves (`has_begun`) continues
+        with fewer, as after the list was extended, unless a listed replica belongs to another cluster.
         """
         if self._why_foreign():
             return False
@@ -73,7 +75,7 @@ class Template:
         return why_foreign(self._host, self._group, self._listed)
 
     async def allow_serving(self, has_begun: Callable[[], bool]) -> None:
-        """Return when `may_serve` holds. Raises NotServedError after the time of a request."""
+        """Wait until `may_serve` is true. Raises NotServedError after the request timeout."""
         await self.raise_first_level()
         clock = asyncio.get_running_loop().time
         end = clock() + self._group.options.request_seconds
@@ -83,7 +85,9 @@ class Template:
             await asyncio.sleep(self._host.options.tick_seconds)
 
     async def enter(self) -> None:
-        """Found the cluster or be let in, and take this replica's role and keep it, until cancelled or removed."""
+        """Bootstrap or join the cluster, then maintain this replica's voter or learner role until cancelled or
+        removed.
+        """
         host, tick = self._host, self._host.options.tick_seconds
         clock = asyncio.get_running_loop().time
         earliest = clock() + _LISTEN_TICKS * tick
@@ -96,7 +100,7 @@ class Template:
                 await asyncio.sleep(_ASK_TICKS * tick)
         while True:
             try:
-                # A request to add its successor may have been under way when this volume came back.
+                # Keep checking: a request to replace this replica may have been in flight when it came back.
                 if not self._has_role or self._is_leaving() or self._displaced():
                     await self._group.read()
                     self._has_role |= await self._take_role()
@@ -114,7 +118,7 @@ class Template:
         return displaced_for_good(self._host, self._group.members, self._listed)
 
     async def look_for_refusals(self, on_refusal: Callable[[], None]) -> None:
-        """Ask the listed replicas whether they accept this volume while it knows of too few voters, until cancelled."""
+        """While there are too few voters, poll whether listed replicas refuse this data directory. Runs forever."""
         while True:
             if self.has_majority:
                 self._refusals = {}
@@ -125,8 +129,9 @@ class Template:
             await asyncio.sleep((1 if self._refusals is None else _CHECK_TICKS) * self._host.options.tick_seconds)
 
     async def call_listed(self) -> None:
-        """On a replica beyond the list: call the listed ones while none is connected, until cancelled. If they are
-        all empty, they learn by this that data is left, and found no cluster.
+        """On an unlisted replica, keep contacting the listed ones while none is connected, until cancelled.
+
+        If they are all empty, this tells them that data still exists, so they do not bootstrap a new cluster.
         """
         host = self._host
         while host.address not in self._listed and not self._group.is_removed:
@@ -136,7 +141,7 @@ class Template:
             await asyncio.sleep(_ASK_TICKS * host.options.tick_seconds)
 
     async def _take_role(self) -> bool:
-        """Return True if this replica has its role; otherwise ask for the change that is missing, if any."""
+        """Return True if this replica has its intended role; otherwise request the next membership change, if any."""
         me, members = self._host.node, self._group.members
         if me not in members.ids or self._why_foreign():
             return False
@@ -144,9 +149,9 @@ class Template:
         change = partial(self._group.change, version=members.version, wait=False)
         if goal is None or me in goal.voters | goal.learners:
             if is_listed and me in (members.learners if goal is None else goal.learners):
-                # It has a predecessor only if it has joined under another address.
+                # An old member is still at this address only if this replica joined under another address.
                 before = self._others_at(self._host.address, me, members) - self._host.reachable()
-                # Or a voter has left this address for that of a lost one, which would stay as a dead voter.
+                # Or a voter moved from this address to a lost voter's, and the lost one would remain as a dead voter.
                 before = before or frozenset(sorted(displaced_voters(self._host, members))[:1])
                 await change(add={me: ""}, remove=before)
                 return False
@@ -157,19 +162,20 @@ class Template:
                 )
                 return False
         elif successors := self._others_at(self._host.address, me, members) & (goal.voters | goal.learners):
-            # The old volume is back before its successor has taken over, which would be awaited for ever.
+            # This replica is back before its replacement took over. Undo the change, which would never finish.
             votes = me in members.voters
             await change(add={me: ""} if votes else {}, learners={} if votes else {me: ""}, remove=successors)
             return False
         return not is_listed or _is_settled_voter(me, members)
 
     async def add(self, id: int, address: str, version: int) -> None:
-        """On a member: add a joiner, in place of whoever was at its address. Raises as `Group.change`.
+        """Add a joining node, replacing any member at its address. Raises as `Group.change`.
 
-        `version`: of the members when it asked. An older request could remove the joiner's own successor.
+        `version` is the membership version when the node asked. A stale request could remove the node's own
+        replacement.
         """
         await self.raise_first_level()
-        if not self.may_serve(has_begun=True):  # with it, whichever cluster is quicker would be the one that serves
+        if not self.may_serve(has_begun=True):  # with two clusters, whichever added the node first would serve
             raise NotServedError(self.problem(has_begun=True), may_still_happen=False)
         members = self._group.members
         before = self._others_at(address, id, members)
@@ -184,18 +190,18 @@ class Template:
         )
 
     async def raise_first_level(self) -> None:
-        """Put the newest level into force while the founder of a new cluster is alone. Raises as `Group.propose`."""
+        """Activate the newest protocol version while a new cluster has only one member. Raises as `Group.propose`."""
         if self._group.members.ids == {self._host.node} and not self._machine.cluster:
             await raise_at_founding(self._group)
 
     def _others_at(self, address: str, id: int, members: Members) -> frozenset[int]:
-        """Return the members, and those that are being added, that are at `address` besides node `id`."""
+        """Return the current and pending members at `address`, other than node `id`."""
         goal = members.goal
         ids = members.ids if goal is None else members.ids | goal.voters | goal.learners
         return frozenset(one for one in ids - {id} if self._host.addresses_of(one).address == address)
 
     def standing(self, has_begun: bool) -> Standing:
-        """Return how far this replica has come."""
+        """Return this replica's progress in joining the cluster."""
         return Standing(
             listed=self._listed,
             may_found=self._may_found,
@@ -207,7 +213,7 @@ class Template:
         )
 
     def problem(self, has_begun: bool) -> str:
-        """Return why this replica is not ready, for whom it waits, and what the operator can do; empty if it is."""
+        """Return why this replica is not ready and what the operator can do, or an empty string if it is ready."""
         return why_not_ready(self._host, self._group, self.standing(has_begun))
 
 

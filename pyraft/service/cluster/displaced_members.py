@@ -1,7 +1,7 @@
 """Finds members whose address another member has taken, because a volume was mounted elsewhere.
 
-A displaced member may be lost, or on the move too, as when two volumes are swapped. So it stays while a listed address
-is vacant, where it may be about to start. It is removed once none is, or when a new voter takes its place.
+A displaced member may be lost, or may be moving too, as when two volumes are swapped. So it is kept while any listed
+address is vacant, since it may start there. It is removed once all are occupied, or when a new voter replaces it.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from pyraft.host import Host, Members
 
 
 def displaced_voters(host: Host, members: Members) -> frozenset[int]:
-    """Return the present or future voters that are silent, and at whose address another member is connected."""
+    """Return the current or pending voters that are silent and whose address a connected member uses."""
     return _displaced(host, members) & _wanted_voters(members)
 
 
 def displaced_for_good(host: Host, members: Members, listed: Collection[str]) -> frozenset[int]:
-    """Return the displaced members for which no listed address is left."""
+    """Return the displaced members to remove, because no listed address is vacant for them to move to."""
     if not _occupied(host, members).issuperset(listed):
         return frozenset()
     voters = _wanted_voters(members)
-    # Two learners beyond the list may be swapping their addresses, and a dead one costs no quorum.
+    # Keep unlisted learners: two may be swapping addresses, and a dead learner does not affect the quorum.
     return frozenset(id for id in _displaced(host, members) if id in voters or host.addresses_of(id).address in listed)
 
 
 def _displaced(host: Host, members: Members) -> frozenset[int]:
     occupied = _occupied(host, members)
-    # One that is heard runs, though it cannot be reached: it advertises the address of another by mistake.
+    # A member that is heard from but unreachable is alive: it advertises another member's address by mistake.
     heard = {id for id, peer in host.peers().items() if peer.heard}
     silent = _wanted(members) - host.reachable() - heard
     return frozenset(id for id in silent if host.addresses_of(id).address in occupied)

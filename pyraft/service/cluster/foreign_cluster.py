@@ -17,12 +17,12 @@ _LIST: Final = "service.founders"
 
 
 def announce_list(group: Group, listed: Sequence[str]) -> None:
-    """Tell the members which list this replica has."""
+    """Announce a digest of this replica's address list to the other members."""
     group.announce(_LIST, _digest(listed))
 
 
 def why_foreign(host: Host, group: Group, listed: Sequence[str]) -> str:
-    """Return why this replica, which its own list names, stays a learner; empty if it need not, or is none."""
+    """Return why this listed replica must stay a learner (its list is for another cluster), or an empty string."""
     members = group.members
     if host.node not in members.conf_state.learners or host.address not in listed:
         return ""
@@ -43,5 +43,5 @@ def why_foreign(host: Host, group: Group, listed: Sequence[str]) -> str:
 
 
 def _digest(listed: Sequence[str]) -> int:
-    """Return a number that can be announced: 0 would withdraw the announcement."""
+    """Hash the address list to a nonzero number, because announcing 0 withdraws an announcement."""
     return 1 + int.from_bytes(blake2b(",".join(listed).encode(), digest_size=6).digest())

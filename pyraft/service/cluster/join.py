@@ -1,9 +1,9 @@
 """Makes a node that was started with `join` a voter, without an operator.
 
-    the joiner asks a member to be let in     the member adds it as a learner
-    the joiner has applied the whole log      it makes itself a voter
+1. The joining node asks a member for admission, and the member adds it as a learner.
+2. Once the node has applied the whole log, it promotes itself to voter.
 
-So a joiner whose program cannot apply the log never counts for a quorum.
+So a node whose code cannot apply the log never counts toward a quorum.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _PAUSE_TICKS: Final = 2
 
 
 async def add_joiners(host: Host, group: Group, template: Template | None = None) -> None:
-    """On a member: add one joiner after the other, until cancelled. A joiner asks until it is let in."""
+    """On a member, add joining nodes one at a time until cancelled. A node repeats its request until admitted."""
     asking: asyncio.Queue[tuple[int, str, int]] = asyncio.Queue(16)
 
     def note_joiner(id: int, address: str) -> None:
@@ -34,7 +34,7 @@ async def add_joiners(host: Host, group: Group, template: Template | None = None
         id, address, version = await asking.get()
         try:
             await group.read()
-            if id in group.announcements():  # it has the members, and those that are being added
+            if id in group.announcements():  # already a member, or being added
                 continue
             if template is None:
                 await group.change(learners={id: address}, version=(version := group.members.version), wait=False)
@@ -50,7 +50,7 @@ async def add_joiners(host: Host, group: Group, template: Template | None = None
 
 
 async def become_voter(host: Host, group: Group) -> None:
-    """On a joiner: wait until it is a learner and has caught up, then make it a voter."""
+    """On a joining node, wait until it is a learner and has caught up, then promote it to voter."""
     while host.node not in group.members.voters:
         try:
             if host.node in group.members.learners:

@@ -14,7 +14,7 @@ from pyraft.service.cluster.foreign_cluster import why_foreign
 logger = logging.getLogger("pyraft.service.template")
 
 _LOG_TICKS: Final = 20
-"""A reason to wait is logged when it has lasted so long: replicas never start at the same moment."""
+"""Log a readiness problem only after this many ticks, because replicas never start at the same moment."""
 _RECOVER: Final = (
     "Only if the volumes of a quorum are lost for good: stop all replicas, run `pyraft recover` on the remaining "
     "directory with the longest log, and start them again. Writes that only the lost volumes had are gone then"
@@ -23,21 +23,21 @@ _RECOVER: Final = (
 
 @dataclass(frozen=True)
 class Standing:
-    """How far a replica has come on its way into the cluster."""
+    """A replica's progress in joining the cluster, used to explain why it is not ready."""
 
     listed: Sequence[str]
     may_found: bool
     answers: Mapping[str, str] | None
-    """The listed replicas that did not say in the last round that they wait too; None before the first."""
+    """By address, the listed replicas not found waiting to join in the last poll, and why; None before any poll."""
     refusals: Mapping[str, str] | None
-    """The listed replicas that have refused this volume in the last round; None before the first."""
+    """By address, the listed replicas that refused this data directory in the last poll; None before any poll."""
     has_role: bool
     has_begun: bool
     may_serve: bool
 
 
 async def log_problems(host: Host, problem: Callable[[], str]) -> None:
-    """Log each reason to wait that lasts, once, until cancelled."""
+    """Log each persistent readiness problem once. Runs until cancelled."""
     before = logged = ""
     while True:
         await asyncio.sleep(_LOG_TICKS * host.options.tick_seconds)
@@ -49,12 +49,12 @@ async def log_problems(host: Host, problem: Callable[[], str]) -> None:
 
 
 def why_not_ready(host: Host, group: Group, standing: Standing) -> str:
-    """Return why this replica is not ready, for whom it waits, and what the operator can do; empty if it is."""
+    """Return why this replica is not ready and what the operator can do, or an empty string if it is ready."""
     members = group.members
     if not host.cluster_id:
         return _why_outside(standing)
     refusals = [peer.problem for peer in host.peers().values() if peer.refuses_directory]
-    if host.node not in members.ids:  # it may have no peers
+    if host.node not in members.ids:  # a node that is not a member yet may have no peers
         refusals += (standing.refusals or {}).values()
     reachable = host.reachable()
     has_leader = bool(group.leader)

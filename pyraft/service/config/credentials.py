@@ -23,8 +23,9 @@ VARIABLES: Final = ("SECRET", "SECRET_FILE", "CREDENTIAL", "CREDENTIAL_FILE", *_
 
 
 class SharedTls(TlsFiles):
-    """Gives all connections of a client one context, which keeps the last files that could be used. With a context of
-    its own, a forked worker or a second event loop would fail while a file is empty or missing.
+    """TLS files with one SSL context for all connections of a client. The context keeps the last valid files.
+
+    With a separate context, a forked worker or a second event loop would fail while a file is empty or missing.
     """
 
     __setattr__ = object.__setattr__  # TlsFiles is frozen
@@ -55,8 +56,9 @@ def tls_from_env(environ: Mapping[str, str] | None = None) -> TlsFiles | None:
 
 
 def client_tls_from_env(environ: Mapping[str, str] | None = None) -> TlsFiles | None:
-    """Return what a client shows: PYRAFT_CREDENTIAL or PYRAFT_CREDENTIAL_FILE, or else a client's certificate from the
-    secret, or else PYRAFT_TLS_*; None without any. Raises SettingsError.
+    """Return a client's TLS credentials from the environment, or None. Raises SettingsError.
+
+    In order of preference: PYRAFT_CREDENTIAL or PYRAFT_CREDENTIAL_FILE, a certificate from the secret, PYRAFT_TLS_*.
     """
     if (credential := _text_or_file(Credential, environ)) is not None:
         return credential
@@ -81,7 +83,7 @@ def _text_or_file(kind: type[K], environ: Mapping[str, str] | None) -> K | None:
 
 
 def _tls_variables(environ: Mapping[str, str] | None) -> dict[str, str]:
-    """Return those of PYRAFT_TLS_* that have a value."""
+    """Return the PYRAFT_TLS_* variables that have a value."""
     environ = os.environ if environ is None else environ
     return {_PREFIX + name: text for name in _TLS if typed_text(text := environ.get(_PREFIX + name, ""))}
 

@@ -29,7 +29,7 @@ logger = logging.getLogger("pyraft.service.settings")
 
 LOCAL_NODE: Final = "127.0.0.1:9021"
 LOCAL_CLIENTS: Final = "127.0.0.1:8021"
-"""The ports of a node that was given no addresses."""
+"""The default client address of a node that was given no addresses."""
 
 _PREFIX: Final = "PYRAFT_"
 _MOST_EPOCH: Final = 2**40
@@ -176,15 +176,16 @@ class Settings:
         return settings
 
     def _check_blanks(self, blank: Collection[str], options: HostOptions, has_id: bool) -> None:
-        """Compose, Helm and shells leave a variable empty when its value is missing. Raise SettingsError if a new
-        directory would then found a cluster of its own; otherwise warn.
+        """Warn about variables that are set but empty, as Compose, Helm and shells leave them when a value is missing.
+
+        Raise SettingsError instead if a new data directory would bootstrap a separate cluster as a result.
         """
         assert options.data_dir is not None
         is_harmful = False
         if not (self.founders or self.join) and (names := [name for name in ("FOUNDERS", "JOIN") if name in blank]):
             problem = f"{_PREFIX}{names[0]} is set but empty, so this node is a cluster of its own"
             remedy = "give it the addresses, or unset it to run alone"
-            # Of nodes with ids only node 1 starts without a list, and nobody joins a node that only loopback reaches.
+            # Only node 1 can start without a list, and no node joins a loopback address, so those cases are harmless.
             is_harmful = not has_id and bool(self.advertise or not is_loopback(options.own_address()))
         elif self.listed and not self.data_dir and "DATA_DIR" in blank:
             problem = f"PYRAFT_DATA_DIR is set but empty, so the data is in {options.data_dir.absolute()}"
@@ -221,7 +222,7 @@ class Settings:
         return tuple(addresses)
 
     def _missed(self) -> list[str]:
-        """Return the settings that are not given, and that a node must not overlook in a misspelled variable."""
+        """Return the unset settings that are so important that a misspelled variable for one is an error."""
         return [
             *(() if self.founders or self.join else ("FOUNDERS", "JOIN")),
             *(() if self.tls is not None else ("SECRET", "SECRET_FILE")),
@@ -230,7 +231,7 @@ class Settings:
         ]
 
     def _others_listed(self) -> list[str]:
-        """Return the listed addresses but this replica's. Raises SettingsError for settings that conflict."""
+        """Return the listed addresses except this replica's own. Raises SettingsError for conflicting settings."""
         unwanted = {"NODE": self.node != 1, "JOIN": self.join, "ACCEPT_JOINERS": not self.accept_joiners}
         for name, is_set in unwanted.items():
             if is_set:
@@ -285,7 +286,7 @@ class Settings:
 
 
 def addresses_from_env() -> list[str]:
-    """Return the client ports that PYRAFT_ADDRESSES names, or else that of the one local node."""
+    """Return the client addresses in PYRAFT_ADDRESSES, or by default that of a single local node."""
     return typed_list(_variables(None).get("ADDRESSES", LOCAL_CLIENTS))
 
 
@@ -338,7 +339,7 @@ def _founders(text: str) -> dict[int, str] | list[str]:
 
 
 def _addresses(text: str) -> list[str]:
-    """Read a list of addresses; one that was copied from PYRAFT_FOUNDERS has an id before each."""
+    """Parse a list of addresses, also in the `ID=ADDRESS` form of PYRAFT_FOUNDERS."""
     return list(typed_members(text).values()) if "=" in text else typed_list(text)
 
 
@@ -348,7 +349,7 @@ def _switch(text: str) -> bool:
 
 
 def _reachable(listen: str, own: str) -> str:
-    """Return where clients reach a port that listens at `listen`; empty if that is not known."""
+    """Return the address at which clients reach the port `listen`, or an empty string if it is unknown."""
     host, _, port = listen.rpartition(":")
     if not listen or port == "0":
         return ""

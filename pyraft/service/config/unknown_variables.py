@@ -33,12 +33,13 @@ _GUESSES: Final = {
 }
 _ADDRESS: Final = re.compile(r":\d+/?\s*(?:[,;\s]|$)")
 _NODES: Final = re.compile(r":\d|\S[,;\s]+\S|[a-zA-Z]\.\w|\d\.\d+\.\d")
-"""An address with a port, a list, or the name or the address of a host."""
+"""Matches a value that may name nodes: an address with a port, a list, a host name or an IP address."""
 
 
 def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Collection[str]) -> None:
-    """Log the variables of `environ` that are not `known`, or have a value that is meant for another one. Raise
-    SettingsError for one that is meant for a setting in `missed`.
+    """Warn about variables in `environ` that are not `known`, or whose value belongs in another variable.
+
+    Raise SettingsError instead if the variable seems meant for one of the unset settings in `missed`.
     """
     is_alone = "FOUNDERS" in missed
     names = [name.removeprefix(_PREFIX) for name in known]
@@ -54,7 +55,7 @@ def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Col
             if _OF_OTHERS.fullmatch(name) or text.startswith("tcp://"):
                 continue
             close = _meant(name, names)
-            # PYRAFT_REPLICAS=1 or PYRAFT_SEEDS=42 may be the program's own, and names no other node.
+            # PYRAFT_REPLICAS=1 or PYRAFT_SEEDS=42 names no node, and may be the application's own variable.
             is_no_list = _GUESSES.get(name) == "FOUNDERS" and not _NODES.search(text)
             if close in missed and not is_no_list:
                 raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to do without")
@@ -63,8 +64,9 @@ def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Col
 
 
 def log_misspelled(environ: Mapping[str, str], names: Collection[str]) -> None:
-    """Log the variables that seem to be meant for one of `names`, which have no prefix. A worker reads only a few, and
-    may have those of a node besides.
+    """Warn about variables that look like misspellings of `names` (given without the prefix).
+
+    Other variables are ignored, because a client's environment may also contain a node's settings.
     """
     for variable in sorted(one for one in environ if one.startswith(_PREFIX)):
         name = variable.removeprefix(_PREFIX)

@@ -20,29 +20,31 @@ _SEQUENCES: Final = (info.ListType, info.VarTupleType, info.TupleType)
 
 
 class Use(NamedTuple):
-    """A type, or one value of an enum, at a place: `path` leads there from the parameter at `position`."""
+    """A type or enum value (`what`) that occurs at `path` within the parameter at `position`."""
 
     position: int
     path: str
     what: str
 
     def encode(self) -> bytes:
-        """Return it as members compare it."""
+        """Return the bytes by which members compare this use."""
         return f"{self.position}{self.path} {self.what}".encode(errors="replace")
 
 
 class ArgumentTypes:
-    """The uses that a method's parameters allow, and those that one call makes."""
+    """Lists the types (as `Use` items) that a method's parameters allow, and those that a given call uses."""
 
     def __init__(self, together: Any) -> None:
-        """`together`: a tuple type with the type of each parameter."""
+        """Analyze `together`, a tuple type with the type of each parameter."""
         self._kinds: Sequence[info.Type] = getattr(info.type_info(together), "item_types", ())
         self._places: dict[int, tuple[int, str]] = {}
-        """Where each record comes first. Its fields are counted there alone: it may contain itself."""
+        """Position and path of each record type's first occurrence. Its fields are listed only there: it may
+        recurse.
+        """
         self.allowed = [use for position, kind in enumerate(self._kinds) for use in self._allow(kind, position, "")]
 
     def used(self, arguments: Sequence[Any]) -> Iterator[Use]:
-        """Yield the uses in decoded arguments. A field that has its default is none, if others can skip it."""
+        """Yield the types used by decoded arguments, omitting default-valued fields that other decoders can skip."""
         for position, (kind, value) in enumerate(zip(self._kinds, arguments, strict=False)):
             yield from self._use(kind, value, position, "")
 
@@ -61,7 +63,7 @@ class ArgumentTypes:
     def _use(self, kind: info.Type, value: Any, position: int, path: str) -> Iterator[Use]:
         choices = _choices(kind)
         one = choices[0] if len(choices) == 1 else next((one for one in choices if _fits(one, value)), None)
-        if one is None:  # a `__post_init__` has put something else there
+        if one is None:  # a `__post_init__` stored a value of another type
             return
         for what in _values(one, value) if _values(one) else [_describe(one)]:
             yield Use(position, path, what)
@@ -88,7 +90,7 @@ def _choices(kind: info.Type) -> Sequence[info.Type]:
 
 
 def _inner(kind: info.Type) -> list[tuple[str, info.Type]]:
-    """Return the types in a collection, each with its step of a path."""
+    """Return (path suffix, type) for each element type of a collection."""
     if isinstance(kind, info.DictType):
         return [(".keys()", kind.key_type), ("[]", kind.value_type)]
     if isinstance(kind, info.TupleType):
@@ -97,7 +99,7 @@ def _inner(kind: info.Type) -> list[tuple[str, info.Type]]:
 
 
 def _values(kind: info.Type, *only: Any) -> list[str]:
-    """Return the values of an enum or a literal; or those that make up `only`."""
+    """Return the reprs of an enum's or literal's values; if `only` is given, just those that it consists of."""
     if isinstance(kind, info.LiteralType):
         return [repr(value) for value in kind.values if not only or value in only]
     if not isinstance(kind, info.EnumType):
@@ -121,7 +123,7 @@ def _tag(kind: info.Type) -> str:
 
 
 def _fits(kind: info.Type, value: object) -> bool:
-    """Return True if a decoded value is of this choice of a union."""
+    """Return True if a decoded value belongs to the union member `kind`."""
     if isinstance(kind, info.DictType | info.TypedDictType):
         return isinstance(value, dict)
     if isinstance(kind, (info.EnumType, *_RECORDS)):
@@ -134,7 +136,7 @@ def _fits(kind: info.Type, value: object) -> bool:
 
 
 def _given_fields(kind: Any, value: Any) -> Iterator[tuple[info.Field, Any]]:
-    """Yield the fields that a reader must have, with their values."""
+    """Yield (field, value) for each field that a decoder must know in order to read `value`."""
     if isinstance(kind, info.TypedDictType):
         yield from ((field, value[field.name]) for field in kind.fields if field.name in value)
         return

@@ -15,19 +15,19 @@ _one_level: Final = Decoder(dict[Any, Raw] | list[Raw]).decode
 
 
 class Loss(NamedTuple):
-    """How the saved form of a class differs from the class."""
+    """The differences between a class's fields and those in the stored data."""
 
     name: str
     dropped: tuple[str, ...]
-    """Fields that only the saved form has; at least one."""
+    """Fields that only the stored data has; never empty."""
     added: tuple[str, ...] = ()
     """Fields that only the class has. If there is one, a field may have been renamed."""
     has_other_values: bool = True
-    """False if each dropped value is also the default of an added field: then a renaming has changed nothing."""
+    """False if each dropped value equals the default of an added field, so that a rename would lose nothing."""
 
 
 class LostFields:
-    """Finds what was skipped when values of a type were decoded."""
+    """Finds the stored fields that decoding as a given type has dropped."""
 
     def __init__(self, annotation: Any) -> None:
         self._records = records_in(annotation)

@@ -1,6 +1,6 @@
 """Encodes a declared exception for the caller: the names of its classes, its arguments and its attributes.
 
-Values travel as plain MessagePack. One that the class annotates, as a field or a parameter, gets that type back.
+Values are sent as plain MessagePack. An attribute that is annotated in the class or its `__init__` regains that type.
 """
 
 from __future__ import annotations
@@ -19,18 +19,19 @@ _decode: Final = Decoder(tuple[list[str], list[Any], dict[str, Any]]).decode
 
 
 def encode_raised(error: Exception) -> bytes:
-    """Return the bytes of an exception. They name no module: it may be `__main__`."""
+    """Encode an exception. Class names omit the module, because it may be `__main__`."""
     names = [cls.__qualname__ for cls in type(error).__mro__ if issubclass(cls, Exception)]
     attributes = {name: _plain(value) for name, value in vars(error).items()}
     args = error.args
-    if isinstance(error, OSError) and error.filename is not None:  # it keeps the name apart from its arguments
+    if isinstance(error, OSError) and error.filename is not None:  # OSError keeps `filename` outside `args`
         args = (error.errno, error.strerror, error.filename)
     return _encode((names, [_plain(value) for value in args], attributes))
 
 
 def decode_raised(data: bytes, declared: Sequence[type[Exception]], title: str) -> Exception:
-    """Make an exception of the first of its classes that is `declared` or derives from one that is, or else a
-    ResultError about the method `title`.
+    """Rebuild an encoded exception, using the first class in its MRO that is `declared` or a subclass of one.
+
+    If there is no such class, return a ResultError that names the method `title`.
     """
     names, args, attributes = _decode(data)
     known = {cls.__qualname__: cls for one in declared for cls in _family(one)}
@@ -38,7 +39,7 @@ def decode_raised(data: bytes, declared: Sequence[type[Exception]], title: str) 
     if cls is None:
         return ResultError(f"{title} has raised {names[0]}{tuple(args)!r}, which it does not declare here")
     built_in: Any = next(base for base in cls.__mro__ if base.__module__ == "builtins")
-    try:  # its own __init__ may take other arguments than it passes on
+    try:  # bypass the class's __init__, whose parameters may differ from `args`
         error: Exception = built_in.__new__(cls, *args)
         built_in.__init__(error, *args)
     except TypeError:

@@ -2,10 +2,10 @@
 
 Fingerprints show whether snapshots, arguments and results decode unchanged, and they make up the state's digest.
 
-It tells apart what `==` does not: a Counter and a dict, a subclass and its base. It takes as equal what no command can
-tell apart by comparing: whole numbers of any type, and one moment in two time zones.
+Unlike `==`, a fingerprint distinguishes a Counter from a dict, and a subclass from its base. Like `==`, it treats whole
+numbers of any type as equal, and also one instant in two time zones.
 
-The walk takes a column of values at a time, such as the field `price` of all orders, so its loops run in C.
+Values are processed a column at a time, such as the field `price` of all orders, so that the loops run in C.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from msgspec.msgpack import Ext, encode
 from pyraft.service.encoding.value_types import NOT_ENCODED, default_of, records_in
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
-"""Values of exactly these types cannot lose anything."""
+"""Values of exactly these types survive encoding and decoding unchanged."""
 
 _COMPARED: Final = PLAIN | {Decimal, date, datetime, time, timedelta, UUID}
 _IMMUTABLE: Final = (int, float, str, bytes, Decimal, Enum)
@@ -39,18 +39,18 @@ _CLASSES: Final = 4096
 _WINDOW: Final = 512
 _WINDOW_COLUMNS: Final = 200
 _WINDOW_LENGTH: Final = 2048
-"""For each field of a state, a digest covers so many values of so many columns, and so much of each text or bytes."""
+"""Per state field, a digest samples `_WINDOW` values in `_WINDOW_COLUMNS` columns, and this much of each string."""
 _LOOSE_DEPTH: Final = 8
 _LOOSE_LENGTH: Final = 32
-"""Attributes that are no fields may refer to anything. They are followed to this depth and mean length."""
+"""Attributes that are not fields may refer to anything. Follow their containers only up to this average length."""
 
 
 class _NaN:
-    """Stands for a number that is not equal to itself."""
+    """Replaces NaN in fingerprints, because NaN is not equal to itself."""
 
 
 class _Absent:
-    """Stands for an attribute that an object lacks."""
+    """Placeholder for an attribute that an object lacks."""
 
 
 _NAN: Final = _NaN()
@@ -59,18 +59,20 @@ _NOTHING: Final = (_Absent, type(None))
 
 
 class Fingerprint(NamedTuple):
-    """A column of values. It shares nothing with them that can change."""
+    """The classes and contents of a column (list) of values. Shares no mutable object with the values."""
 
     kinds: list[Any]
-    """The class of each value; only one if they have the same."""
+    """The class of each value, or a single class if all values have the same."""
     contents: list[tuple[Any, Any]]
-    """By class, or by `list` and `dict` for all like them: the values, or columns by their steps of a path.
-    The step "" has lengths; that of an attribute which is no field is in a tuple.
+    """(class, contents) pairs, with list-like and dict-like classes grouped under `list` and `dict`.
+
+    The contents are the values, or a dict of nested columns by path suffix. In that dict, the key "" holds container
+    lengths, and the key of an attribute that is not a field is wrapped in a tuple.
     """
 
 
 class Difference(NamedTuple):
-    """At `path`, a value of the class `was` has become one of the class `becomes`; of the same: another value."""
+    """At `path`, a value of class `was` became one of class `becomes`. Equal classes mean that the value changed."""
 
     path: str
     was: type
@@ -79,12 +81,12 @@ class Difference(NamedTuple):
 
     @property
     def is_overwritten(self) -> bool:
-        """True if it is another value, and not the same one converted to another type."""
+        """True if the value was replaced, rather than converted to another type."""
         return self.was is self.becomes or self.was in _NOTHING or self.becomes in _NOTHING
 
     @property
     def is_subclass(self) -> bool:
-        """True if a record has become one of its base class."""
+        """True if an instance of a record subclass came back as its base class."""
         return not self.is_overwritten and fields_of(self.becomes) is not None and issubclass(self.was, self.becomes)
 
     def __str__(self) -> str:
@@ -99,7 +101,7 @@ class Difference(NamedTuple):
 
 
 def fingerprint(value: object, *, may_have_cycles: bool = False) -> Fingerprint:
-    """Return that of all of a value. One that has been encoded has no cycles in its fields."""
+    """Return the fingerprint of a whole value. `may_have_cycles` is not needed for a value that has been encoded."""
     return _Walk().column([value], 0, () if may_have_cycles else None)
 
 
@@ -126,8 +128,9 @@ def differences(before: Fingerprint, after: Fingerprint, path: str, is_field: bo
 
 
 def is_surely_same(one: Any, other: Any) -> bool:
-    """Return True if two values would have the same fingerprint; False if they may not. For the few values of a call
-    this is many times quicker than making columns.
+    """Return True if two values certainly have the same fingerprint; False is inconclusive.
+
+    For the few values of one call, this is much faster than computing fingerprints.
     """
     kind: Any = type(one)
     if kind is not type(other):
@@ -145,7 +148,7 @@ def is_surely_same(one: Any, other: Any) -> bool:
 
 
 def not_encoded(named: Iterable[tuple[str, object]]) -> list[str]:
-    """Return the names of the values that cannot be encoded at all; msgspec's error does not say."""
+    """Return the names of the values that cannot be encoded, which msgspec's error does not identify."""
     names = []
     for name, value in named:
         try:
@@ -156,12 +159,14 @@ def not_encoded(named: Iterable[tuple[str, object]]) -> list[str]:
 
 
 class _Walk:
-    """Makes fingerprints. `above`: None within encoded fields; elsewhere the classes on the way, to end cycles,
-    with `_Absent` where it has left the fields.
+    """Traverses values to compute fingerprints.
+
+    The parameter `above` is None inside encoded fields. Elsewhere it lists the enclosing classes, to stop at cycles,
+    with `_Absent` marking where the path enters an attribute that is not a field.
     """
 
     def column(self, values: list[Any], turn: int, above: tuple[type, ...] | None) -> Fingerprint:
-        """Return the fingerprint of some values. `turn` is for `_Window`."""
+        """Return the fingerprint of `values`. `turn` selects the sample in the subclass `_Window`."""
         values, kinds = _with_whole_numbers(values)
         if len(set(kinds)) == 1:
             kinds, groups = kinds[:1], {_group(kinds[0]): values}
@@ -219,10 +224,10 @@ class _Walk:
 
 
 class Digester:
-    """Makes the bytes that members compare of a value with this annotation.
+    """Computes the digest by which members compare values of one type.
 
-    They name no class that the annotations have, and leave out fields that have their default. So neither a renamed
-    class nor a new field makes two programs differ. What they are for a state is a stored format, of level 2.
+    The digest omits the names of annotated classes, and fields that have their default. So renaming a class or adding a
+    field does not make two versions differ. A state's digest is a stored format of protocol version 2.
     """
 
     def __init__(self, annotation: Any) -> None:
@@ -232,20 +237,20 @@ class Digester:
         }
 
     def digest(self, state: object, turn: int | None) -> tuple[bytes, bool]:
-        """Return the bytes, and whether they cover only a window, which moves on with `turn`. None: all of it."""
+        """Return the digest, and whether it covers only a sample. `turn` selects the sample; None covers everything."""
         walk = _Window(self._fields, turn is None)
         return encode(walk.column([state], turn or 0, None)), walk.is_partial
 
 
 class _Window(_Walk):
-    """A walk for a digest. Unless it `is_whole`, its work has a limit, whatever the size and shape of the state."""
+    """A traversal for digests. Unless `is_whole`, it samples, so that its cost is bounded for any state."""
 
     def __init__(self, fields: dict[type, list[tuple[str, str, object]]], is_whole: bool) -> None:
         self.is_partial = False
         self._fields = fields
         self._is_whole = is_whole
         self._columns: int | None = None
-        """Those that are left for this field of the state; None above its fields."""
+        """Remaining column budget for the current state field; None before the first field."""
 
     def _finish(self, kinds: list[type], contents: list[tuple[type, Any]]) -> Fingerprint:
         names = {kind: self._name(kind) for kind in set(kinds)}
@@ -289,13 +294,13 @@ class _Window(_Walk):
 
 
 def _start(total: int, size: int, turn: int) -> tuple[int, int]:
-    """Return where the window of a turn begins, and the turn for what is within it: how often it was there before."""
+    """Return the start offset of sample number `turn`, and the turn for nested values: the passes completed."""
     rounds, window = divmod(turn, max(1, -(-total // size)))
     return window * size, rounds
 
 
 def _are_all(values: list[Any], default: object) -> bool:
-    """Return True if all values are like the default of their field."""
+    """Return True if all `values` equal their field's `default`."""
     if default is msgspec.NODEFAULT:
         return False
     (*values, default), kinds = _with_whole_numbers([*values, default])
@@ -307,7 +312,7 @@ def _are_all(values: list[Any], default: object) -> bool:
 
 
 def _with_whole_numbers(values: list[Any]) -> tuple[list[Any], list[type]]:
-    """Return the values and their classes. A 3 in a field for floats is 3.0 on a node that has loaded a snapshot."""
+    """Return the values, with whole floats as ints, and their classes. A snapshot turns 3 into 3.0 in a float field."""
     kinds = list(map(type, values))
     if {float, Decimal}.isdisjoint(kinds):
         return values, kinds
@@ -331,7 +336,7 @@ def _whole(value: Any) -> Any:
 
 @lru_cache(_CLASSES)
 def _group(kind: type) -> type:
-    """Return the class whose values those of `kind` are walked with."""
+    """Return the class under which values of `kind` are grouped, such as `list` for a tuple."""
     if kind in PLAIN or issubclass(kind, Enum):
         return kind
     return next((group for group, kinds in _GROUPS.items() if issubclass(kind, kinds)), kind)
@@ -350,7 +355,7 @@ def fields_of(kind: type) -> Sequence[str] | None:
 
 @lru_cache(_CLASSES)
 def _slots_of(kind: type) -> frozenset[str]:
-    """Return the slots of a record that are no fields. Those of attrs are caches."""
+    """Return a record class's slots that are not fields. Skip attrs classes, whose extra slots are caches."""
     names: set[str] = set()
     for base in () if issubclass(kind, msgspec.Struct) else kind.__mro__:
         if "__attrs_attrs__" not in vars(base):
@@ -360,7 +365,7 @@ def _slots_of(kind: type) -> frozenset[str]:
 
 
 def _other_attributes(kind: type, fields: Sequence[str], values: list[Any]) -> list[str]:
-    """Return the attributes that some values have beside their fields. A cached property is made again when needed."""
+    """Return the attributes of `values` that are not fields, except cached properties, which are recomputed."""
     names = _slots_of(kind).union(*map(vars, values) if hasattr(values[0], "__dict__") else ())
     own = (name for name in names.difference(fields) if not name.startswith(("__", "_attrs_")))
     return sorted(name for name in own if not isinstance(getattr(kind, name, None), cached_property))

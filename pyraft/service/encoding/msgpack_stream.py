@@ -1,7 +1,7 @@
-"""MessagePack in pieces, for a snapshot that must not be in memory as a whole.
+"""Streaming MessagePack, for a snapshot that must not be held in memory all at once.
 
-msgspec encodes and decodes only whole values. So the heads of the few large containers are written and read here, and
-msgspec does everything inside them.
+msgspec encodes and decodes only whole values. So this module writes and reads the headers of the few large containers,
+and msgspec handles their contents.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ ARRAY: Final = ((0x90, 0), (0xDC, 2), (0xDD, 4))
 MAP: Final = ((0x80, 0), (0xDE, 2), (0xDF, 4))
 BYTES: Final = ((0xC4, 1), (0xC5, 2), (0xC6, 4))
 Kind = tuple[tuple[int, int], ...]
-"""The forms of a head: its first byte, and the size of the length that follows. With size 0 it is in the first byte."""
+"""A type's header formats, as (first byte, size of the length field). Size 0: the length is in the first byte."""
 
 _SHORT: Final = 16
 """Lengths below this fit into the first byte of an array or a map."""
@@ -23,7 +23,7 @@ _SKIPPED_AT_ONCE: Final = 1 << 20
 
 
 class Pieces:
-    """Bytes that are made piece by piece, anew for each iteration. A call returns all of them at once."""
+    """A lazy stream of byte chunks, regenerated on each iteration. Calling it returns all chunks joined."""
 
     def __init__(self, make: Callable[[], Iterable[bytes]]) -> None:
         self._make = make
@@ -37,7 +37,7 @@ class Pieces:
 
 
 def head(kind: Kind, length: int) -> bytes:
-    """Return the shortest head of a value, as msgspec writes it. Raises OverflowError from 4 GiB on."""
+    """Return the shortest header for a value of `length`, as msgspec does. Raises OverflowError from 4 GiB on."""
     for first, size in kind:
         if size == 0 and length < _SHORT:
             return bytes((first + length,))
@@ -47,14 +47,14 @@ def head(kind: Kind, length: int) -> bytes:
 
 
 class Reader:
-    """Reads values from the next `size` bytes of a file. All methods raise ValueError for what they do not expect."""
+    """Reads MessagePack from the next `size` bytes of a file. All methods raise ValueError on unexpected data."""
 
     def __init__(self, file: IO[bytes], size: int) -> None:
         self._file = file
         self.left = size
 
     def take(self, size: int) -> bytes:
-        """Return so many bytes as they are."""
+        """Read exactly `size` raw bytes."""
         data = self._file.read(size) if size <= self.left else b""
         if len(data) != size:
             raise ValueError("it is cut short")
@@ -62,12 +62,12 @@ class Reader:
         return data
 
     def skip(self, size: int) -> None:
-        """Pass over so many bytes."""
+        """Skip `size` bytes."""
         for start in range(0, size, _SKIPPED_AT_ONCE):
             self.take(min(_SKIPPED_AT_ONCE, size - start))
 
     def length(self, kind: Kind) -> int:
-        """Read the head of a value, and return its length."""
+        """Read a header of type `kind`, and return the length that it declares."""
         found = self.take(1)[0]
         for first, size in kind:
             if size == 0 and first <= found < first + _SHORT:

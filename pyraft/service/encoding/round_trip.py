@@ -16,19 +16,22 @@ _HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 
 
 def is_harmful(difference: Difference, arrived: object, annotation: Any) -> bool:
-    """Return True if the value that has `arrived` does not stand for the one that was sent. It does if its class has
-    only normalised it, or if it was of a subclass that changes nothing of its base.
+    """Return True if the decoded value `arrived` is not equivalent to the value that was sent.
+
+    It is equivalent if its class only normalised it, or if the original's subclass changes nothing of the base class.
     """
     if difference.is_subclass and _changes_base(difference.was, difference.becomes):
         return True
-    if difference.was is int and not _has_hook(annotation):  # it was rounded to a float
+    if difference.was is int and not _has_hook(annotation):  # an int was rounded to a float
         return True
     return not _is_settled(arrived, annotation)
 
 
 def _changes_base(subclass: type, base: type) -> bool:
-    """Return True if a subclass has further fields, or overrides a method or a constant. Constructors have done their
-    work, and dataclasses generate the special methods anew for each class.
+    """Return True if a subclass adds fields, or overrides a method or a constant.
+
+    Class methods and dunder methods are ignored: constructors have already run, and dataclasses generate dunder methods
+    for each class.
     """
     fields = set(fields_of(base) or ())
     if not fields.issuperset(fields_of(subclass) or ()):
@@ -47,7 +50,7 @@ def _has_hook(annotation: Any) -> bool:
 
 
 def _is_settled(value: object, annotation: Any) -> bool:
-    """Return True if loading it once more leaves it as it is: sorting does, and multiplying or drawing an id not."""
+    """Return True if another round trip leaves `value` unchanged, as when a hook sorts but not when it makes an id."""
     try:
         again = decode(encode(value), type=annotation)
     except NOT_ENCODED:

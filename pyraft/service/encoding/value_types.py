@@ -9,16 +9,15 @@ import msgspec
 from msgspec import inspect as info
 
 NOT_ENCODED: Final = (TypeError, ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError)
-"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type; and `Decimal` for a
-comparison with a signalling NaN."""
+"""Errors from msgspec when encoding or decoding fails, and from `Decimal` when comparing a signalling NaN."""
 
 _RECORDS: Final = (info.StructType, info.DataclassType)
 _OF_ANY_DEPTH: Final = (info.AnyType, info.RawType, info.TypedDictType, info.NamedTupleType, *_RECORDS)
-"""A record may contain itself, and fields that it does not know are skipped."""
+"""Types whose data can nest to any depth. Records count: they can be recursive, or have unknown fields."""
 
 _MOST_DEPTH: Final = 100
 _NO_CONTAINER: Final = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
-"""The bytes that no array or map of MessagePack begins with."""
+"""All byte values that cannot start a MessagePack array or map."""
 
 
 def check_type(annotation: object, what: str, *, may_have_sets: bool = False) -> None:
@@ -49,26 +48,27 @@ def has_floats(annotation: object) -> bool:
 
 
 def has_any_depth(annotation: object) -> bool:
-    """Return True if the type does not limit how deep its values are nested."""
+    """Return True if values of the type can be nested to any depth."""
     return any(isinstance(part, _OF_ANY_DEPTH) for part in types_in(annotation))
 
 
 def has_varying_defaults(annotation: object) -> bool:
-    """Return True if decoding may call a factory that has another result on each node, such as `uuid4`."""
+    """Return True if decoding may call a default factory whose result differs between nodes, such as `uuid4`."""
     records = (part for part in types_in(annotation) if isinstance(part, _RECORDS))
     optional = (field for record in records for field in record.fields if not field.required)
     return any(default_of(field) is msgspec.NODEFAULT for field in optional)
 
 
 def check_depth(data: bytes) -> None:
-    """Raise ValueError or RecursionError if MessagePack is nested too deep. Whether that can be decoded depends on the
-    depth of the stack: the caller might succeed, and every node fail.
+    """Raise ValueError or RecursionError if MessagePack data is nested too deeply.
+
+    Decoding deep data depends on the available stack, so it could succeed in the caller and fail on every node.
     """
     if len(data) <= _MOST_DEPTH or len(data.translate(None, _NO_CONTAINER)) <= _MOST_DEPTH:
         return
     try:
         level = [msgspec.msgpack.decode(data)]
-    except (TypeError, msgspec.DecodeError):  # a record may be a key; then it must leave much of the stack to spare
+    except (TypeError, msgspec.DecodeError):  # a record may be a dict key; test with extra nesting as a margin
         msgspec.msgpack.decode(b"\x91" * 5 * _MOST_DEPTH + data, type=msgspec.Raw)
         return
     for _ in range(_MOST_DEPTH + 1):
@@ -104,7 +104,7 @@ def _parts(kind: info.Type, seen: set[int]) -> Iterator[info.Type]:
 
 
 def default_of(field: info.Field) -> object:
-    """Return the default of a field, if it is the same on every node: a factory may look at a clock."""
+    """Return a field's default, or NODEFAULT if it could differ between nodes, as when a factory reads a clock."""
     factory: Any = field.default_factory
     return factory() if factory in (list, dict, tuple, bytearray) or _is_fixed_record(factory) else field.default
 
@@ -116,7 +116,7 @@ def _is_fixed_record(factory: Any) -> bool:
 
 
 def checked_text(what: str, text: str) -> str:
-    """Return `text`. Raises TypeError; ValueError if UTF-8 cannot hold it."""
+    """Return `text`. Raises TypeError if it is not a str, and ValueError if it cannot be encoded as UTF-8."""
     if not isinstance(text, str):
         raise TypeError(f"expected {what} as str, got {type(text).__name__}")
     if not text.isascii():

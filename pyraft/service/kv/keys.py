@@ -22,13 +22,13 @@ from pyraft.service.errors import ResultError
 from pyraft.service.store.key_queries import is_cut
 from pyraft.service.store.state import PartsState
 
-if TYPE_CHECKING:  # a bare `Item` stays valid; Python itself takes a default only from 3.13 on
+if TYPE_CHECKING:  # keeps a bare `Item` valid; at runtime, TypeVar defaults need Python 3.13
     V = TypeVar("V", default=Any)
 else:
     V = TypeVar("V")
 
 Decode = Callable[[str, bytes], Any]
-"""Takes a whole key and its stored value."""
+"""A function that decodes a value, given its full key and its stored bytes."""
 
 _DECODED_AT_ONCE: Final = 2000
 
@@ -243,7 +243,7 @@ class Keys:
 async def read_items(
     caller: Caller, prefix: str, after: str | None, limit: int | None, cut: int, decode: Decode
 ) -> Items:
-    """See `Keys.items`. `cut`: how many characters of each key are left out."""
+    """Implement `Keys.items`, removing the first `cut` characters from each returned key."""
     if after is None and limit is None:
         (revision, pairs), more = await caller.call(PartsState.scan, prefix), False
     else:
@@ -266,7 +266,7 @@ async def _page(
         raise ValueError(f"expected a limit of at least 1, got {limit}")
     try:
         return await caller.call(PartsState.page, prefix, after, limit)
-    except VersionError:  # the leader's release has no pages
+    except VersionError:  # the leader's release does not support paging
         revision, pairs = await caller.call(PartsState.scan, prefix)
     if after is not None:
         pairs = [pair for pair in pairs if pair[0] > after.encode()]
@@ -329,7 +329,7 @@ class Watch(NeedsAsyncFor, Generic[V]):
 
 
 class _Batches(NeedsAsyncFor):
-    """No generator, so that it can be used further after an error."""
+    """An async iterator of change batches. Unlike a generator, it remains usable after an error."""
 
     def __init__(self, caller: Caller, position: Position) -> None:
         self._caller = caller
@@ -343,7 +343,7 @@ class _Batches(NeedsAsyncFor):
 
 
 class Position:
-    """How far a watch has come. It belongs to no node or connection."""
+    """A watch's cursor and buffered changes, independent of any node or connection."""
 
     def __init__(
         self,
@@ -353,7 +353,9 @@ class Position:
         decode: Decode = _decode,
         check: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """`cut`, `decode`: as in `read_items`. `check` is awaited before it begins."""
+        """Start after revision `after`. `cut` and `decode` are as in `read_items`; `check` runs before the first
+        fetch.
+        """
         self._cut = cut
         self._decode = decode
         self._check = check
@@ -362,10 +364,10 @@ class Position:
         """The revision up to which changes were fetched."""
         self._has_begun = False
         self._is_cut = False
-        """True if the last answer may have ended within a transaction."""
+        """True if the last response may have ended in the middle of a transaction."""
         self._events: deque[Event] = deque()
         self._changes: deque[Change] = deque()
-        """Those of a batch that is not complete. They come before the events."""
+        """Decoded changes of an incomplete batch. They precede those in `_events`."""
 
     async def next(self, caller: Caller) -> Change:
         """Return the next change. If the call fails or is cancelled, none is lost."""
@@ -374,7 +376,7 @@ class Position:
         return self._changes.popleft() if self._changes else self._take()
 
     async def next_batch(self, caller: Caller) -> list[Change]:
-        """As `next`, for all changes up to a moment between two commands."""
+        """Return the next changes, ending at a command boundary. If the call fails or is cancelled, none is lost."""
         while True:
             while self._events:
                 self._changes.append(self._take())
@@ -397,7 +399,7 @@ class Position:
         after = self._after
         found: tuple[int, list[Event]] | None = None
         if self._has_begun and waits:
-            with suppress(HistoryLostError):  # this node may only be behind: a linearizable read decides
+            with suppress(HistoryLostError):  # this node may just be lagging: confirm with a linearizable read
                 found = await _wait_for_changes(caller, prefix, after)
         if found is None:
             found = await caller.call(PartsState.changes, prefix, after)
