@@ -27,14 +27,14 @@ _NOT_BEGUN: Final = "the lock was lost before its block began"
 
 
 class BlockingHold(NeedsWith, OneBlock, Generic[T]):
-    """A `with` block for which a task in the client's thread is in an `async with` block. To be used once."""
+    """A single-use `with` block, backed by a task that holds the matching `async with` in the client's thread."""
 
     _held: Held
 
     def __init__(
         self, client: BlockingCaller, open: Callable[[Any, Holder], AbstractAsyncContextManager[T]], interrupt: bool
     ) -> None:
-        """`open` takes the asyncio client and the holder."""
+        """Prepare the block. `open(async_client, holder)` returns the async context manager to hold."""
         self._client = client
         self._open = open
         self._interrupts = interrupt
@@ -42,9 +42,9 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         self._task: asyncio.Task[None] | None = None
         self._is_over = asyncio.Event()
         self._mutex = real_lock()
-        """Guards what follows, so that a thread is interrupted only within its block."""
+        """Guards the attributes below, so that a thread is interrupted only inside its block."""
         self._holder: ThreadHolder | None = None
-        """Set while the block is open."""
+        """The thread that holds the lock; None outside the block."""
         self._has_left = False
         self._loss = ""
 
@@ -59,7 +59,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
                 if self._loss:
                     raise LockLostError(_NOT_BEGUN, may_still_happen=False)
                 self._holder = holder
-        except BaseException:  # also KeyboardInterrupt: nothing may go on renewing
+        except BaseException:  # including KeyboardInterrupt: renewal must stop
             self._leave(asyncio.Task.cancel)
             holder.forget()
             raise
@@ -68,7 +68,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if os.getpid() != self._process:  # the lock is the parent's
+        if os.getpid() != self._process:  # in a forked child: the lock belongs to the parent
             return
         self._leave(lambda _: self._is_over.set())
         with suppress(HostError):  # the client is closed, or the interpreter shuts down
@@ -79,8 +79,8 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
             raise LockLostError(self._loss)
 
     def _leave(self, end: Callable[[asyncio.Task[None]], object]) -> None:
-        """Be interrupted no more, and have the client's thread `end` the task."""
-        if sys.is_finalizing():  # that thread runs no more, and may have been stopped while it had the mutex
+        """Disable interrupts, and call `end` on the lock's task in the client's thread."""
+        if sys.is_finalizing():  # the client's thread has stopped, possibly while holding the mutex
             return
         with self._mutex:
             if self._holder is not None:
@@ -104,7 +104,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         try:
             return await entered
         finally:
-            del entered  # It may have an error whose traceback has this frame, which would be a cycle.
+            del entered  # Its exception's traceback may refer to this frame, which would form a reference cycle.
 
     async def _hold(self, client: Any, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
         try:
@@ -126,14 +126,14 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
                 self._lose(str(error))
             else:
                 entered.set_exception(error)
-                del entered  # As in `_begin`.
+                del entered  # Avoid a reference cycle through the traceback.
 
     async def _wait_ended(self) -> None:
         if self._task is not None:
             await asyncio.wait([self._task])
 
     def _lose(self, reason: str) -> None:
-        """Note the loss, and interrupt the holder."""
+        """Record that the lock is lost, and interrupt the holder or log a warning."""
         with self._mutex:
             if self._loss:
                 return
@@ -144,7 +144,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
             warn_not_interrupted(self._held)
 
     def _interrupt(self) -> bool:
-        """Raise LockLostError in the holder's thread when that is inside the block. Return True if it is now."""
+        """Raise LockLostError in the holder's thread and return True, or retry later if it is outside the block."""
         with self._mutex:
             holder = self._holder
             if holder is None or not holder.can_be_interrupted:

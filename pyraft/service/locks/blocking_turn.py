@@ -1,4 +1,4 @@
-"""The `with` block of a job's turn in blocking code. It reports its outcome to the client's thread."""
+"""The `with` block for one run (turn) of a job in blocking code. It reports the outcome to the client's thread."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyraft.service.locks.jobs import Turn, take_turn
 
 
 class BlockingTurn(BlockingHold[Turn]):
-    """See `BlockingParts.turn`."""
+    """The context manager that `BlockingParts.turn` returns. It records any exception as the run's outcome."""
 
     def __init__(self, client: BlockingCaller, name: str, every: float | None, ttl: float, interrupt: bool) -> None:
         self._outcome = outcome = Outcome()

@@ -26,14 +26,14 @@ _LONGEST_PAUSE: Final = 600.0
 
 
 class Outcome:
-    """How a turn has ended. What is told first counts."""
+    """How a job run ended. Only the first reported outcome is kept."""
 
     def __init__(self) -> None:
         self.ending = Ending.UNTOLD
         self.error = ""
 
     def tell(self, error: BaseException | None) -> None:
-        """Take note of what has ended the block of the turn."""
+        """Record the exception that ended the run, or None for success."""
         if self.ending is not Ending.UNTOLD:
             return
         if isinstance(error, Exception):
@@ -45,7 +45,7 @@ class Outcome:
 def _text_of(error: Exception) -> str:
     try:
         text = str(error)
-    except Exception:  # the lock is to be released all the same
+    except Exception:  # the lock must still be released
         text = ""
     return printable(type(error).__name__ + (text and f": {text}"), ERROR_CHARACTERS)
 
@@ -55,7 +55,7 @@ def _time_of_day() -> int:
 
 
 class NotingCalls:
-    """The commands of locks and jobs, with notes if the level has them. Each raises as `Caller.call`."""
+    """Sends lock and job commands, with operator metadata if the protocol version allows. Raises as `Caller.call`."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -63,7 +63,7 @@ class NotingCalls:
         self._pause = _FIRST_PAUSE
 
     async def enqueue(self, name: str, ttl: int, waits: bool) -> tuple[int, Place]:
-        """See `PartsState.enqueue`."""
+        """Request the lock `name`; return the token and its place in the queue."""
         call, who = self._caller.call, self._who()
         return await self._either(
             lambda: call(PartsState.enqueue_as, name, ttl, waits, who),
@@ -71,7 +71,9 @@ class NotingCalls:
         )
 
     async def claim(self, name: str, token: int, every: int, term: int) -> int:
-        """See `PartsState.claim`. `term`: on a node, claim only in that term, unless it is 0."""
+        """Claim a job's next run; return its number, or 0. On a node, a nonzero `term` limits the claim to that
+        term.
+        """
         call, node = self._caller.call, self._caller.local
         if term and node is not None:
             return await self._either(
@@ -84,7 +86,7 @@ class NotingCalls:
         )
 
     async def release(self, name: str, token: int, outcome: Outcome | None) -> None:
-        """See `PartsState.release`. `outcome`: that of the turn which the token may have had."""
+        """Release a lock's token. `outcome` is the result of the job run that held it, if any."""
         call = self._caller.call
         if outcome is None or outcome.ending is Ending.UNTOLD:
             await call(PartsState.release, name, token)
@@ -109,7 +111,7 @@ class NotingCalls:
             try:
                 result = await noted()
             except VersionError:
-                if now() >= self._try_at:  # calls that were refused together count once
+                if now() >= self._try_at:  # concurrent refusals increase the back-off only once
                     self._try_at, self._pause = now() + self._pause, min(2 * self._pause, _LONGEST_PAUSE)
             else:
                 self._try_at, self._pause = -math.inf, _FIRST_PAUSE

@@ -1,8 +1,8 @@
 """Tells whether the thread or task that took a lock is still inside its block, and so may be interrupted.
 
 The thread or task that takes a lock may go on to unrelated work: a generator yields, or a thread of a pool serves the
-next request. So it counts as inside only while it runs a function that has entered the lock or a context manager around
-it, or that has the exit stack on which one of those was entered.
+next request. So it counts as inside only while it runs a function that entered the lock (directly or through a wrapping
+context manager), or that holds the exit stack on which the lock was entered.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, Ge
 from typing import Any, Final
 
 LOOK_AGAIN_SECONDS: Final = 0.05
-"""How often a holder that has lost its lock outside its block is looked for, in case it comes back."""
+"""Interval for checking whether a holder that lost its lock while outside the block has re-entered it."""
 
 _STACK_METHODS: Final = (ExitStack.enter_context.__code__, AsyncExitStack.enter_async_context.__code__)
 _ASYNC: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
@@ -29,22 +29,22 @@ class Holder:
     """A thread or task that asks for a lock, and then holds it."""
 
     def __init__(self, runner: object, frame: FrameType | None) -> None:
-        """`runner`: the task, or the identity of the thread. `frame`: that of the lock's own enter method."""
+        """Record the call stack. `runner` is the task or thread id; `frame` is that of the lock's enter method."""
         self._runner = runner
         self._positions = {id(one): one.f_lasti for one in _callers(frame)}
-        """Where each caller was at the entry. It has no frames, whose variables would stay alive."""
+        """Each calling frame's bytecode offset at entry, by frame id. Holding frames would keep their locals alive."""
         self._takers = [taker for one in _callers(frame) if (taker := _taker(one)) and not _is_pool(taker)]
         self._stacks = [_Stack(one, runner) for one in _callers(frame) if one.f_code in _STACK_METHODS]
 
     def _frames(self) -> set[FrameType]:
-        """Return the functions in which the runner is inside the block. Some may have returned."""
+        """Return the frames that count as inside the lock's block. Some may have returned already."""
         return set(self._takers).union(*(stack.frames() for stack in self._stacks))
 
     def would_block(self, asker: Holder) -> bool:
         """Return True if `asker` would wait for itself, because this holder's block cannot end while it waits."""
         if asker._runner != self._runner:
             return False
-        # A function that is back at the call that took the lock has passed it on: a `with` would have ended by then.
+        # A frame back at the call that took the lock has handed the lock off: a `with` would have ended by then.
         frames = [one for one in self._takers if asker._positions.get(id(one)) != self._positions[id(one)]]
         frames += [one for stack in self._stacks for one in stack.sole_keepers(self._runner)]
         return any(self._is_held_up(frame, asker) for frame in frames)
@@ -53,23 +53,23 @@ class Holder:
         return id(frame) in asker._positions
 
     def forget(self) -> None:
-        """Drop the frames at the end of the block. They refer to the lock, and would be cyclic garbage."""
+        """Drop the frames when the block ends. They refer to the lock, and would form reference cycles."""
         self._takers, self._stacks = [], []
 
 
 class OwnTask(Holder):
-    """The running task, in a plain `async with` block of this library."""
+    """The current task, when pyraft itself holds the lock in a plain `async with` block."""
 
     def __init__(self) -> None:
         super().__init__(asyncio.current_task(), None)
 
     def would_block(self, asker: Holder) -> bool:
-        """See `Holder`."""
+        """Return True if `asker` is the same task, which would deadlock."""
         return asker._runner is self._runner
 
 
 class TaskHolder(Holder):
-    """The running task, which enters a block of the application."""
+    """The current task, when it holds a lock in application code."""
 
     def __init__(self, frame: FrameType) -> None:
         self._task = asyncio.current_task()
@@ -81,39 +81,39 @@ class TaskHolder(Holder):
             return False
         frames = self._frames()
         if any(frame.f_code.co_flags & inspect.CO_COROUTINE and _is_unfinished(frame) for frame in frames):
-            return True  # Unlike a generator, a coroutine keeps its task until it ends.
+            return True  # Unlike a generator, a coroutine stays in one task until it ends.
         return not frames.isdisjoint(_awaited_generators(self._task))
 
 
 class ThreadHolder(Holder):
-    """The running thread or greenlet, which enters a block of the application."""
+    """The current thread or greenlet, when it holds a lock in application code."""
 
     def __init__(self, frame: FrameType) -> None:
         self.thread = threading.get_ident()
         greenlet = sys.modules.get("greenlet")
         self.can_be_interrupted = greenlet is None or greenlet.getcurrent().parent is None
-        """False for a greenlet: the exception could reach another one of its thread."""
+        """False for a greenlet, because the exception could hit another greenlet in the same thread."""
         super().__init__(self.thread, frame)
 
     def _is_held_up(self, frame: FrameType, asker: Holder) -> bool:
-        """A coroutine needs its thread's event loop to leave the block, and a waiting thread stops that loop."""
+        """Return True if `asker` blocks `frame`. A blocked thread also stalls the coroutines of its event loop."""
         return bool(frame.f_code.co_flags & _ASYNC and _is_unfinished(frame)) or super()._is_held_up(frame, asker)
 
     def is_inside(self) -> bool:
-        """Return True if the thread runs the block now. Any thread may ask."""
+        """Return True if the thread is currently inside the block. Safe to call from any thread."""
         return not self._frames().isdisjoint(_callers(sys._current_frames().get(self.thread)))
 
 
 class _Stack:
-    """An exit stack on which a lock was entered, with the functions that had it then."""
+    """An exit stack on which a lock was entered, and the frames that referred to the stack at that time."""
 
     def __init__(self, entering: FrameType, runner: object) -> None:
         self._stack = entering.f_locals["self"]
         self._callbacks = self._stack._exit_callbacks
-        """`pop_all` moves this object to a new stack. Nothing public tells which stack has the lock."""
+        """The stack's private callback queue. `pop_all` moves it, and no public API tells which stack has the lock."""
         self._keepers: list[FrameType] = []
         self._users: list[FrameType] = []
-        """The function that entered the lock, if it reaches the stack in another way, such as through a global."""
+        """The frame that entered the lock, if its locals do not refer to the stack (which may be a global)."""
         outermost = getattr(runner.get_coro(), "cr_frame", None) if isinstance(runner, asyncio.Task) else None
         for frame in _callers(entering.f_back):
             if _is_pool(frame):
@@ -131,15 +131,15 @@ class _Stack:
         return self._stack._exit_callbacks is not self._callbacks
 
     def frames(self) -> list[FrameType]:
-        """Return the functions, without those that have given up the stack or passed the lock on with `pop_all`."""
+        """Return the frames inside the block, except those that dropped the stack or moved the lock with `pop_all`."""
         return self.keepers() if self.is_popped else self.keepers() + self._users
 
     def keepers(self) -> list[FrameType]:
-        """Return those of the functions that have the lock's stack now."""
+        """Return the recorded frames that still refer to the stack that holds the lock."""
         return [frame for frame in self._keepers + self._users if self._is_kept_by(frame)]
 
     def sole_keepers(self, runner: object) -> list[FrameType]:
-        """Return the `keepers`, unless the lock was popped or another task has the stack, and so may close it."""
+        """Return `keepers()`, or nothing if `pop_all` was called or another task has the stack and may close it."""
         keepers = [] if self.is_popped else self.keepers()
         if keepers and isinstance(runner, asyncio.Task):
             others = [task.get_coro() for task in asyncio.all_tasks() if task is not runner]
@@ -157,7 +157,7 @@ class _Stack:
 
 
 def _attributes(value: object) -> list[Any]:
-    """Return what an instance has in its `__dict__` and its slots, without running its properties."""
+    """Return the values in an instance's `__dict__` and slots, without running its properties."""
     kind = type(value)
     if issubclass(kind, (type, ModuleType, FunctionType)) or not (kind.__dictoffset__ or hasattr(kind, "__slots__")):
         return []
@@ -176,7 +176,7 @@ def _callers(frame: FrameType | None) -> Iterator[FrameType]:
 
 
 def _taker(frame: FrameType) -> FrameType | None:
-    """If `frame` runs an enter method, return the function that has called it, past the method's decorators."""
+    """If `frame` runs `__enter__` or `__aenter__`, return the calling frame, skipping the method's decorators."""
     name = frame.f_code.co_name
     if name not in ("__enter__", "__aenter__"):
         return None
@@ -187,7 +187,7 @@ def _taker(frame: FrameType) -> FrameType | None:
 
 
 def _is_pool(frame: FrameType) -> bool:
-    """FastAPI has anyio's threads call `__enter__`, straight from the loop that goes on to other requests."""
+    """Return True for an anyio worker frame, from which FastAPI calls `__enter__` before serving other requests."""
     return frame.f_globals.get("__name__") == "anyio._backends._asyncio"
 
 
@@ -195,7 +195,7 @@ def _is_unfinished(frame: FrameType) -> bool:
     """Return True if the coroutine or generator of `frame` has not ended."""
     if sys.version_info >= (3, 14):
         return frame.f_generator is not None
-    return not gc.is_tracked(frame)  # The collector takes over a frame when its function ends.
+    return not gc.is_tracked(frame)  # The GC starts tracking a frame only when its function ends.
 
 
 def _awaited_generators(task: asyncio.Task[object]) -> Iterator[FrameType | None]:
@@ -210,6 +210,6 @@ def _awaited_generators(task: asyncio.Task[object]) -> Iterator[FrameType | None
             yield awaited.ag_frame
             awaited = awaited.ag_await
         elif type(awaited).__name__ in _AWAITABLE_WRAPPERS:
-            awaited = gc.get_referents(awaited)[0]  # no attribute leads to what it wraps
+            awaited = gc.get_referents(awaited)[0]  # no attribute exposes the wrapped object
         else:
             return

@@ -1,7 +1,7 @@
 """Periodic jobs that one process in the cluster runs at a time. Each run is called a turn.
 
 A turn is claimed under a lock of the job's name. The claim starts a lease of `every`, and the next turn is due when
-that has ended. So turns do not overlap, each is claimed once, and missed turns are not made up for.
+that lease expires. So turns do not overlap, each is claimed once, and missed turns are not made up for.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ Job = Callable[[Turn], Awaitable[object]]
 
 
 class _NotClaimedError(Exception):
-    """Another has taken the turn, or the answer came after the lock was lost."""
+    """Another caller claimed the run, or the reply to the claim arrived after the lock was lost."""
 
 
 def name_job(job: Job, name: str) -> str:
-    """Return the name of a job, by default its function's. Raises TypeError for what is no job; ValueError."""
+    """Validate a job and return its name, by default the function's name. Raises TypeError, ValueError."""
     if not inspect.iscoroutinefunction(job):
         raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
     try:
@@ -83,8 +83,10 @@ async def take_turn(
     outcome: Outcome | None = None,
     interrupt: bool = True,
 ) -> AsyncIterator[Turn]:
-    """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term.
-    `outcome`: for a block in another thread, which tells it what it has raised.
+    """Wait until a job's next run is due, claim it, and hold the job's lock for the block.
+
+    With a nonzero `term`, claim only while this node leads in that term. A block that runs in another thread reports
+    its exception through `outcome`.
     """
     if not isinstance(name, str):
         raise TypeError(f"expected the name of a job as str, got {type(name).__name__}")
@@ -113,7 +115,7 @@ async def take_turn(
 
 
 async def _claim(locks: Locks, held: Held, pause: int, term: int) -> int:
-    """Return the number of the turn. Raises _NotClaimedError."""
+    """Claim the job's next run, and return its number. Raises _NotClaimedError."""
     number = await locks.calls.claim(held.name, held.token, pause, term)
     if not number or not held.is_held:
         raise _NotClaimedError
@@ -123,7 +125,7 @@ async def _claim(locks: Locks, held: Held, pause: int, term: int) -> int:
 async def run_job(
     job: Job, locks: Locks, node: LocalNode, term: int, name: str, every: float | None, ttl: float
 ) -> None:
-    """Run the turns of a job while this node leads `term`. Without `every`, end when a run returns."""
+    """Run a job repeatedly while this node leads in `term`. Without `every`, stop after one successful run."""
     this = asyncio.current_task()
     while node.group.term == term and node.group.leader == node.id:  # a job may swallow its cancellation
         turn = None

@@ -18,7 +18,7 @@ class _Queue:
 
 
 class KeyedLock:
-    """Lets the tasks of one event loop have a name one after the other, in the order in which they came."""
+    """A FIFO lock per name, for the tasks of one event loop."""
 
     def __init__(self) -> None:
         self._queues: dict[LoopKey, _Queue] = {}
@@ -28,7 +28,7 @@ class KeyedLock:
         return bool(self._queues)
 
     def users(self, name: str) -> Collection[object]:
-        """Return those in the running loop who hold `name` or wait for it."""
+        """Return the users in the running event loop that hold or wait for `name`."""
         queue = self._queues.get(loop_key(name))
         return () if queue is None else queue.users
 
@@ -48,5 +48,5 @@ class KeyedLock:
 
 
 def loop_key(name: str) -> LoopKey:
-    """Return `name` for the running loop. A client may be forked or used by several loops, which share no waiting."""
+    """Return a key for `name` in this process and event loop, since forks and other loops cannot share a lock."""
     return os.getpid(), asyncio.get_running_loop(), name

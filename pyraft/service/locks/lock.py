@@ -34,7 +34,7 @@ RELIED_ON: Final = 0.8
 LEAST_TTL: Final = 0.1
 MAY_BE_APPLIED: Final = "what its block has sent may have been applied"
 _RELEASE_SECONDS: Final = 1.0
-"""How long the end of a block, or a waiter that gives up, waits for the release. It goes on afterwards."""
+"""How long a finished block or a cancelled waiter waits for the release, which then continues in the background."""
 _CLOSE_SECONDS: Final = 2.0
 _CLOSED: Final = "the client is closed, or the node is stopping"
 
@@ -48,7 +48,7 @@ class _Use:
 
 
 class AsyncWithBlock(NeedsAsyncWith, OneBlock, Generic[T]):
-    """A lock or turn for one `async with`. It explains a second one, which an `asyncio.Lock` would allow."""
+    """A single-use `async with` for a lock or job run. Reuse, which `asyncio.Lock` allows, raises a clear error."""
 
     _holder: TaskHolder
     _block: AbstractAsyncContextManager[T]
@@ -82,15 +82,16 @@ class Locks:
         self.calls = NotingCalls(caller)
         self._gates = KeyedLock()
         self._holders: dict[tuple[asyncio.AbstractEventLoop, str], Holder] = {}
-        """Who has passed the gate of each lock."""
+        """By event loop and lock name, the local caller that holds or is acquiring the lock."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._unfinished: dict[asyncio.Future[Any], _Use | None] = {}
-        """What closing waits for: the end of each use, and the tasks that release tokens."""
+        """The futures that `close` waits for: one per use of a lock, and the release tasks (mapped to None)."""
         self.is_closed = False
 
     async def close(self, caller: asyncio.Task[Any] | None) -> None:
-        """Interrupt the waiters and holders of this loop, and `settle`. A lock is released only when its block has
-        ended, so one that the task `caller` holds is left to its lease.
+        """Interrupt this event loop's waiters and holders, and wait for their releases.
+
+        A lock is released only after its block ends, so a lock held by the task `caller` is left to expire.
         """
         self.is_closed = True
         for use in self._unfinished_here().values():
@@ -99,7 +100,7 @@ class Locks:
         await self.settle(lambda task: task is not caller)
 
     async def settle(self, is_ending: Callable[[asyncio.Task[Any]], object] = asyncio.Task.cancelling) -> None:
-        """Wait, for a short time at most, until the tokens of those that have given up or are ending are released."""
+        """Wait briefly for pending releases, and for those of the tasks for which `is_ending` is true."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_SECONDS):
                 while ends := [
@@ -124,8 +125,9 @@ class Locks:
         *,
         interrupt: bool = True,
     ) -> AsyncIterator[Held]:
-        """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if the block is the application's.
-        `outcome`: that of a turn, which is logged with the release.
+        """Hold a lock for a block; see `AsyncParts.lock`.
+
+        `owner` is the application's task or thread, if any. `outcome` is a job run's result, sent with the release.
         """
         milliseconds("ttl", ttl, LEAST_TTL)
         if timeout is not None:
@@ -157,7 +159,7 @@ class Locks:
 
     @asynccontextmanager
     async def join(self, name: str, ttl: float) -> AsyncIterator[None]:
-        """Have a token in the queue of a lock for a block, without waiting until the token is first."""
+        """Keep a token in a lock's queue during a block, without waiting to acquire the lock."""
         if self.is_closed:
             raise NotServedError(_CLOSED, may_still_happen=False)
         slept, asked_at = suspended(), now()
@@ -186,7 +188,7 @@ class Locks:
 
     @asynccontextmanager
     async def _pass_gate(self, name: str, owner: Holder, waits: bool) -> AsyncIterator[None]:
-        """Keep the other callers of this process away from the lock. Raises TimeoutError unless it `waits`."""
+        """Admit one local caller at a time to the lock. If it is busy and `waits` is false, raise TimeoutError."""
         if self._gates.users(name) and not waits:
             raise TimeoutError
         key = (asyncio.get_running_loop(), name)
@@ -200,7 +202,7 @@ class Locks:
                 del self._holders[key]
 
     async def _acquire(self, name: str, ttl: float, waits: bool) -> tuple[Held, asyncio.Task[None]]:
-        """Return the lock, and the task that renews it. Raises TimeoutError unless it `waits`."""
+        """Acquire the lock; return it and its renewal task. If it is busy and `waits` is false, raise TimeoutError."""
         has_warned = False
         while True:
             slept, asked_at = suspended(), now()
@@ -255,7 +257,7 @@ class Locks:
         return self._start_release(self._release(held.name, held.token, outcome))
 
     async def _release(self, name: str, token: int, outcome: Outcome | None = None) -> None:
-        with suppress(HostError):  # then its lease ends it
+        with suppress(HostError):  # on failure, the lock expires with its lease
             await self.calls.release(name, token, outcome)
 
     async def _release_unwanted(self, name: str, asking: asyncio.Task[tuple[int, Place]]) -> None:
@@ -269,7 +271,7 @@ class Locks:
         return task
 
     def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run something that may outlive its caller. It ends at the latest when the node or the client is closed."""
+        """Start a task that may outlive its caller. It ends at the latest when the node or client is closed."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -277,7 +279,7 @@ class Locks:
 
 
 def warn_not_interrupted(held: Held) -> None:
-    """Log that the holder of a lost lock goes on."""
+    """Warn that the holder of a lost lock is still running."""
     logger.warning(
         "the lock %r with token %d is lost, and its holder was not interrupted: it may work on beside the next "
         "holder, until it calls lock.check() or its block ends",
@@ -332,7 +334,7 @@ class _Interruption:
             self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self._cancel_inside)
 
     def end(self) -> bool:
-        """Take the cancellation back. Return True if there was one, and nobody else has cancelled the task."""
+        """Undo the cancellation. Return True if this object cancelled the task and nothing else did."""
         self._is_over = True
         return self._has_cancelled and self._task.uncancel() <= self._earlier_cancellations
 
@@ -341,8 +343,9 @@ class _Interruption:
 async def _interrupted(
     held: Held, renewal: asyncio.Task[None], owner: Holder | None, may_cancel: bool
 ) -> AsyncIterator[None]:
-    """Cancel the block when `renewal` ends, and raise LockLostError in its place, as `asyncio.timeout` does. Without
-    `may_cancel`, let the block run, and raise at its end.
+    """When `renewal` ends, cancel the block and raise LockLostError, in the manner of `asyncio.timeout`.
+
+    Without `may_cancel`, let the block finish, and raise afterwards.
     """
 
     def lost() -> LockLostError:

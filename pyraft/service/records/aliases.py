@@ -12,9 +12,9 @@ from pyraft.service.records.field_names import Field, fields_of, spelling
 
 
 def respelled(plain: Any, annotations: list[Any], removed: frozenset[str] = frozenset()) -> Any:
-    """Return `plain`, a value of one of the `annotations`, with the fields of its records named as their classes read.
+    """Return decoded MessagePack with its record fields renamed to the names that the classes in `annotations` read.
 
-    The keys of a dict are data, and stay as they are. Unknown fields whose spelling is in `removed` are left out.
+    Dict keys are data, and stay unchanged. Unknown fields whose normalised name is in `removed` are dropped.
     """
     if type(plain) not in (list, dict):
         return plain

@@ -31,7 +31,10 @@ _PYDANTIC: Final = ("pydantic", "pydantic_core", "annotated_types")
 
 
 class Codec:
-    """Raises TypeError for a type that cannot be stored; ValueError for a name that cannot be a removed field."""
+    """Encodes and decodes the values of one table.
+
+    Raises TypeError for a type that cannot be stored, and ValueError for a name in `removed` that is still a field.
+    """
 
     def __init__(self, annotation: Any, removed: Sequence[str] = (), *, is_strict: bool = False) -> None:
         self._name = annotation.__name__ if isinstance(annotation, type) else repr(annotation)
@@ -51,24 +54,24 @@ class Codec:
         """True if a stored value may have fields that the type lacks."""
         self.has_inner_records = sum(map(_is_record, parts)) > _is_record(annotation)
         self.stored_names: dict[tuple[type, Hashable], Any] = {}
-        """By class and attribute, a name that records of the table were seen to have instead of the encoder's."""
+        """By (class, attribute), the alias seen in stored records where it differs from the encoder's name."""
         self.plain_layouts: set[Hashable] = set()
-        """The layouts (see `wider_layouts`) that were seen to have no known field under another name."""
+        """The record layouts (see `wider_layouts`) already found to contain no alias of a known field."""
         for name in removed:
             if all(has_field(kind, name) for kind in self.record_kinds):
                 raise ValueError(f"removed names {name!r}, but {self._name} has no record class without that field")
         self.removed = frozenset(map(spelling, removed))
-        """The spellings of the fields that no program uses any more."""
+        """The normalised names of the fields that the table declares as removed."""
         self.hides_removed = bool(removed) and not all(map(ignores_unknown, self.record_kinds))
-        """True if a class would refuse or keep a removed field, so that it must not see one."""
+        """True if removed fields must be stripped before decoding, because a class would reject or keep them."""
         self.is_strict = is_strict
         self.is_lenient = not is_strict and _has_only_attrs(annotation)
-        """True if no write is refused, and a record is overwritten without a read (see `matching`)."""
+        """True for a non-strict attrs table: no write is refused, and overwriting needs no read (see `matching`)."""
         self._takes_attributes = any(kind.__dictoffset__ for kind in self.record_kinds)
         self._warned: set[str] = set()
 
     def warn_once(self, subject: str, message: str) -> None:
-        """Log a warning, unless this table has logged one about `subject`."""
+        """Log `message` as a warning, at most once per `subject` for this table."""
         if subject not in self._warned:
             self._warned.add(subject)
             logger.warning(message)
@@ -83,24 +86,24 @@ class Codec:
         adapter = import_module("pydantic").TypeAdapter(annotation)
         encoder = Encoder(enc_hook=import_module("pydantic_core").to_jsonable_python).encode
         validate = _validator_without_clock(adapter).validate_python
-        options = {"strict": False}  # a set comes as a list, and a Decimal as text
+        options = {"strict": False}  # a set is decoded as a list, and a Decimal as a string
         if "by_name" in inspect.signature(adapter.validate_python).parameters:
             options |= {"by_name": True, "by_alias": True}
 
         def dump(mode: str, by_alias: bool, value: Any) -> bytes:
             return encoder(adapter.dump_python(value, mode=mode, by_alias=by_alias, round_trip=True, warnings=False))
 
-        # An alias may be for output alone; and only the mode "json" can write a set of models.
+        # Try each variant: an alias may be output-only, and only the "json" mode can write a set of models.
         self._encoders = [partial(dump, mode, by_alias) for mode in ("python", "json") for by_alias in (True, False)]
         self.load = lambda data: validate(decode(data), **options)
 
     def encode(self, key: str, value: object) -> bytes:
-        """Return the bytes of a value. Raises TypeError unless they decode to the same."""
+        """Encode a value. Raises TypeError unless the bytes decode to an equal value."""
         problem = ""
         for encoder in self._encoders:
             try:
                 data = encoder(value)
-                decode(data)  # as `kv` and the operators' tools do
+                decode(data)  # must also decode untyped, as in `kv` and admin tools
                 check_depth(data)
                 lost: list[str] | None = [] if self._takes_attributes else None
                 if not (found := difference(value, self.load(data), lost)):
@@ -110,14 +113,14 @@ class Codec:
                         )
                     return data
                 problem = problem or f"value{found}"
-            except Exception as error:  # also of a validator
+            except Exception as error:  # a user's validator can raise anything
                 problem = problem or str(error)
         if inspect.iscoroutine(value):
             problem = "it is a coroutine; an `await` is missing"
         raise TypeError(f"the value for the key {key!r} cannot be stored as {self._name}: {problem}")
 
     def dump(self, value: object) -> bytes | None:
-        """Return the bytes of a value without any check; None if it has none."""
+        """Encode a value without the round-trip check; return None if encoding fails."""
         for encoder in self._encoders:
             try:
                 return encoder(value)
@@ -126,8 +129,8 @@ class Codec:
         return None
 
     def readable(self, data: bytes) -> bytes:
-        """Return stored bytes with each field in the spelling that the class reads; `data` itself if it has that."""
-        with suppress(Exception):  # `load` says what is wrong
+        """Return `data` with aliases renamed to the names that the class reads; the same object if nothing changes."""
+        with suppress(Exception):  # `load` will report the error
             plain = decode(data)
             if (
                 changed := respelled(plain, [self._annotation], self.removed if self.hides_removed else frozenset())
@@ -144,7 +147,7 @@ class Codec:
 
 
 def _validator_without_clock(adapter: Any) -> Any:
-    """Return what validates for `adapter`, but takes any time for a `FutureDatetime`: a stored one will pass."""
+    """Return a validator for `adapter` that ignores constraints like `FutureDatetime`, which stored values outlive."""
 
     def relaxed(schema: Any) -> Any:
         if type(schema) is dict:
@@ -156,7 +159,7 @@ def _validator_without_clock(adapter: Any) -> Any:
         return adapter
     validator = import_module("pydantic_core").SchemaValidator
     try:
-        return validator(relaxed(adapter.core_schema), _use_prebuilt=False)  # a model's own has the constraint
+        return validator(relaxed(adapter.core_schema), _use_prebuilt=False)  # prebuilt ones keep the constraint
     except TypeError:
         message = "with this version of pydantic, a stored FutureDatetime cannot be read once its time has passed"
         warnings.warn(message, stacklevel=5)
@@ -164,8 +167,9 @@ def _validator_without_clock(adapter: Any) -> Any:
 
 
 def difference(given: Any, back: Any, lost: list[str] | None = None) -> str:
-    """Return the path at which a value has not come back equal and of its class, and how; empty if there is none. A
-    whole number may come back as an equal float. `lost` gets the attributes that are no fields and have not come back.
+    """Describe where and how `back` differs from `given` in value or class; return an empty string if it does not.
+
+    An int may come back as an equal float. Lost attributes that are not fields are appended to `lost`.
     """
     kind: Any = type(given)
     if kind is not type(back) and (kind, type(back)) != (int, float):
@@ -207,7 +211,7 @@ def difference(given: Any, back: Any, lost: list[str] | None = None) -> str:
 
 
 def _lost_attributes(given: object, back: object, fields: tuple[str, ...]) -> list[str]:
-    """Return the attributes that are no fields, except for those that the class sets again."""
+    """Return the attributes of `given` that `back` lacks, except fields, dunders and cached properties."""
     kind = type(given)
     return [
         f"{kind.__name__}.{name}"
@@ -229,7 +233,7 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 
 def _parts(annotation: Any, seen: set[int]) -> Iterator[Any]:
-    """Yield an annotation and all within it."""
+    """Yield an annotation and all annotations nested in it."""
     yield annotation
     origin = typing.get_origin(annotation)
     inner = [*typing.get_args(annotation), *([origin] if origin else [])]
@@ -237,7 +241,7 @@ def _parts(annotation: Any, seen: set[int]) -> Iterator[Any]:
         seen.add(id(annotation))
         inner += [getattr(annotation, name) for name in ("__value__", "__supertype__") if hasattr(annotation, name)]
         if _is_record(annotation):
-            with suppress(NameError):  # the encoder says which
+            with suppress(NameError):  # the encoder reports the undefined name
                 inner += typing.get_type_hints(annotation, include_extras=True).values()
     elif not origin and id(annotation) not in seen and _is_record(annotation):
         seen.add(id(annotation))

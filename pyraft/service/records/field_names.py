@@ -14,9 +14,9 @@ class Field(NamedTuple):
 
     attribute: str
     read_names: tuple[str, ...]
-    """The stored names that the class reads it from. It prefers the earlier ones."""
+    """The stored names from which the class reads this field, in order of preference."""
     names: tuple[str, ...]
-    """These, and the name that it is written under."""
+    """`read_names`, plus the name under which the field is written."""
     spellings: frozenset[str]
 
     @staticmethod
@@ -52,17 +52,17 @@ def _pydantic_field(attribute: str, info: Any) -> Field:
 
 
 def spelling(name: object) -> str:
-    """Return what `seats_left`, `seatsLeft` and `Seats-Left` have in common."""
+    """Normalise a field name, so that `seats_left`, `seatsLeft` and `Seats-Left` are equal."""
     return str(name).replace("_", "").replace("-", "").lower()
 
 
 def is_attrs(kind: Any) -> bool:
-    """Return True for a class that attrs has made."""
+    """Return True for an attrs class."""
     return hasattr(kind, "__attrs_attrs__")
 
 
 def has_model_validator(kind: Any) -> bool:
-    """Return True if the class has code that may read a field from any stored name."""
+    """Return True if the class has a pydantic model validator, which may read a field from any stored name."""
     return bool(getattr(getattr(kind, "__pydantic_decorators__", None), "model_validators", None))
 
 

@@ -1,16 +1,17 @@
 """Matches each written record to its source: the stored record whose unknown fields it must keep.
 
     the written object                        its source
-    was read                                  the record that it was read from, wherever that was
-    is another, in the place of a record      that record; in a collection, one that is unchanged
-    is a copy, and its original is gone       the original; this is a guess, which a strict table refuses
-    is none of these                          none: it is new
+    was read from the store                   the record that it was read from, at any key
+    replaces a record at the same position    that record; in a collection, only an unchanged item
+    is a copy of a record that was removed    the original; this is a guess, which a strict table refuses
+    anything else                             none: the record is new
 
-No library tells a copy from a new object. But a copy holds the very objects that were decoded for its original, such as
-its strings, and most of its fields are equal. Where that leaves a doubt about unknown fields, nothing is written.
+No model library distinguishes a copy from a new object. But a copy shares decoded objects, such as strings, with its
+original, and most of its fields are equal. If the match is ambiguous and unknown fields are at stake, nothing is
+written.
 
-Attrs objects are lenient unless their table is strict, since programs rely on that: nothing is guessed for them, and in
-a doubt they are written without a source.
+Attrs objects are lenient unless their table is strict, since programs rely on that: no source is guessed for them, and
+in ambiguous cases they are written without a source.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from pyraft.service.records.value_trees import Part
 from pyraft.service.store.errors import UnknownFieldsError
 
 _ALIKE: Final = 0.5
-"""A record may be a changed copy of another if this share of their fields is equal."""
+"""A record may be a modified copy of another if at least this fraction of their fields is equal."""
 
 _DROP: Final = "call `tx.delete` for the key before `tx.set` to drop them"
 _WAY_OUT: Final = (
@@ -43,28 +44,28 @@ class Written:
     root: Part
     objects: dict[Part, object]
     replaces: Stored | None
-    """The record whose place it takes."""
+    """The stored record that this write overwrites, if any."""
     origin: Stored | None
-    """The record that it was read from."""
+    """The stored record that the written object was read from, if any."""
     is_after_delete: bool
-    """The key was deleted first: the program wants none of its fields, and no question about them."""
+    """True if the key was deleted first, which drops its unknown fields without an error."""
     is_strict: bool
     lenient: set[Part]
     sources: dict[Part, Stored] = field(default_factory=dict)
     guessed_key: str | None = None
-    """Another key, from which it gets unknown fields because it resembles a record there."""
+    """Another key whose record was guessed to be the source of this write's unknown fields, if any."""
     dropped: tuple[str, ...] = ()
-    """Unknown fields that a lenient part may lose."""
+    """Names of the unknown fields that this write may lose because it is lenient (see `refuse`)."""
 
     def refuse(self, part: Part, error: UnknownFieldsError) -> None:
-        """Raise `error`, or only note its fields if `part` is lenient."""
+        """Raise `error`, or just record its fields in `dropped` if `part` is lenient."""
         if part not in self.lenient:
             raise error
         self.dropped = error.fields
 
 
 def lenient_parts(part: Part, *, is_lenient: bool) -> set[Part]:
-    """Return the attrs objects in `part`, their collections and all within them; with `is_lenient`, every part."""
+    """Return the attrs objects in `part`, their collections and their contents; with `is_lenient`, all parts."""
     is_lenient = is_lenient or all(is_attrs(one.kind) for one in part.items or [part])
     found = {part} if is_lenient else set()
     for child in part.children():
@@ -74,16 +75,18 @@ def lenient_parts(part: Part, *, is_lenient: bool) -> set[Part]:
 
 
 class Sources:
-    """Finds the sources for all writes of a transaction together."""
+    """Finds, for each record that a transaction writes, the stored record whose unknown fields it inherits."""
 
     def __init__(self, changed_keys: Collection[str], origin_of: Callable[[object, str], Stored | None]) -> None:
-        """`changed_keys` are written or deleted. `origin_of` takes an object, and the key that it is written to."""
+        """`changed_keys` are the keys written or deleted. `origin_of(object, key)` returns the record it was read
+        from.
+        """
         self._changed_keys = changed_keys
         self._origin_of = origin_of
         self._by_kind: dict[type, list[Stored]] = {}
         self._by_signature: dict[Hashable, list[Stored]] = {}
         self._by_object: dict[tuple[Hashable, int], list[Stored]] = {}
-        """By a field, and the identity of the object that was decoded for it."""
+        """Stored records by (field name, id of the object decoded for that field)."""
         self._own_objects: dict[Stored, list[object]] = {}
         self._written_as_objects: set[Stored] = set()
         self._written_signatures: set[Hashable] = set()
@@ -91,9 +94,9 @@ class Sources:
         self._without_place: deque[tuple[Written, Part]] = deque()
 
     def add(self, stored: Stored, own_objects: dict[Hashable, object]) -> None:
-        """Take a record that the transaction has read, replaced or deleted.
+        """Register a record that the transaction has read, replaced or deleted.
 
-        `own_objects`: by field, those that only this record and its copies hold, unlike a small number or a constant.
+        `own_objects` has the field values that only this record and its copies share, unlike small ints or constants.
         """
         if stored not in self._own_objects:
             self._by_kind.setdefault(stored.part.kind, []).append(stored)
@@ -111,7 +114,7 @@ class Sources:
         self._continued.update(self._written_as_objects)
         for write in writes:
             self._visit(write, write.root, write.replaces)
-        # Only now is it known which records are gone from their places.
+        # Match the remaining records last: only now is it known which stored records were removed.
         new = []
         while self._without_place:
             write, part = self._without_place.popleft()
@@ -129,7 +132,7 @@ class Sources:
         self._check_new(new)
 
     def _carried_from(self, original: Stored) -> list[Stored]:
-        """Return the records in `original` whose unknown fields would go to a copy only because of the guess."""
+        """Return the records in `original` whose unknown fields a copy would inherit only by guesswork."""
         inner = [one for one in original.walk()[1:] if one not in self._written_as_objects]
         return [one for one in (original, *inner) if one.unknown]
 
@@ -138,7 +141,7 @@ class Sources:
         return origin if origin is not None and origin.part.kind is part.kind else None
 
     def _visit(self, write: Written, part: Part, replaced: Stored | None) -> None:
-        """Find the source of `part`, which takes the place of `replaced`, and of all within it."""
+        """Find the sources of `part`, which overwrites `replaced`, and of everything nested in it."""
         try:
             self._match(write, part, replaced)
         except UnknownFieldsError as error:
@@ -160,7 +163,7 @@ class Sources:
             self._without_place.append((write, part))
 
     def _continue(self, write: Written, part: Part, source: Stored | None, *, is_certain: bool = True) -> None:
-        """Without `is_certain`, the records within `part` must find their own sources."""
+        """Record `source` for `part` and visit its fields. Unless `is_certain`, nested records are matched anew."""
         if source is not None:
             _check_no_doubt(write, source)
             _check_twins_unchanged(write, part, source)
@@ -170,7 +173,7 @@ class Sources:
             self._visit(write, inner, source.fields.get(name) if source is not None and is_certain else None)
 
     def _visit_items(self, write: Written, items: list[Part], replaced: Stored | None) -> None:
-        """An item has no name, and its position may be another's now. So only an unchanged one has a place."""
+        """Match a collection's items. Positions can shift, so only unchanged items are paired with stored ones."""
         unchanged: dict[Hashable, list[Stored]] = {}
         if replaced is not None:
             _check_no_doubt(write, replaced)
@@ -196,7 +199,7 @@ class Sources:
                 self._visit(write, item, taken.get(item))
 
     def _is_rewrite(self, write: Written, part: Part, replaced: Stored) -> bool:
-        """Return True unless `part` rather continues another record than `replaced`. Raises if that matters."""
+        """Return False if `part` seems to derive from a record other than `replaced`; raise if fields are at stake."""
         shared = self._sharing(write, part)
         is_copy = replaced in shared
         if not is_copy and replaced in self._written_as_objects:
@@ -204,7 +207,7 @@ class Sources:
                 raise _error(write, [replaced], "its record has moved, and the new one may or may not continue it")
             return False
         likeness = part.likeness(replaced.part)
-        # Copies of small numbers, or through JSON, share no object. If two records change places, that may be a swap.
+        # Copies of small ints, or made via JSON, share no objects. So check by equality whether records were swapped.
         is_exchanged = not is_copy and replaced.part.signature in self._written_signatures
         for other in [*shared, *(self._equal(part, also_without_trace=True) if is_exchanged else ())]:
             other_likeness = part.likeness(other.part)
@@ -216,7 +219,7 @@ class Sources:
         return True
 
     def _original(self, write: Written, part: Part) -> Stored | None:
-        """Return the record that a part without a place is a copy of, if that one is gone. Raises if it may be one."""
+        """Return the removed record that the unmatched `part` was copied from, or None. Raises if that is ambiguous."""
         alike = [one for one in self._sharing(write, part) if part.likeness(one.part) >= _ALIKE]
         candidates = alike or [one for one in self._equal(part) if self._is_gone(one)]
         if write.is_after_delete:
@@ -231,7 +234,7 @@ class Sources:
         return None
 
     def _check_new(self, new: list[tuple[Written, Part]]) -> None:
-        """Raise if a record that seems new may be one that is gone, which would then lose its unknown fields."""
+        """Raise if a seemingly new record may derive from a removed one, whose unknown fields would then be lost."""
         gone = {
             kind: [one for one in records if one.unknown and self._is_gone(one)]
             for kind, records in self._by_kind.items()
@@ -241,14 +244,14 @@ class Sources:
                 continue
             shared = self._sharing(write, part)
             for one in gone.get(part.kind, ()):
-                # A record of small numbers leaves no trace in a copy. Any dict is of the same class.
+                # A copy of a record of small ints shares no objects. All dicts have one class, so compare names too.
                 has_no_trace = not self._own_objects[one] and bool(part.names.keys() & one.part.names.keys())
                 if has_no_trace or one in shared or part.likeness(one.part) >= _ALIKE:
                     problem = f"a record may or may not continue one that is gone from {one.key!r}"
                     write.refuse(part, _error(write, [one], problem))
 
     def _sharing(self, write: Written, part: Part) -> list[Stored]:
-        """Return the records whose own objects `part` holds, in the same fields."""
+        """Return the stored records that share a field's object with `part`, which suggests a copy."""
         found: dict[Stored, None] = {}
         for name, inner in (part.fields or {}).items():
             for stored in self._by_object.get((name, id(write.objects[inner])), ()):
@@ -257,8 +260,10 @@ class Sources:
         return list(found)
 
     def _equal(self, part: Part, *, also_without_trace: bool = False) -> list[Stored]:
-        """Return the equal records at keys that change. Records of numbers alone are often equal by chance, and are
-        left out: a copy would share their large numbers. `also_without_trace`: keep those that have none.
+        """Return the stored records that equal `part` and whose keys are written or deleted.
+
+        Purely numeric records are skipped: they are often equal by chance, and a copy would share their large numbers.
+        `also_without_trace` includes the records that have no objects of their own to share.
         """
         found = []
         for one in self._by_signature.get(part.signature, ()):
@@ -290,7 +295,7 @@ def _check_no_doubt(write: Written, source: Stored) -> None:
 
 
 def _check_twins_unchanged(write: Written, part: Part, source: Stored) -> None:
-    """Raise if a field changes that may also be stored under another name, where the old value would stay."""
+    """Raise if a changed field is also stored under another spelling, which would keep the old value."""
     for name, twin in source.twins.items():
         if part.signature_of(name) != source.part.signature_of(name):
             problem = f"it may be {name!r} in another spelling. Give the field this alias, or {_DROP}"

@@ -1,6 +1,6 @@
 """Remembers which stored record an object was read from, so that a later write keeps its unknown fields.
 
-A read only notes its objects and its bytes. They are compared field by field when something is written.
+A read only records its objects and bytes. The field-by-field comparison is deferred until something is written.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ _MOST_LAYOUTS: Final = 1024
 
 
 class Postponed(Struct, gc=False):
-    """A comparison of a stored value that waits for a write. It refers to none of the program's objects."""
+    """A search for a stored value's unknown fields, deferred until a write. It holds no application objects."""
 
     _codec: Codec
     _key: str
     _data: bytes
     _known: bytes
-    """What the value was encoded as when it was read."""
+    """The value's own encoding at read time, which has only the known fields."""
     _count: int
-    """How many objects it had then."""
+    """The number of objects in the value at read time."""
     _records: list[Stored | None] | None = None
 
     def __getitem__(self, position: int) -> Stored | None:
@@ -41,14 +41,14 @@ class Postponed(Struct, gc=False):
         return self._records[position]
 
     def compare(self, objects: list[object]) -> StoredValue:
-        """Return the comparison for the `objects` that were read. Raises UnknownFieldsError."""
+        """Run the comparison, and link its result to the `objects` that were read. Raises UnknownFieldsError."""
         found, stand_ins, _ = self._compare()
         as_read = dict(zip(map(id, stand_ins), objects, strict=True))
         found.objects = {part: as_read.get(id(one), one) for part, one in found.objects.items()}
         return found
 
     def _compare(self) -> tuple[StoredValue, list[object], list[object]]:
-        """The program may have changed its objects since, so fresh ones stand for them."""
+        """Run the comparison on a freshly decoded copy, since the application may have modified its objects."""
         fresh = self._codec.decode(self._key, self._data)
         found = StoredValue(self._key, fresh, self._known, self._data, self._codec.removed)
         objects, records = objects_in(fresh) or ([], [])
@@ -60,7 +60,7 @@ class Postponed(Struct, gc=False):
 
 
 class _WeakNote(weakref.ref[Any]):
-    """Says that the object with the identity `number` was decoded from `origins[position]`, and reports its end."""
+    """A weak reference to the object with id `number`, which was decoded from `origins[position]`."""
 
     __slots__ = ("number", "origins", "position")
     number: int
@@ -69,7 +69,7 @@ class _WeakNote(weakref.ref[Any]):
 
 
 class _Note:
-    """The same for an object that has no weak references."""
+    """Records that an object without weak reference support was decoded from `origins[position]`."""
 
     __slots__ = ("origins", "position")
     origins: Postponed | list[Stored]
@@ -77,12 +77,14 @@ class _Note:
 
 
 class Origins:
-    """Maps objects, by their identity, to what they were decoded from. It forgets an object that nobody else has."""
+    """Maps objects, by identity, to the stored records they came from. Entries go when the object is unused."""
 
     def __init__(self) -> None:
         self._stored: dict[int, _WeakNote | _Note] = {}
         self._strong: dict[int, object] = {}
-        """Structs, tuples and dicts have no weak references. They are kept until a sweep finds them unused."""
+        """Structs, tuples and dicts by id. They lack weak references, so they are kept until a sweep finds them
+        unused.
+        """
         self._sweep_at = _FEW
         self._on_end = lambda note: self._stored.pop(note.number, None)
 
@@ -104,18 +106,18 @@ class Origins:
             self._sweep_if_due()
 
     def get(self, value: object) -> Stored | None:
-        """Return what `value` was decoded from, if that was noted."""
+        """Return the stored record that `value` was decoded from, or None if it is not tracked."""
         note = self._stored.get(id(value))
         return None if note is None else note.origins[note.position]
 
     def has_part_of(self, value: object) -> bool:
-        """Return True if `value` or an object within it is noted."""
+        """Return True if `value` or an object nested in it is tracked."""
         return bool(self._stored) and any(id(one) in self._stored for one in containers_in(value))
 
     def is_empty(self) -> bool:
-        """Return True if no object is noted, as it is outside of a deploy."""
+        """Return True if no object is tracked, which is normal except during a rolling deploy."""
         if self._strong:
-            self._sweep_at -= _FEW  # so a sweep comes even if nothing is added any more
+            self._sweep_at -= _FEW  # ensures a sweep even if nothing more is added
             self._sweep_if_due()
         return not self._stored
 
@@ -123,7 +125,7 @@ class Origins:
         if len(self._strong) < self._sweep_at:
             return
         probe = {0: object()}
-        unused = sys.getrefcount(probe.get(0))  # the count of an object that only a dict has
+        unused = sys.getrefcount(probe.get(0))  # the refcount of an object held only by a dict
         for number in list(self._strong):
             if sys.getrefcount(self._strong.get(number)) <= unused:
                 self._forget(number)
@@ -145,16 +147,16 @@ class Read(NamedTuple):
     data: bytes
     value: Any
     readable: bytes
-    """`data` with the names that the class reads."""
+    """`data` with aliases renamed to the names that the class reads."""
     known: bytes
-    """What `value` was encoded as at that time."""
+    """The encoding of `value` at read time, which has only the known fields."""
     found: StoredValue | None
-    """None if `data` has no unknown fields and no other names, or if the comparison is postponed."""
+    """The unknown fields and aliases in `data`; None if there are none, or if the search is deferred."""
     postponed: tuple[Postponed, list[object]] | None = None
-    """The comparison, and the objects that `value` had when it was read."""
+    """The deferred search for unknown fields, and the objects in `value` at read time; None if not deferred."""
 
     def compared(self) -> Read:
-        """Return this read with its comparison made."""
+        """Return this read with any deferred search for unknown fields completed."""
         if self.postponed is None:
             return self
         comparison, objects = self.postponed
@@ -162,7 +164,7 @@ class Read(NamedTuple):
 
 
 def examine(codec: Codec, key: str, data: bytes) -> Read:
-    """Decode a record, and compare it with what is stored. Raises StoredValueError."""
+    """Decode a record, and find its unknown fields and aliases. Raises StoredValueError."""
     if codec.hides_removed:
         return _examine(codec, key, data, codec.readable(data))
     try:
@@ -183,7 +185,7 @@ def _examine(codec: Codec, key: str, data: bytes, readable: bytes) -> Read:
 
 
 def read(codec: Codec, key: str, data: bytes) -> Read:
-    """Decode a record for the program, and note where its objects come from. Raises StoredValueError."""
+    """Decode a record for the application, and track the origin of its objects. Raises StoredValueError."""
     try:
         value = codec.decode(key, data)
     except StoredValueError:
@@ -201,7 +203,7 @@ def read(codec: Codec, key: str, data: bytes) -> Read:
         comparison = Postponed(codec, key, data, known, len(objects))
         ORIGINS.add(records, comparison)
         return Read(codec, key, data, value, data, known, None, (comparison, objects))
-    # A name that seems unknown may be another one for a known field. The first record of each layout tells.
+    # A seemingly unknown name may be an alias of a known field. Check this on the first record of each layout.
     result = _read_and_compare(codec, key, data)
     has_other_names = result.found is not None and any(stored.names for stored in result.found.parts)
     if result.readable is data and not has_other_names and len(codec.plain_layouts) < _MOST_LAYOUTS:
@@ -222,7 +224,7 @@ def _read_and_compare(codec: Codec, key: str, data: bytes) -> Read:
 
 
 def _records_to_note(found: StoredValue) -> list[Stored]:
-    """Return all records of a value that has unknown fields anywhere."""
+    """Return all records in the value if any of them has unknown fields, and otherwise an empty list."""
     if any(stored.unknown or stored.doubt for stored in found.parts):
         return [stored for stored in found.parts if stored.part.fields is not None]
     return []

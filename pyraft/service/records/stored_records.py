@@ -18,13 +18,13 @@ from pyraft.service.records.field_names import fields_of, has_model_validator, i
 from pyraft.service.records.value_trees import Part, array_length
 
 Place = tuple[Hashable, ...]
-"""The fields that lead to a part. An item of a collection has no name, so ITEM stands for any position."""
+"""The path of field names to a nested value. ITEM stands for any position in a collection."""
 ITEM = ...
 _decode_names = Decoder(dict[Any, Raw]).decode
 
 
 class Stored:
-    """A part of the stored value at `key`, as this program has read it."""
+    """One node of the value stored at `key`, such as a record or a list, with its unknown fields and aliases."""
 
     __slots__ = ("doubt", "fields", "items", "key", "missing", "names", "part", "place", "twins", "unknown")
 
@@ -35,18 +35,18 @@ class Stored:
         self.fields: dict[Hashable, Stored] = {}
         self.items: list[Stored] = []
         self.unknown: dict[Any, Any] = {}
-        """The fields that the class lacks, by name; those of an array by position."""
+        """Stored fields that the class lacks, by name, or by position for a record stored as an array."""
         self.names: dict[Hashable, Any] = {}
-        """The stored name of each field that the class would write under another."""
+        """By field, the stored name where it differs from the name that the class writes."""
         self.missing: list[Hashable] = []
-        """The fields that are not stored, so that the class has taken their defaults."""
+        """The fields that the stored record lacks, and for which the class used its defaults."""
         self.twins: dict[Hashable, Any] = {}
-        """By field, an unknown name that only differs in spelling. It may be the same field, or another."""
+        """By field, an unknown stored name that differs only in spelling. It may or may not be the same field."""
         self.doubt: tuple[list[Any], str] | None = None
-        """Names that no write of this part can keep, and why."""
+        """Unknown names that a write of this node cannot preserve, and the reason; None if there are none."""
 
     def walk(self) -> list[Stored]:
-        """Return this part and all within it."""
+        """Return this node and all its descendants."""
         found = [self]
         for one in found:  # the list grows meanwhile
             found += [*one.fields.values(), *one.items]
@@ -59,9 +59,9 @@ class StoredValue:
     def __init__(
         self, key: str, value: object, known: bytes, data: bytes, removed: frozenset[str], *, is_misfit: bool = False
     ) -> None:
-        """`value` was decoded from `data`, and is encoded as `known`. Fields spelled as in `removed` do not count.
+        """Compare the stored `data` with `known`, the encoding of its decoded `value`, ignoring `removed` fields.
 
-        `is_misfit`: `data` cannot be decoded, and `value` is the one that replaces it; only its shape counts.
+        With `is_misfit`, `data` cannot be decoded; `value` is then its replacement, and only its shape is used.
         """
         self.objects: dict[Part, object] = {}
         self.is_misfit = is_misfit
@@ -70,12 +70,12 @@ class StoredValue:
         self._compare(self.root, decode(data))
         self.parts = self.root.walk()
         self.is_regular = not any(one.unknown or one.names or one.doubt for one in self.parts)
-        """True if a write of the object stores all of it, and under the same names."""
+        """True if the value has no unknown fields or aliases, so that a plain write loses nothing."""
 
     def migrate(self, unread: set[Any]) -> None:
-        """Lift the refusals of a misfit that the program has read with another class, except for the `unread` names.
+        """Allow overwriting an undecodable value that the application has read with another class.
 
-        The program has converted what it has read, so a record that would be refused keeps only the rest.
+        The application has converted what it read, so a record that would be refused keeps only the `unread` names.
         """
         for stored in self.parts:
             if stored.doubt is not None or not ignores_unknown(stored.part.kind):
@@ -115,7 +115,7 @@ class StoredValue:
                     self._compare(stored.fields[field], plain[names[field]] if field in names else None)
 
     def _compare_items(self, stored: Stored, plain: list[Any]) -> None:
-        """A set has another order each time, and a validator may sort, drop or change items."""
+        """Pair decoded items with stored ones by content: sets are unordered, and validators may alter items."""
         items = stored.part.items or []
         left = dict(enumerate(plain))
         positions: list[int | None] = []
@@ -142,7 +142,7 @@ class StoredValue:
 
 
 def _closest(candidates: dict[int, Any], known: Any) -> int | None:
-    """Return the position of the one stored item that has most in common with an item that a validator has changed."""
+    """Return the position of the stored item most similar to `known`, or None if there is no single best match."""
 
     def common(stored: Any) -> int:
         if not type(stored) is type(known) is dict:
@@ -159,17 +159,17 @@ def _folded(plain: Any) -> Any:
 
 
 def is_removed(name: object, removed: frozenset[str]) -> bool:
-    """Return True if a stored name has one of the `removed` spellings. A position in an array is no name."""
+    """Return True if `name` is a string whose normalised form is in `removed`. Array positions never match."""
     return bool(removed) and type(name) is str and spelling(name) in removed
 
 
 def wider_layouts(data: bytes, known: bytes) -> set[Hashable]:
-    """Return the layouts of the records that have more in `data` than in `known`.
+    """Return the layouts of the records that have more fields in `data` than in `known`.
 
-    A layout is a pair: the stored names and which are known, or the two lengths of an array. A table has few.
+    A layout is a pair: the stored and the known names, or the two lengths of an array. A table has few layouts.
     """
     if 0x80 < known[0] < data[0] <= 0x8F and data.startswith(known[1:], 1):
-        # Both are small maps, whose first byte has their size, and the stored one only has more entries at its end.
+        # Fast path: both are small maps (size in the first byte), and the stored one just has extra trailing entries.
         return {(tuple(_decode_names(data)), known[0])}
     layouts: set[Hashable] = set()
     pairs = [(decode(data), decode(known))]
@@ -192,14 +192,14 @@ def wider_layouts(data: bytes, known: bytes) -> set[Hashable]:
 
 
 def differences(key: str, value: object, known: bytes, data: bytes, removed: frozenset[str]) -> StoredValue | None:
-    """Return the stored value `data` if it has more than `known`, the encoding of the `value` decoded from it."""
+    """Return a StoredValue if `data` has fields that `known`, the encoding of its decoded `value`, lacks; else None."""
     if known == data or not _has_more(decode(data), decode(known)):
         return None
     return StoredValue(key, value, known, data, removed)
 
 
 def _has_more(stored: Any, known: Any, removed: frozenset[str] = frozenset()) -> bool:
-    """Return False if all names of `stored` are in `known`, as with a record that only lacks a newer field."""
+    """Return True if `stored` has a field, at any depth, that `known` lacks and that is not in `removed`."""
     if type(stored) is dict:
         return type(known) is not dict or any(
             _has_more(inner, known[name], removed) if name in known else not is_removed(name, removed)
@@ -228,7 +228,7 @@ def _names_in_json(stored: Any, known: Any, removed: frozenset[str]) -> list[Any
 
 
 def _has_same_tag(part: Part, plain: Any) -> bool:
-    """Return False if `plain` is of another member of a union of structs."""
+    """Return False if the tag in `plain` names a different struct of a tagged union than `part`."""
     config = getattr(part.kind, "__struct_config__", None)
     if config is None or config.tag is None:
         return True
@@ -244,7 +244,7 @@ def _match_positions(stored: Stored, plain: list[Any]) -> dict[Hashable, Any]:
 
 
 def _match_names(stored: Stored, plain: dict[Any, Any]) -> dict[Hashable, Any]:
-    """Note the unknown fields and the other names of a record. Return the stored name of each field that it has."""
+    """Record a record's unknown fields and aliases in `stored`. Return the stored name of each field present."""
     part = stored.part
     declared: dict[Hashable, tuple[str, ...]] = {field.attribute: field.names for field in fields_of(part.kind) or ()}
     known = {*part.plain, *(name for names in declared.values() for name in names)}
@@ -272,13 +272,13 @@ def _match_names(stored: Stored, plain: dict[Any, Any]) -> dict[Hashable, Any]:
 
 
 def _renamed_by_validator(stored: Stored, value: Any) -> list[Any]:
-    """Return the unknown name with the value of a missing field, if only one has it. A write checks that it is read."""
+    """Guess a missing field's stored name: the only unknown name with this `value`. A write verifies the guess."""
     names = [name for name, inner in stored.unknown.items() if _agree(inner, value)]
     return names if len(names) == 1 else []
 
 
 def _agree(stored: Any, known: Any) -> bool:
-    """Return True if the two plain forms may be of the same value, apart from fields that only one has."""
+    """Return True if two decoded MessagePack values may be the same, ignoring fields that only one has."""
     if type(stored) is type(known) is dict:
         theirs = {spelling(name): inner for name, inner in stored.items()}
         return all(_agree(theirs[name], inner) for own, inner in known.items() if (name := spelling(own)) in theirs)

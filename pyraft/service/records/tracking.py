@@ -1,12 +1,12 @@
 """Tracks the records that one attempt at a transaction reads and writes, to preserve their unknown fields.
 
-    value_trees       a value beside its plain form
-    stored_records    what a stored value has beyond what the class reads
-    origins           where the objects with unknown fields were read
-    matching          which stored record a written one continues
-    unknown_fields    encodes the written one with what it takes over
+    value_trees       pairs a value's objects with its untyped MessagePack form
+    stored_records    finds the stored fields that the class does not read
+    origins           remembers where objects with unknown fields were read
+    matching          finds the stored record that a written one derives from
+    unknown_fields    encodes the written record with the fields that it inherits
 
-Outside of a deploy no record has unknown fields, and `finish` returns after one comparison for each value.
+Except during a rolling deploy, no record has unknown fields, and `finish` does only one comparison per value.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ class _Set(NamedTuple):
     data: bytes
     value: object
     earlier: _Set | None
-    """The write of this transaction that it replaces."""
+    """The earlier write to the same key in this transaction, if any."""
     is_after_delete: bool
     contents: Contents | None
-    """What the value held at `tx.set`, if the transaction had met unknown fields by then."""
+    """The value's nested objects as of `tx.set`; None unless the transaction had seen unknown fields by then."""
 
     def tree(self, rereads: dict[int, _Reread]) -> tuple[Part, dict[Part, object]]:
-        """Return the parts of the value. Its strings count as the same after a second read of the key."""
+        """Return the value's tree and objects. Leaves reread from this key map back to the objects first written."""
         objects: dict[Part, object] = {}
         root = Part(self.value, decode(self.data), objects, self.contents)
         for part, one in objects.items():
@@ -50,7 +50,7 @@ class _Set(NamedTuple):
 
 
 class _Reread(NamedTuple):
-    """An object within a value that was decoded from a `write` of this transaction, and the one that was written."""
+    """A nested object decoded from this transaction's own `write`, paired with the object originally written."""
 
     value: object
     written: object
@@ -58,20 +58,20 @@ class _Reread(NamedTuple):
 
 
 class Records:
-    """Keys are whole keys."""
+    """The records read and written in one transaction attempt. All keys include their table's prefix."""
 
     def __init__(self) -> None:
         self._reads: list[Read] = []
         self._containers: dict[int, list[object]] = {}
-        """By the identity of a value that was read: the objects within it, before the function could move them."""
+        """By id of a value that was read, its nested objects before the transaction function could move them."""
         self._own_reads: dict[int, tuple[object, _Set]] = {}
-        """By identity, the objects that were decoded from writes of this transaction."""
+        """By id, the values decoded from this transaction's own writes."""
         self._rereads: dict[int, _Reread] = {}
-        """By identity, the objects within those."""
+        """By id, the objects nested in the values of `_own_reads`."""
         self._plain_reads: set[str] = set()
         """The keys that were read with a type that has no records, and so no unknown fields."""
         self._seen_keys: set[str] = set()
-        """The keys that were read, or get an object that was read. A lenient table looks at no others."""
+        """Keys that were read, or are set to an object read earlier. A lenient table checks only these."""
         self._has_met_unknown = False
         self._sets: dict[str, _Set] = {}
         self._deleted: dict[str, Codec] = {}
@@ -79,7 +79,7 @@ class Records:
 
     @property
     def has_writes(self) -> bool:
-        """True if `finish` has something to do."""
+        """True if the transaction writes a value with records, so that `finish` must run."""
         return bool(self._sets)
 
     def decode(self, codec: Codec, key: str, data: bytes) -> Any:
@@ -132,7 +132,7 @@ class Records:
         self._deleted[key] = codec
 
     def needed_keys(self) -> list[str]:
-        """Return the keys whose stored values `finish` needs. A deleted record may be the original of a written one."""
+        """Return the keys whose stored values `finish` needs, including deleted ones that a write may have copied."""
         replaced = [
             key
             for key, write in self._sets.items()
@@ -152,7 +152,7 @@ class Records:
         return not self._written_kinds.isdisjoint(codec.record_kinds)
 
     def finish(self, stored: Mapping[str, bytes | None]) -> dict[str, bytes]:
-        """Return the written values that unknown fields change, by key. Raises UnknownFieldsError."""
+        """Return, by key, the written values re-encoded with their unknown fields. Raises UnknownFieldsError."""
         reads = self._reads + self._reads_of_unread(stored)
         if self._has_met_unknown:
             reads = [one.compared() for one in reads if self._is_related(one.codec)]
@@ -183,7 +183,7 @@ class Records:
         }
 
     def _reads_of_unread(self, stored: Mapping[str, bytes | None]) -> list[Read]:
-        """Decode the needed values that the function has not read, or not as the class that it writes."""
+        """Decode the overwritten or deleted values that the transaction has not read with the same codec."""
         known = {(one.key, one.codec) for one in self._reads}
         reads = []
         for key in self.needed_keys():
@@ -202,7 +202,7 @@ class Records:
         return reads
 
     def _unread_names(self, key: str) -> set[Any] | None:
-        """Return the stored names at `key` that no read of the function knew; None if it has not read the key."""
+        """Return the stored names at `key` that were unknown to every read in this transaction; None if unread."""
         if key in self._plain_reads:
             return set()
         unread = None
@@ -215,7 +215,7 @@ class Records:
 
 
 def _misfit(write: _Set, data: bytes) -> StoredValue | None:
-    """Compare a value that the class cannot read, as with a new member of an enum, with the one that replaces it."""
+    """Compare an undecodable stored value (say, with a new enum member) with the value that overwrites it."""
     with suppress(Exception):  # it may not even be MessagePack
         before, after = decode(data), decode(write.data)
         if type(before) is not dict or set(map(spelling, before)) & set(map(spelling, after)):
@@ -237,15 +237,15 @@ class _Matching:
         self._values: dict[tuple[str, Codec], StoredValue] = {}
         self._origins: dict[int, Stored] = {}
         self._objects: list[object] = []
-        """Those whose identity counts. They are kept, so that no other object gets the same."""
+        """Keeps alive the objects whose ids are in use, so that no other object gets the same id."""
         self.sources = Sources(changed_keys, self._origin_of)
 
     def add(self, read: Read, containers: list[object]) -> None:
-        """Take a value that was read, and what `containers_in` returned for it then."""
+        """Register a value that was read, with the result of `containers_in` at read time."""
         codec, found = read.codec, read.found
         as_read: dict[int, object] = {}
         if found is None:
-            # The program may have changed its objects since, so fresh ones stand for them.
+            # Use a freshly decoded copy, since the application may have modified its objects.
             fresh = codec.load(read.readable)
             found = StoredValue(read.key, fresh, read.known, read.data, codec.removed)
             as_read = {id(stand_in): one for stand_in, one in zip(containers_in(fresh), containers, strict=False)}
@@ -253,10 +253,10 @@ class _Matching:
         if found.is_misfit:
             return
         self._objects.append(found)
-        # What a second decoding gives again, such as a small number or a default, says nothing about a copy.
+        # Objects that a second decoding returns again, such as small ints and defaults, do not indicate a copy.
         again = StoredValue(read.key, codec.load(read.readable), read.known, read.known, codec.removed)
         constants = {id(value) for value in again.objects.values()}
-        # A key that is read twice has one record, though two objects. Only sets may come in another order.
+        # Two reads of a key give two objects but must map to one record, unless a set's order differs.
         is_alike = [one.part.signature for one in first.parts] == [one.part.signature for one in found.parts]
         for stored, same in zip(found.parts, first.parts if is_alike else found.parts, strict=True):
             if stored.part.fields is None:
@@ -272,7 +272,7 @@ class _Matching:
             self.sources.add(same, {name: one for name, one in objects.items() if id(one) not in constants})
 
     def written(self, write: _Set) -> Written:
-        """Return a write with the parts of its value, as that was at `tx.set`."""
+        """Build the `Written` for `write`, from its value as of `tx.set`."""
         codec = write.codec
         if write.contents is not None:
             root, objects = write.tree(self._rereads)
@@ -313,7 +313,7 @@ class _Matching:
         return origin
 
     def _as_of_now(self, earlier: Stored, key: str) -> Stored:
-        """Return a record that was read before this transaction as it is now: its unknown fields may have changed."""
+        """Return the current version of a record read before this transaction; its unknown fields may have changed."""
         for (stored_key, _), found in self._values.items():
             if stored_key != earlier.key:
                 continue
@@ -327,7 +327,7 @@ class _Matching:
         return earlier
 
     def _places_in(self, found: StoredValue) -> dict[Hashable, list[Stored]]:
-        """Return the parts of a value by their place and class, and also by these and their signature."""
+        """Index a value's nodes by (path, class) and by (path, class, signature)."""
         if found not in self._places:
             places = self._places[found] = {}
             for one in found.parts:

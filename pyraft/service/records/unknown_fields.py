@@ -15,7 +15,10 @@ from pyraft.service.store.errors import UnknownFieldsError
 
 
 class _Change(NamedTuple):
-    """In the records of a class: keep the unknown field `name`, or write `field` under it (None: leave it out)."""
+    """An edit to the encoded records of class `kind`.
+
+    Without `field`, keep the unknown field `name`. Otherwise write `field` as `name`, or omit it if `name` is None.
+    """
 
     kind: type
     name: Any
@@ -23,7 +26,7 @@ class _Change(NamedTuple):
 
 
 def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
-    """Return `data` with what `write` takes over. This program decodes it to the same value as before.
+    """Add the unknown fields and aliases that `write` inherits to `data`. The result decodes to the same value.
 
     Raises UnknownFieldsError if the class refuses a field that must be kept.
     """
@@ -33,7 +36,7 @@ def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
     value = codec.load(data)
 
     def attempt(chosen: list[_Change]) -> bytes | None:
-        """Return the value with these changes; None if it would be another. Raises what the class raises."""
+        """Encode with the `chosen` changes; return None if that alters the decoded value. Decoding errors propagate."""
         changed = encode(_plain(codec, write, write.root, set(chosen)))
         return None if difference(value, codec.load(codec.readable(changed))) else changed
 
@@ -42,7 +45,7 @@ def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
             return changed
     except Exception:
         pass
-    # A validator may read what seems unknown, and a class cannot read each name that its fields may have.
+    # Try the changes one by one: a validator may read a seemingly unknown field, and a class may reject an alias.
     accepted: list[_Change] = []
     for change in changes:
         try:
@@ -60,7 +63,7 @@ def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
 
 
 def _holds_more_than_a_field(write: Written, change: _Change) -> bool:
-    """Return False if the class has read all that the unknown name holds, so that it can go."""
+    """Return True if the unknown entry may hold more than the class has read from it, so that it must be kept."""
     values = [one.unknown.get(change.name) for one in write.sources.values() if one.part.kind is change.kind]
     return type(change.name) is int or any(type(value) is dict and len(value) > 1 for value in values)
 
@@ -79,11 +82,11 @@ def _unknown_names(codec: Codec, source: Stored) -> list[Any]:
 
 
 def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, Any]:
-    """Return the fields that are stored under another name than `part` has. A new record follows its table."""
+    """Return the stored name of each field that `part` names differently. A new record uses its table's aliases."""
     if (source := write.sources.get(part)) is not None:
         names = {**source.part.names, **source.names}
         if part not in write.lenient and _unknown_names(codec, source):
-            # The record may be of a class that this program lacks, and which its defaults would make look like ours.
+            # Omit unchanged defaults: they could make a record of a class unknown here look like one of ours.
             for field in source.missing:
                 if part.signature_of(field) == source.part.signature_of(field):
                     names[field] = None
@@ -93,7 +96,7 @@ def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, An
 
 
 def _plain(codec: Codec, write: Written, part: Part, chosen: Container[_Change]) -> Any:
-    """Return the plain form of `part` with the changes that are `chosen`."""
+    """Return `part` as untyped MessagePack data, with the `chosen` changes applied."""
     if part.items is not None:
         return [_plain(codec, write, item, chosen) for item in part.items]
     if part.fields is None:
