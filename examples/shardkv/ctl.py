@@ -32,9 +32,7 @@ _QUORUM_SECONDS: Final = 8.0
 
 
 def main(arguments: list[str]) -> int:
-    """Do one thing and print what came of it; return the status to exit with: 1 if it was refused, 3 if a write may
-    have taken effect or not.
-    """
+    """Run one command and return the exit status: 1 if it was refused, 3 if a write's outcome is unknown."""
     try:
         return asyncio.run(run(arguments))
     except KeyboardInterrupt:
@@ -43,7 +41,7 @@ def main(arguments: list[str]) -> int:
 
 
 async def run(arguments: list[str]) -> int:
-    """Do it on a loop that runs."""
+    """Like `main`, but on a running event loop."""
     given = _parser().parse_args(arguments)
     try:
         return await _run(given)
@@ -132,7 +130,7 @@ async def _wait(routes: Routes, timeout: float) -> None:
 
 
 async def _pending(routes: Routes) -> str:
-    """Return what is under way, and what the nodes say is wrong."""
+    """Describe the unfinished moves and membership changes, and the nodes that are not up."""
     found, seen = routes.map, await survey(routes.map, routes.tls)
     parts = [f"{len(found.moves)} slots are on their way"] if found.moves else []
     if changing := [_name(number) for number, group in found.all_groups().items() if group.change]:
@@ -142,7 +140,7 @@ async def _pending(routes: Routes) -> str:
 
 
 async def _status(routes: Routes, given: Namespace) -> int:
-    """Print the status, also while the meta group has no quorum: that is when it is needed."""
+    """Print the status, even if the meta group has no quorum, which is when it is needed most."""
     asking = asyncio.ensure_future(routes.refresh())
 
     def has_answered() -> bool:
@@ -186,7 +184,7 @@ async def _change(routes: Routes, given: Namespace) -> None:
 
 
 async def _wait_for_node(routes: Routes, node: int, seconds: float) -> None:
-    """Give a node that was started just now the time to report to the meta group."""
+    """Wait for a newly started node to report to the meta group."""
     deadline = asyncio.get_running_loop().time() + min(seconds, _PROGRESS_SECONDS)
     while node not in (await routes.refresh()).levels and asyncio.get_running_loop().time() < deadline:
         await asyncio.sleep(_LOOK_SECONDS)
@@ -197,7 +195,7 @@ async def _wait_until_replaced(routes: Routes, node: int) -> None:
     said = now()
     while node in routes.map.nodes or (routes.map.meta is not None and node in routes.map.meta.parting):
         await asyncio.sleep(_LOOK_SECONDS)
-        with suppress(NotServedError):  # the meta group gets another leader
+        with suppress(NotServedError):  # the meta group may be electing a new leader
             await routes.refresh()
         if now() - said >= _PROGRESS_SECONDS:
             said = now()
@@ -207,7 +205,7 @@ async def _wait_until_replaced(routes: Routes, node: int) -> None:
 
 
 def _version(text: str) -> int:
-    if not typed_text(text).isdecimal() or not int(text):  # the meta group takes 0 for any version
+    if not typed_text(text).isdecimal() or not int(text):  # to the meta group, 0 means "any version"
         raise ArgumentTypeError(f"expected a version that `status` has shown, got {quoted(text)}")
     return int(text)
 
@@ -224,7 +222,7 @@ def _name(group: int) -> str:
 
 
 def _nodes(text: str) -> str:
-    """Return a list of nodes as the meta group reads it."""
+    """Normalize a node list to the form that the meta group parses."""
     if typed_text(text).endswith(","):  # `join 1, 2, 3` would make three groups of one node each
         raise ArgumentTypeError(f"expected nodes such as 1,2,3, without spaces, got {quoted(text)}")
     return ",".join(typed_list(text))
@@ -235,7 +233,7 @@ def _numbers(nodes: str) -> list[int]:
 
 
 def _commands(given: Namespace, found: ClusterMap) -> list[str]:
-    """Return what the meta group is to do. Raises ValueError."""
+    """Translate the command line into meta group commands. Raises ValueError."""
     match given.command:
         case "join":
             return [f"join {' '.join(given.groups)}"]
@@ -293,7 +291,7 @@ def show_slots(found: ClusterMap) -> str:
 
 
 def show_status(found: ClusterMap, seen: Survey) -> str:
-    """Return the nodes as up or down, the groups with their leaders and problems, and the number of moves."""
+    """Format the status: each node's state, each group's leader and problems, and the number of moves."""
     counts = Counter(found.owners)
     lines = [f"version {found.version}"]
     lines += [printable(f"node {id} at {address} is {seen.state(id)}") for id, address in sorted(found.nodes.items())]

@@ -1,4 +1,4 @@
-"""Exits: the line and the status with which `serve` ends, by cause. They are those of raftexample."""
+"""The error message and exit status of `serve` for each cause of failure. The statuses match raftexample's."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from pyraft.host import DataDirectoryError, GroupError, HostError, LogError
 from pyraft.host.support import errno_of, is_of_disk
 
 REFUSED: Final = 1
-"""Another start would end in the same way: a damaged or locked directory, a file that cannot be read."""
+"""Exit status when a restart would fail too: a damaged or locked directory, or an unreadable file."""
 BUG: Final = 70
 DISK: Final = 74
-"""The disk is full, fails or hangs."""
+"""Exit status for a full, failing or hung disk."""
 TRY_AGAIN: Final = 75
-"""A port is taken, or an address or a name is not there yet."""
+"""Exit status when a port is taken, or an address or host name is not available yet."""
 
 _ADDRESS_ERRORS: Final = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 _OF_FILES: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_CANTOPEN", "Corruption", "IO error")
@@ -26,7 +26,7 @@ _OF_FILES: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_CANTOPEN", "Corru
 
 def report(node: int, error: BaseException) -> int:
     """Log why a node stops, and return the status for that cause. Only a bug gets a traceback."""
-    if isinstance(error, GroupError) and error.__cause__ is not None:  # the group has failed while it was opened
+    if isinstance(error, GroupError) and error.__cause__ is not None:  # the group failed while opening
         error = error.__cause__
     if isinstance(error, NodeFailedError):
         error = error.cause
@@ -49,8 +49,9 @@ def _status(error: BaseException) -> int:
 
 
 def as_system_error(error: BaseException) -> BaseException:
-    """Return an OSError for an error of a database that comes from its disk or its files; any other as it is."""
-    if not isinstance(error, sqlite3.Error) and type(error) is not Exception:  # RocksDB's binding has no other kind
+    """Convert a database error caused by its disk or files to OSError; return any other error unchanged."""
+    # RocksDB's binding raises plain Exception
+    if not isinstance(error, sqlite3.Error) and type(error) is not Exception:
         return error
     name, text = getattr(error, "sqlite_errorname", ""), str(error)
     if is_of_disk(error):

@@ -1,4 +1,4 @@
-"""Figures: the metrics of the store, beside those that the library has for each host."""
+"""The store's Prometheus metrics, which add to the library's per-host metrics."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from .routes import group_name
 
 
 class Figures(Collector):
-    """Figures of a node, read at each scrape."""
+    """Prometheus collector for one node's store metrics."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
 
     def collect(self) -> Iterator[Metric]:
-        """See Collector."""
+        """Yield the current metrics for one scrape."""
         node, found = self._node, self._node.agent.map
         counts = Counter(found.owners)
         slots = GaugeMetricFamily("shardkv_slots", "Slots that a group owns.", labels=["group"])

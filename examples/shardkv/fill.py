@@ -1,7 +1,7 @@
 """`shardkv fill`: show that a cluster holds more than its memory.
 
-It writes pairs, kills a node and times its return, lets a group join while clients write, and reads every key. It fails
-if a pair is wrong, or if a node needs more memory or time than allowed. Memory is measured on Linux.
+The test writes pairs, kills a node and times its recovery, adds a group while clients write, and reads every key. It
+fails if a pair is wrong, or if a node needs more memory or time than allowed. Memory is measured on Linux.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _BUSY_CLIENTS: Final = 16
 
 
 def main(arguments: list[str]) -> int:
-    """Fill a cluster and judge it; return the status to exit with."""
+    """Fill a cluster, check it, and return the exit status."""
     parser = ArgumentParser(prog="shardkv fill", description=__doc__.partition("\n")[0])
     add, size = parser.add_argument, argument(settings.size)
     add("--bytes", type=size, default="1GiB", help="total size of all values (%(default)s)")
@@ -89,7 +89,7 @@ class _Trial:
         self._client = ShardClient(routes, _PATIENCE_SECONDS)
         self._count: int = given.bytes // given.value_bytes
         self._rewritten: dict[int, int] = {}
-        """How often each pair was written again, by its number."""
+        """How many times each pair was rewritten, by key number."""
         self._done = 0
         self._memory = dict.fromkeys(processes.servers, 0)
         self._now = asyncio.get_running_loop().time
@@ -103,7 +103,7 @@ class _Trial:
             print(f"{self._done} pairs so far, {moves} slots on their way; {self._measure()}", flush=True)
 
     async def run(self) -> None:
-        """Do all steps."""
+        """Run the whole test: fill, restart a node, add a group, and verify."""
         await found_groups(self._routes, 3, self._given.groups)
         begin, numbers = self._now(), iter(range(self._count))
 
@@ -135,7 +135,7 @@ class _Trial:
         self._done += 1
 
     async def _rewrite(self, place: int, stop: asyncio.Event) -> None:
-        """Write pairs again that no other client writes."""
+        """Keep rewriting random pairs from this client's own share of the keys."""
         random = Random(place)
         while not stop.is_set():
             number = random.randrange(place, self._count, _BUSY_CLIENTS)
@@ -143,7 +143,7 @@ class _Trial:
             await self._put(number)
 
     async def _restart(self) -> None:
-        """Kill a node and start it. It serves again when each group commits a write without one of the others."""
+        """Kill node 1, restart it, and time how long it takes until every group commits a write with node 2 down."""
         self._measure()
         self._processes.kill(1)
         begin = self._now()
@@ -188,7 +188,7 @@ class _Trial:
         print(f"read {self._done} pairs", flush=True)
 
     def _measure(self) -> str:
-        """Note the most memory that each node has used; return that for people."""
+        """Record each node's peak memory use and return it as text."""
         for id in self._processes.running():
             with suppress(OSError):
                 status = Path(f"/proc/{self._processes.process(id).pid}/status").read_text(encoding="utf-8")

@@ -1,4 +1,4 @@
-"""Guards: changes of the map that could never end are refused before they are sent, by `ctl` and by gRPC."""
+"""Checks that `ctl` and gRPC run before sending a map change, to refuse changes that could never finish."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def check_join(routes: Routes, groups: Sequence[Sequence[int]]) -> None:
 
 
 async def check_members(routes: Routes, number: int, nodes: Sequence[int]) -> None:
-    """Raise RefusedError if a new member does not run: the change could not end, and who is left out cannot return."""
+    """Raise RefusedError if a new member is down: the change could not finish, and removed members cannot return."""
     if number == META:
         _check_level(routes)
     group = routes.map.all_groups().get(number)
@@ -30,7 +30,7 @@ async def check_members(routes: Routes, number: int, nodes: Sequence[int]) -> No
 
 
 async def check_replace(routes: Routes, old: int, new: int) -> None:
-    """Raise RefusedError if the node that takes the place of another one does not run, or a third has taken it."""
+    """Raise RefusedError if node `new` is down, or if a different node has already replaced `old`."""
     _check_level(routes)
     if old in routes.map.replaced and not any(new in group.nodes for group in routes.map.all_groups().values()):
         raise RefusedError(f"node {old} was replaced already, and not by node {new}; `ctl status` shows the members")

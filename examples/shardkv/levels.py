@@ -1,16 +1,17 @@
-"""Levels: which commands a group knows, and what they result in. Only its log raises the level of a group.
+"""Protocol versions ("levels"): which commands a group knows and their effects. Only a log entry raises the level.
 
     level   shard group                                 meta group
-    1       clients can fill it up to 48 MiB            its members are the founders
+    1       clients can fill it up to 48 MiB            its members are the initial members
     2       no limit; a slot may have more than 4 GiB   its members are in the map and can change; nodes can be replaced
-    3       a nonce makes the number of a session       the map skips versions after a restore or a recovery (`origin`)
+    3       session numbers derive from a nonce       the map skips versions after a restore or a recovery (`origin`)
 
-The library calls a level a version; here that word belongs to the map. A node of level 1 takes the request that raises
-the level for an unknown command, and its state would differ from then on. So:
+The library says "version", but here that word means the map's version. A level 1 node would treat the request that
+raises the level as an unknown command, and its state would diverge. So:
 
-- The leader of a group raises it only when all members have announced it, and no change of members is under way.
-- The meta group is first. Once the map has its members, no group gets a new member that has not reported the map's
-  level. A shard group's leader that sees these members and that level also sees each change that began before.
+- A leader raises its group's level only when all members have announced it and no membership change is in progress.
+- The meta group upgrades first. Once the map lists the meta group's members, no group gets a new member that has not
+  reported the map's level. A shard group's leader that sees these members and that level also sees each change that
+  began before.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from typing import Final
 from pyraft.host import Versions
 
 LEVEL: Final = 3
-"""The newest."""
+"""The newest protocol version that this release supports."""
 CHANGES_NODES: Final = 2
 SKIPS_NUMBERS: Final = 3
-"""The first level with each feature."""
+"""The first protocol version with each feature."""
 LEVELS: Final = Versions(newest=LEVEL, name="shardkv.level", prefix=b"\xfflevel")

@@ -1,10 +1,10 @@
-"""`shardkv load`: measure the writes a second of one group, and of all groups, in one cluster.
+"""`shardkv load`: measure the write throughput of one group, and of all groups, in one cluster.
 
-Clients write one value after the other. In each round all keys are first in the slots of one group, and then in those
-of all groups. So other work on the machine affects both in the same way. The medians of the rounds and their ratio are
-printed. With `--against-memory`, the rounds alternate between two clusters instead, both with all groups.
+Clients write one value after the other. Each round uses first the keys of one group, then the keys of all groups, so
+other load on the machine affects both equally. The medians of the rounds and their ratio are printed. With
+`--against-memory`, the rounds alternate between two clusters instead, both with all groups.
 
-On Linux, the processor time of a write in each process is printed, too. On a machine with many cores, the longest of
+On Linux, each process's CPU time per write is printed, too. On a machine with many cores, the longest of
 these times is the limit. On a machine with few cores, their sum is the limit.
 """
 
@@ -34,7 +34,7 @@ _KEYS = 256
 
 
 def main(arguments: list[str]) -> int:
-    """Measure; return the status to exit with."""
+    """Run the benchmark and return the exit status."""
     parser = ArgumentParser(prog="shardkv load", description=__doc__.partition("\n")[0])
     add = parser.add_argument
     add("--seconds", type=float, default=3.0, help="duration of each measurement (%(default)s)")
@@ -63,7 +63,7 @@ def main(arguments: list[str]) -> int:
 async def _cluster(
     given: Namespace, state: str, place: int
 ) -> AsyncIterator[tuple[Callable[[], Awaitable[Rate]], Callable[[], Awaitable[Rate]]]]:
-    """Run a cluster at the ports after `place` others; yield what measures one of its groups, and all of them."""
+    """Run a cluster on port range number `place`; yield two measuring functions, for one group and for all groups."""
     options = [*settings.kinds(given), "--state", state]
     directory, shift = given.data_dir / state if place else given.data_dir, place * given.hosts
     processes = Processes(directory, given.hosts, given.port + shift, given.peer_port + shift, options=options)
@@ -106,14 +106,14 @@ async def _run(given: Namespace) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """Writes a second, and the processor seconds of each process that one took."""
+    """One measurement: writes per second, and each process's CPU seconds per write."""
 
     writes: float
     costs: list[float]
 
 
 async def measure(client: ShardClient, keys: Sequence[bytes], given: Namespace, pids: Sequence[int]) -> Rate:
-    """Let clients write for a while."""
+    """Write to `keys` for `given.seconds`, and return the throughput and CPU cost."""
     now, clients = asyncio.get_running_loop().time, given.clients
     begin, used = now(), [_processor_seconds(pid) for pid in pids]
 
@@ -130,7 +130,7 @@ async def measure(client: ShardClient, keys: Sequence[bytes], given: Namespace, 
 
 
 def _processor_seconds(pid: int) -> float:
-    """Return the processor time that a process has used; 0 where the system does not tell."""
+    """Return the CPU seconds that a process has used; 0 if /proc is unavailable."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     except OSError:

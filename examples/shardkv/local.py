@@ -25,7 +25,7 @@ _PAGE_PORT: Final = 8300
 
 
 def main(arguments: list[str]) -> int:
-    """Run a cluster until a signal comes, or all of its nodes have ended; return the status to exit with."""
+    """Run a cluster until a signal arrives or all nodes have exited; return the exit status."""
     parser = ArgumentParser(prog="shardkv local", description=__doc__)
     parser.add_argument("--hosts", type=int, default=3, help="number of nodes (%(default)s)")
     parser.add_argument("--groups", type=int, default=4, help="shard groups of a new cluster (%(default)s)")
@@ -58,7 +58,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _default_page_port() -> int:
-    """Return 0 if the page cannot be shown: the store itself needs no extra."""
+    """Return the page's default port, or 0 if its optional dependencies are missing. The store runs without them."""
     try:
         import_module(".page", __package__)
     except ModuleNotFoundError as error:
@@ -74,7 +74,7 @@ async def _run(given: Namespace) -> int:
 
 
 async def _greet(processes: Processes, groups: int, page: str) -> None:
-    """Let the first groups join, and say how to use the cluster once it serves."""
+    """Create the initial groups, then print usage hints once the cluster serves."""
     servers = [*processes.servers.values()]
     async with Routes(servers) as routes:
         await found_groups(routes, len(servers), groups)

@@ -1,8 +1,8 @@
-"""MapFile: the last map that this node has followed.
+"""MapFile: an on-disk copy of the last map that this node acted on.
 
-After a restart the node opens the replicas in it, also while the meta group cannot be asked: other groups may need them
-for their quorum. It also finds the meta group by it when the nodes in its options have been replaced, and knows
-whether it is a member of that.
+After a restart the node opens the replicas listed there even if the meta group is unreachable, since other groups may
+need them for a quorum. The copy also tells the node whether it is a meta group member, and where that group is if the
+nodes in its options have been replaced.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class MapFile:
-    """The file at `path`; None if the node has no disk."""
+    """Stores the map at `path`, which is None if the node has no disk."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -31,14 +31,14 @@ class MapFile:
     def load(self) -> ClusterMap:
         """Return the map that this node had when it last stopped; an empty one if there is none."""
         if self._path is not None:
-            with suppress(OSError, ValueError):  # it is new here, or damaged: the meta group has a better one
+            with suppress(OSError, ValueError):  # missing or damaged: the meta group will supply the map
                 found = ClusterMap.decode(self._path.read_bytes())
                 self._version = found.version
                 return found
         return ClusterMap()
 
     async def save(self, found: ClusterMap) -> None:
-        """Keep a new map for the next start."""
+        """Save `found` for the next start, unless this version is already saved."""
         if self._path is None or found.version == self._version:
             return
         try:

@@ -3,7 +3,7 @@ group.
 
     Host ── groups ──> ClientServer, one port for the clients of them all; others are redirected
       ├── Agent: the replicas that the map wants here, with their States
-      ├── Upkeep: levels, and what else the groups need without a client
+      ├── Upkeep: protocol upgrades and other background work of the groups
       └── Mover: the moves in the map, while this node leads the meta group
 """
 
@@ -43,14 +43,15 @@ from .survey import ASK_MAP, REPORT_NAME, Replica, Report, newest_map
 from .upkeep import Upkeep
 
 MAX_CONNECTIONS: Final = 800
-"""Each client program, mover and agent has one for each group that this node leads. A process may usually open 1,024
-files."""
+"""Default limit on client connections, below the usual limit of 1,024 open files. Each client program, mover and agent
+opens one for each group that this node leads.
+"""
 _MAP_FILE: Final = "shardkv-map"
 _ASK_SECONDS: Final = 1.5
 
 
 class Node:
-    """One process of the store; close it, or use it as a context."""
+    """One process of the store. Call `close`, or use it as an async context manager."""
 
     def __init__(
         self,
@@ -67,13 +68,13 @@ class Node:
         self.host = host
         self.server = ClientServer(ClientLimits(connections=connections), host.system)
         self.meta = Meta(slots)
-        """The map here; an empty one on a node that was never a member of the meta group."""
+        """The local meta state machine. Its map is empty if this node was never a meta group member."""
         self._routes = [Routes(servers, REQUEST_SECONDS, host.options.tls), Routes(servers, tls=host.options.tls)]
         self.mover = Mover(self.meta, self._routes[0], host.fail)
         self.states = States(state, host.node, host.options.data_dir)
         self.agent = Agent(host, self.server, self._routes[1], options, self.meta, file, self.states, self.mover)
         self.other_open_ports: list[str] = []
-        """Open ports of this process that the host does not know, for `report`."""
+        """Unsecured ports of this process that the host does not know about, for `report`."""
         self._options = options
         self._tasks: list[asyncio.Task[None]] = []
         self._redirections = count()
@@ -91,17 +92,17 @@ class Node:
         state: StateOptions | None = None,
         map_file: MapFile | None = None,
     ) -> Node:
-        """Start a node. `HostOptions.client_address` is where it serves clients; `servers`: where other nodes do.
-        `HostOptions.tls` is for clients too. `connections`: the most that clients may have. `state`: where pairs are
-        kept.
+        """Start a node that serves clients at `HostOptions.client_address`.
 
-        Raises as `Host.open`, also for an address where no client could reach it, and OSError if that port is taken.
+        `servers` lists the other nodes' client addresses. `HostOptions.tls` also applies to clients. `connections`
+        limits client connections. `state` says where pairs are stored. Simulations override `open_host` and `map_file`,
+        and use fewer `slots`, with all their keys in the first slots.
 
-        A simulation has its own way to open a host and to keep the map, and fewer slots: its keys all lie in the first
-        ones.
+        Raises the errors of `Host.open`, also for a client address that no client could reach, and OSError if its port
+        is taken.
         """
-        normalize_address(options.client_address)  # it goes into the map, for everybody
-        ClientLimits(connections=connections)  # raises before anything is open
+        normalize_address(options.client_address)  # validate it, since the map publishes it to everyone
+        ClientLimits(connections=connections)  # validate before anything is opened
         state = state or StateOptions()
         database_of(state.kind)
         if options.data_dir is not None and (options.data_dir / _MAP_FILE).exists() and not has_log(options.data_dir):
@@ -133,7 +134,7 @@ class Node:
             self._tasks[-1].add_done_callback(self._note_end)
 
     def _where(self, name: str) -> str | None:
-        """Return a node for the clients of a group that is not open here; each member in turn, as some may be down."""
+        """Return a redirect address for a group that is not open here. Rotates among members, as some may be down."""
         number, found = group_number(name), self.agent.map
         if number is None:
             return None
@@ -142,13 +143,14 @@ class Node:
         return found.nodes[others[next(self._redirections) % len(others)]] if others else ""
 
     def report(self) -> Report:
-        """Return what this node says of itself."""
+        """Return this node's status report."""
         host, groups, problem = self.host, dict[int, Replica](), ""
         for number, shard in [(META, None), *self.agent.shards.items()]:
             if (group := host.groups.get(group_name(number))) is None:
                 continue
             status = group.status()
-            if not status.waiting_requests and not status.waiting_reads:  # then it is why the node takes none
+            # `why_waiting` then says why the node refuses requests
+            if not status.waiting_requests and not status.waiting_reads:
                 problem = problem or status.why_waiting
             judged = status.members.ids if status.leader == host.node else {host.node}
             unfit = {id: why for id in judged if (why := group.why_unfit(id))}
@@ -178,12 +180,12 @@ class Node:
         return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals, ports)
 
     def why_not_ready(self) -> str:
-        """Return which groups belong here and are not open, for people; empty if there is none."""
+        """Return a message about the groups assigned to this node that are not open; empty if all are."""
         own = [number for number, group in self.agent.map.groups.items() if self.host.node in group.members()]
         return "; ".join(self.states.why_not_open(number) for number in own if number not in self.agent.shards)
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
-        """Fail as a whole if the agent has failed: a node that does not follow the map would look well."""
+        """Fail the host if a background task crashed; a node that no longer follows the map would look healthy."""
         if not task.cancelled() and isinstance(error := task.exception(), Exception):
             self.host.fail(as_system_error(error))
 
@@ -196,7 +198,7 @@ class Node:
         await self._close_after(error)
 
     async def _close_after(self, error: BaseException | None) -> None:
-        """Close the node. After an error of the disk that fails too, and the first error is the one to report."""
+        """Close the node, letting `error` take precedence: after a disk error, closing fails too."""
         try:
             await self.close()
         except Exception:
@@ -204,7 +206,7 @@ class Node:
                 raise
 
     async def close(self) -> None:
-        """Stop in good order. Raises as `Host.close`."""
+        """Shut down gracefully. Raises the errors of `Host.close`."""
         self.mover.close()
         for task in self._tasks:
             task.cancel()
@@ -213,7 +215,7 @@ class Node:
         await asyncio.gather(self.server.close(), *(routes.close() for routes in self._routes))
         try:
             await self.host.close()
-        except LogError:  # unlike after a timeout, no thread uses the states any more
+        except LogError:  # safe to close the states: unlike after a timeout, no thread still uses them
             with suppress(Exception):
                 self.states.close()
             raise
@@ -225,7 +227,7 @@ def _map_file_of(options: HostOptions) -> MapFile:
 
 
 async def _with_present_nodes(options: HostOptions, servers: Sequence[str], known: ClusterMap) -> HostOptions:
-    """Add the nodes in the map to `join`: those in the options may have been replaced, and one must let this one in."""
+    """Add the map's nodes to `join`, since the configured ones may have been replaced and cannot admit this node."""
     found = known if known.version else await newest_map(servers, options.tls, _ASK_SECONDS)
     present = {found.peers[id] for id in found.nodes if id != options.node} - {options.own_address(), *options.join}
     return replace(options, join=(*options.join, *sorted(present)))

@@ -1,6 +1,6 @@
-"""Open ports: those of `serve --grpc`, `--http` and `--admin` that are less secure than an operator would think.
+"""Warns about `serve --grpc`, `--http` and `--admin` ports that are less secure than an operator would expect.
 
-The library itself finds an open port for nodes or clients. All of them work, and `ctl status` lists them.
+The library checks the peer and client ports itself. Unsecured ("open") ports still work, and `ctl status` lists them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ logger = logging.getLogger(__name__)
 
 
 def find_and_warn(given: Namespace, has_tls: bool) -> list[str]:
-    """Return the open ports among the flags, for people. `has_tls`: the ports for nodes and clients have."""
+    """Warn about unsecured ports and return their descriptions. `has_tls`: the peer and client ports use TLS."""
     found = []
     if given.grpc and not (given.grpc_tls or given.grpc_ca) and (has_tls or not _is_loopback(given.grpc)):
         found.append(f"gRPC port {given.grpc}")
@@ -40,7 +40,7 @@ def find_and_warn(given: Namespace, has_tls: bool) -> list[str]:
 
 
 def _is_loopback(address: str) -> bool:
-    """`pyraft.admin.is_loopback` needs an extra."""
+    """Return whether `address` is local. Duplicates `pyraft.admin.is_loopback`, which needs an optional extra."""
     name = address.rpartition("//")[2].rpartition(":")[0].strip("[]")
     try:
         return ipaddress.ip_address(name).is_loopback

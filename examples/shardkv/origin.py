@@ -1,8 +1,9 @@
-"""Origin: how the map of slots notices that it was restored or recovered, and skips the versions that it has lost.
+"""Detects that the slot map was restored or recovered, and skips the map versions that may have been lost.
 
-Clients and nodes take only a map with a higher version than theirs, and moves are numbered by versions. So from level 3
-on the meta group serves nothing in a new history until its leader has logged `begin`, with a version from its clock.
-The founders of a restored store cannot choose that version: each restores by itself, and all must write the same map.
+Clients and nodes accept only a map with a higher version than theirs, and moves are numbered by map version. So from
+protocol version 3 on, the meta group serves nothing after a restore or recovery until its leader has logged `begin`
+with a version taken from its clock. A restore cannot choose that version: each initial member restores separately, and
+all must write the same map.
 """
 
 from __future__ import annotations
@@ -20,20 +21,20 @@ from .routes import META_NAME
 
 _EARLIEST_CLOCK: Final = 10**15
 _LATEST_CLOCK: Final = 8 * 10**15
-"""The years 2001 and 2223, in microseconds. JSON holds the numbers between them exactly."""
+"""Bounds of a plausible clock in microseconds: the years 2001 and 2223. JSON holds this range exactly."""
 _LEAST_SKIPPED: Final = 10**9
 _MOST_ADDED: Final = 10**12
 
 
 def must_begin(host: Host, found: ClusterMap) -> bool:
-    """Return True if `found`, the map of the replica on `host`, may come from another history."""
+    """Return True if `found`, the local replica's map, may predate a restore or recovery and so needs `begin`."""
     if found.level < SKIPS_NUMBERS or not host.founding_of(META_NAME):
         return False
     if found.origin:
         return found.origin != _origin(host)
     first = (found.meta.founders or found.meta.nodes) if found.meta is not None else ()
     in_map = {id: found.peers[id] for id in first if id in found.peers}
-    # If neither list is that of the founders any more, the map skips versions once without need, which does no harm.
+    # If neither list still matches the initial members, the map skips versions once needlessly, which is harmless.
     return not (_is_founded_by(host, host.options.founders) or _is_founded_by(host, in_map))
 
 
@@ -44,10 +45,10 @@ def check_begun(host: Host, found: ClusterMap) -> None:
 
 
 def begin_command(host: Host, found: ClusterMap) -> bytes:
-    """Return the command that takes the map beyond all versions of another history."""
+    """Return the `begin` command, which raises the map's version above any used before the restore or recovery."""
     version = clock = time_ns() // 1000
     if not max(found.version, _EARLIEST_CLOCK) < clock <= _LATEST_CLOCK:
-        # This clock is wrong, or an earlier one was. It still tells two restores of one file apart.
+        # The clock is wrong, or an earlier one was. It still gives two restores of one file different versions.
         version = found.version + _LEAST_SKIPPED + clock % _MOST_ADDED
     return f"0 begin {_origin(host)} {version}".encode()
 
@@ -58,6 +59,6 @@ def _origin(host: Host) -> str:
 
 
 def _is_founded_by(host: Host, founders: Mapping[int, str]) -> bool:
-    """Return True if the cluster and its meta group are those that `founders` begin with empty directories."""
+    """Return True if the cluster and meta group ids match a fresh bootstrap by `founders`."""
     cluster = cluster_id(host.options.cluster, founders)
     return cluster == host.cluster_id and founding_number(cluster, META_NAME, founders) == host.founding_of(META_NAME)

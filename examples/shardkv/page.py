@@ -43,12 +43,14 @@ _STYLE: Final = "body{font:14px sans-serif;margin:2em;color:#222}td,th{padding:.
 
 
 def colour(group: int) -> str:
-    """Return the colour of a group: neighbours differ."""
+    """Return a group's CSS colour, chosen so that consecutive groups contrast."""
     return f"hsl({group * 137 % 360},55%,{60 + group % 3 * 7}%)" if group != META else "#eee"
 
 
 def draw(found: ClusterMap) -> str:
-    """Return the map as an SVG: a square for each slot in its owner's colour, with a dot in that of where it goes."""
+    """Draw the map as SVG: a square per slot in its owner's colour, with a dot in the target's colour if it is
+    moving.
+    """
     parts = []
     for slot, owner in enumerate(found.owners):
         x, y = slot % _ROW * _SIZE, slot // _ROW * _SIZE
@@ -65,12 +67,12 @@ def draw(found: ClusterMap) -> str:
 
 
 def group_text(group: int) -> str:
-    """Return the name of a group for people."""
+    """Return a group's display name."""
     return f"group {group}" if group != META else "no group yet"
 
 
 def render(found: ClusterMap, seen: Survey | None = None) -> str:
-    """Return the page. `seen`: what the nodes say of themselves."""
+    """Render the HTML page. `seen` holds the nodes' status reports."""
     seen = seen or Survey()
     counts = Counter(found.owners)
     coming = Counter(move.to for move in found.moves.values())
@@ -96,7 +98,7 @@ def render(found: ClusterMap, seen: Survey | None = None) -> str:
 
 
 async def serve(node: Node, listen: str) -> web.AppRunner:
-    """Serve the page at `listen` (host:port); return what is to be cleaned up. Raises OSError if the port is taken."""
+    """Serve the page at `listen` (host:port); return the runner to clean up. Raises OSError if the port is taken."""
     metrics = Metrics(node.host, collectors=[Figures(node)])
     asking: asyncio.Future[Survey] | None = None
 
@@ -137,7 +139,7 @@ async def serve(node: Node, listen: str) -> web.AppRunner:
         try:
             port.listen(family, place)
         except OSError as error:
-            missing.append(place)  # a machine may have no IPv6, though the name has such an address
+            missing.append(place)  # the name may resolve to IPv6 on a machine without it
             if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) or len(missing) == len(places):
                 await runner.cleanup()
                 raise OSError(error.errno, f"cannot listen at {listen}: {error.strerror}") from error

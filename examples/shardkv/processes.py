@@ -19,16 +19,14 @@ from .routes import Routes
 from .slots import META
 
 MEMBERS: Final = 3
-"""Members of each group, if there are so many hosts."""
+"""Members per group, if there are enough hosts."""
 
 _SOURCE: Final = import_root(__package__)
 _LOOK_SECONDS: Final = 0.2
 
 
 class Processes(Supervisor[Child]):
-    """Nodes 1 to `hosts`, each with a directory below `directory`. Each line of their logs is printed after the node's
-    id.
-    """
+    """Runs nodes 1 to `hosts`, each in a subdirectory of `directory`, and prefixes their log lines with their ids."""
 
     def __init__(
         self,
@@ -41,9 +39,10 @@ class Processes(Supervisor[Child]):
         options: Sequence[str] = (),
         spares: int = 0,
     ) -> None:
-        """Use `port` and those that follow for clients, `peer_port` and those that follow between nodes. `http`: where
-        node 1 shows the map, if it is to. `options`: more arguments of `serve`. `spares`: nodes with the next ids,
-        which are no founders.
+        """Assign consecutive client ports from `port`, and peer ports from `peer_port`.
+
+        `http` is the address of node 1's map page, if any. `options` adds arguments to `serve`. `spares` is the number
+        of extra nodes, with the next ids, that are not initial members.
         """
         self.directory = directory.absolute()
         self.servers = {id: f"127.0.0.1:{port + id - 1}" for id in range(1, hosts + spares + 1)}
@@ -65,11 +64,12 @@ class Processes(Supervisor[Child]):
 
 
 async def found_groups(routes: Routes, hosts: int, groups: int) -> None:
-    """Let `groups` join once all hosts are there, spread over them, unless there are groups; return when every slot has
-    an owner.
+    """Create `groups` groups across the hosts once all have reported, unless groups exist.
+
+    Return when every slot has an owner.
     """
     while not routes.map.groups or META in routes.map.owners:
-        with suppress(NotServedError, RefusedError):  # not yet; or somebody else was quicker
+        with suppress(NotServedError, RefusedError):  # no leader yet, or another client created them first
             found = await routes.refresh()
             if not found.groups and len(found.nodes) >= hosts:
                 await routes.change(_first_groups(sorted(found.nodes), groups), found.version)
@@ -77,7 +77,7 @@ async def found_groups(routes: Routes, hosts: int, groups: int) -> None:
 
 
 def _first_groups(nodes: list[int], groups: int) -> str:
-    """Return the command by which groups join; each begins with another node."""
+    """Return the `join` command for the initial groups, rotating each member list by one node."""
     members = min(MEMBERS, len(nodes))
     lists = ((nodes[(first + place) % len(nodes)] for place in range(members)) for first in range(groups))
     return f"join {' '.join(','.join(map(str, one)) for one in lists)}"
