@@ -1,8 +1,8 @@
 """Host: one process that takes part in any number of groups, with one log store, one port and one clock.
 
-Invariant: whatever goes wrong inside ends all of it. `failure` says what it was, and the process is to stop without
-sending or answering anything more; a group that has silently stopped would be worse than none. The one exception is
-asked for by `GroupOptions.isolate_apply_errors`.
+Invariant: any internal error stops the whole host. `failure` reports the error, and the process must then exit without
+sending or answering anything more, since a group that has stopped silently would be worse. The only exception is
+`GroupOptions.isolate_apply_errors`.
 
 The host and each group have a `pyraft.host.base.lifecycle`; `pyraft.host.runtime.groups` has the table of groups.
 """
@@ -77,9 +77,9 @@ logger = logging.getLogger(__name__)
 _DEFAULT_OPTIONS = GroupOptions()
 _JOBS_NAMED = 5
 _PORT_SECONDS = 1.0
-"""At the end, the port stays open for at most so long while the groups close."""
+"""During shutdown, the port stays open for at most this many seconds while the groups close."""
 _LOADS = 64
-"""Groups whose logs are read at a time. Thousands at once would hold up the event loop and the log."""
+"""The maximum number of groups whose logs are loaded at once. Thousands would stall the event loop and the log."""
 
 
 class Host:
@@ -97,7 +97,7 @@ class Host:
         system: System,
         streams: Streams | None = None,
     ) -> None:
-        """Use `Host.open`."""
+        """Do not call this directly; use `Host.open`."""
         forks.own(self)
         self.options = options
         self.node = options.node
@@ -106,7 +106,7 @@ class Host:
         self._make_node = make_node
         self._nonce = self.system.random.getrandbits(63) or 1
         self._timeouts = Random(self.system.random.getrandbits(64))
-        """Draws the election timeouts of all groups: one for each would be a tenth of its memory."""
+        """Generates the election timeouts of all groups. A generator per group would be a tenth of a group's memory."""
         self._turns = Turns(self.fail, self._on_apply_error)
         self._workers = Workers()
         self._life = Lifecycle(f"node {self.node}", self._make_scope())
@@ -129,7 +129,7 @@ class Host:
             is_joining=self._is_joining,
         )
         self._added: set[int] = set()
-        """The nodes that `add_node` was called for."""
+        """The ids that were passed to `add_node`."""
         self._nodes.decode(store.nodes)
         self._is_saving = self._is_changed = False
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
@@ -181,7 +181,9 @@ class Host:
         )
 
     def _make_clock(self) -> Rest:
-        """Make the clock and the parts that it drives; return the one that the routing needs."""
+        """Create the clock and the components that it drives; return `Rest`, which handles quiescing, for the
+        routing.
+        """
         groups, announcements = self._groups, self._announcements
         presence = Presence(self.peers, self._process_of, announcements)
         rest = Rest(self.node, groups, self._send_note, presence, self._note_rest)
@@ -258,7 +260,7 @@ class Host:
         try:
             await host._start(founded)
         except BaseException:
-            with suppress(TimeoutError, LogError):  # the caller needs the reason why it did not start
+            with suppress(TimeoutError, LogError):  # do not hide the startup error
                 await host.close()
             raise
         return host
@@ -307,13 +309,13 @@ class Host:
             raise await host.failure  # the last line of a server's main()
             ```
         """
-        if self._failure.cancelled():  # with a task that awaited it; the host has not failed
+        if self._failure.cancelled():  # a task that awaited the future was cancelled; the host has not failed
             self._failure = self._failure.get_loop().create_future()
         return self._failure
 
     @property
     def address(self) -> str:
-        """The address at which other nodes reach this one. For port 0 it has the port that the system chose."""
+        """The address at which other nodes reach this one. If port 0 was configured, it has the port actually bound."""
         return self._nodes.me.address
 
     @property
@@ -355,8 +357,10 @@ class Host:
         return self._transport.peers()
 
     def release_of(self, id: int) -> str:
-        """Return the release of pyraft that node `id` runs, or ran when it was last connected, such as "0.4.0". It is
-        empty if that node has not connected since this one started, or runs 0.2, which announces nothing.
+        """Return the pyraft release, such as "0.4.0", that node `id` ran when it was last connected.
+
+        The result is empty if that node has not connected since this node started, or runs 0.2, which announces
+        nothing.
         """
         return self._levels.release_of(id)
 
@@ -435,12 +439,12 @@ class Host:
             raise
 
     async def _undo_opening(self, entry: Entry[Group]) -> None:
-        """Close a group that no caller will get, so that it can be opened again."""
+        """Close a group whose opening failed or was cancelled, so that it can be opened again."""
         life = entry.life
-        is_loading_state = entry.handle is None and bool(life.scope.jobs)  # that may take minutes
+        is_loading_state = entry.handle is None and bool(life.scope.jobs)  # loading may take minutes
         life.close(f"group {entry.name} is closed here")
         if not is_loading_state:
-            with suppress(Exception):  # the caller gets the reason why it was not opened
+            with suppress(Exception):  # do not hide the error from opening
                 await life.wait_closed(self.options.close_seconds)
 
     def _check_running(self) -> None:
@@ -455,10 +459,10 @@ class Host:
         options: GroupOptions,
         listener: Listener | None,
     ) -> Group:
-        """Find the group's log, or begin one, and drive it. Runs as a task of the group."""
+        """Load or create the group's log, and start its driver. Runs as a task in the group's scope."""
         number, name = entry.number, entry.name
         async with self._loads:
-            await self._log.write()  # a record from the last opening may still be on its way
+            await self._log.write()  # flush: a record from the previous opening may still be queued
             record = self._store.groups.get(number)
             if record is not None and record.is_destroyed:
                 raise GroupDestroyedError(
@@ -488,7 +492,7 @@ class Host:
             number,
             name,
             self.node,
-            self.system.random.getrandbits(63),  # not the process's: who opened the group before had other requests
+            self.system.random.getrandbits(63),  # a new nonce for each opening, since an earlier one had other requests
             loaded=loaded,
             snapshots=self._snapshots,
             log=self._log,
@@ -518,7 +522,7 @@ class Host:
             self._clock.add(number)
             self._rivals.note_opened(number)
         if versioned is not None:
-            if levels := levels_of(versioned):  # first: a member that has announced only a version has no levels
+            if levels := levels_of(versioned):  # first, or peers would assume that it has no protocol version
                 group.announce(levels.name, levels.newest)
             group.announce(versioned.versions.name, versioned.versions.newest)
         entry.life.suspend(self._why_suspended())
@@ -648,16 +652,16 @@ class Host:
         await self._close(entry.life, f"group {name} is closed here")
 
     async def _delete_group(self, entry: Entry[Group]) -> None:
-        await self._log.write()  # a joiner may have learned just now which group it is
+        await self._log.write()  # flush: a joining node may have just queued the group's record
         record = self._store.groups.get(entry.number)
         if record is None:
             raise GroupError(f"there is no group {entry.name} here")
         await self._log.write(GroupRecord(entry.number, entry.name, record.founding, is_destroyed=True))
-        await self._log.write()  # The store frees space before a commit, and an idle node would make no other.
+        await self._log.write()  # The store frees space before a commit, and an idle node would not commit again.
         await self._remove_snapshots(record, entry.life.scope)
 
     async def _remove_destroyed(self) -> None:
-        """Remove the snapshots of destroyed groups, if that was not done before the process ended."""
+        """Remove snapshots of destroyed groups that an earlier process left behind."""
         for record in self._store.groups.values():
             if record.is_destroyed:
                 await self._remove_snapshots(record, self._life.scope)
@@ -669,7 +673,7 @@ class Host:
             logger.warning("the snapshots of group %s stay until the next start: %s", record.name, error)
 
     def _forget_group(self, number: int) -> None:
-        """Tell the other nodes that a group has stopped here, unless the whole host has."""
+        """Drop the bookkeeping of a stopped group and notify the other nodes, unless the whole host has stopped."""
         self._rivals.note_closing(number)
         if not self._life.reason:
             self._routing.rest.forget(number)
@@ -720,7 +724,7 @@ class Host:
         forks.check(self)
         self._levels.announce(DRAINING, False)
 
-    # -- the end
+    # -- shutdown
 
     async def close(self) -> None:
         """Close all groups and stop the node.
@@ -736,10 +740,10 @@ class Host:
             await self._close(self._life, "this node is shutting down")
 
     async def _close(self, life: Lifecycle, reason: str) -> None:
-        """Shut down the host or a group, and wait for a limited time."""
+        """Shut down the host or a group. Raises TimeoutError after `HostOptions.close_seconds`."""
         life.close(reason)
         if life is self._life:
-            for entry in self._table:  # all at once: nobody waits for the disk of another, and one commit has all of it
+            for entry in self._table:  # close all at once: no group waits for another's I/O, and they share one commit
                 entry.life.close(reason)
         if await life.wait_closed(self.options.close_seconds):
             return
@@ -754,7 +758,7 @@ class Host:
         raise TimeoutError(text)
 
     async def _release(self) -> None:
-        """Wait for the groups, and close the port and the log. The port does not wait for a disk that hangs."""
+        """Wait for the groups to close, then close the port and the log. The port closes even if the disk hangs."""
         self._network.peers.close()
         groups = asyncio.ensure_future(self._table.wait_closed())
 
@@ -763,7 +767,7 @@ class Host:
             await self._transport.close()
 
         async def close_log() -> None:
-            await self._workers.join()  # they may be reading for a backup
+            await self._workers.join()  # a worker may be reading for a backup
             await self._log.close()
 
         errors: list[BaseException] = []
@@ -782,7 +786,7 @@ class Host:
             error: The cause, which is logged and becomes the result of the future `Host.failure`.
         """
         if not self.failure.done():
-            is_explained = isinstance(error, LogError | DataDirectoryError | OSError | NewerVersionError)  # no bugs
+            is_explained = isinstance(error, LogError | DataDirectoryError | OSError | NewerVersionError)  # not bugs
             logger.error(
                 "this node has stopped; end the process and %s: %s: %s",
                 "remove the cause before the next start (if the disk is full, free some space or enlarge it)"
@@ -801,11 +805,11 @@ class Host:
             entry.life.fail(reason, error)
 
     def _on_apply_error(self, failure: ApplyError) -> None:
-        """Stop the group whose state machine has raised, and the host unless the group's options say otherwise."""
+        """Handle a state machine's exception: fail the host, or only the group with `isolate_apply_errors`."""
         entry = self._table[failure.group]
         is_alone = entry.handle is not None and entry.handle.options.isolate_apply_errors
         who = entry.life.name if is_alone else "this node"
-        if isinstance(failure.error, NewerVersionError | DataDirectoryError) or is_of_disk(failure.error):  # no bugs
+        if isinstance(failure.error, NewerVersionError | DataDirectoryError) or is_of_disk(failure.error):  # not bugs
             logger.error("%s has stopped: %s: %s", who, failure, failure.error)
         else:
             logger.error(
@@ -821,8 +825,8 @@ class Host:
         elif not self.failure.done():
             self._fail(f"this node has failed: {failure}", failure.error)
 
-    # -- released names of what `pyraft.host.runtime.network` does; no application needs them
-    # They are described there. Without docstrings here, the API pages leave them out.
+    # -- released methods that delegate to `pyraft.host.runtime.network`; applications do not need them
+    # They are documented there. They have no docstrings here, so that the API pages leave them out.
 
     def send(self, group: int, message: Message) -> None:
         check_type("message", message, Message)
@@ -857,11 +861,11 @@ class Host:
         self._transport.send_note_to_all(kind, data)
 
     def _others(self) -> list[int]:
-        """Return the other nodes that are known."""
+        """Return the ids of the other nodes whose address is known."""
         return [node.id for node in self._nodes if node.id != self.node and node.address]
 
     async def _fetch_snapshot(self, group: int, peer: int, index: int) -> Snapshot:
-        """Return a snapshot of node `peer`. Raises NoSnapshotError."""
+        """Fetch a snapshot of `group` from node `peer`. Raises NoSnapshotError."""
         return await self._transport.fetch_snapshot(peer, Ask(group, self._routing.founding_of(group), index))
 
     def reachable(self) -> set[int]:
@@ -878,10 +882,10 @@ class Host:
         known = self._nodes.get(id, even_removed)
         return NodeAddresses(known.address, known.client) if known is not None else NodeAddresses("", "")
 
-    # -- what the transport and the clock have to say
+    # -- callbacks for the transport and the clock
 
     def _may_return(self, id: int) -> bool:
-        """Tell whether some group here is not known to have removed node `id`. It may have joined that group unseen."""
+        """Return whether some local group is not known to have removed node `id`, which may thus be a member of it."""
         return any(
             number not in self._groups or id not in self._groups[number].members.removed
             for number, record in self._store.groups.items()
@@ -889,7 +893,7 @@ class Host:
         )
 
     def _is_joining(self) -> bool:
-        """Tell whether this node was started as a joiner, and no member of any group has written to it yet."""
+        """Return whether this node was started with `join`, and has not yet heard from a member of any group."""
         return bool(self.options.join) and not any(record.founding for record in self._store.groups.values())
 
     def _note_verdict(self, id: int, refusal: Refusal | None) -> None:
@@ -924,11 +928,11 @@ class Host:
     async def _admit(self, cluster: str) -> None:
         try:
             await self._log.write(Admission(cluster))
-        except LogError:  # it has failed the host, which reports it
+        except LogError:  # the host has already failed, and reports the error
             raise PeerRefusedError(Refusal.BUSY, f"the disk of node {self.node} has failed: see its log") from None
 
     def _save_nodes(self) -> None:
-        """Write down where the nodes are; losing the last of it does no harm."""
+        """Schedule writing the table of node addresses to the log store. Losing the latest update is harmless."""
         self._is_changed = True
         if not self._is_saving and not self._life.reason:
             self._is_saving = True
@@ -941,7 +945,7 @@ class Host:
         self._is_saving = False
 
     def _serve(self, work: Coroutine[None, None, None], name: str) -> None:
-        """Run `work` as a task that ends with the host."""
+        """Run `work` as a background task that is cancelled when the host stops."""
         self._life.scope.spawn(work).set_name(name)
 
     def _make_scope(self) -> Scope:

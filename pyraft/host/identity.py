@@ -1,9 +1,9 @@
-"""Identity: which cluster, which node, which data directory, which start of the process.
+"""Identity: identifies a process by its cluster, node id, data directory and start count.
 
-Raft trusts that an id stands for one log, and that all who speak to each other share one history. Mistakes of operators
-break both: a founder with another list, an emptied directory under a used id, two processes under one id. So every
-handshake carries an identity, and both sides check it (`net.nodes`). This guards against mistakes, not against
-attackers: whoever reaches the port may say what he likes, unless certificates are used.
+Raft assumes that a node id always refers to the same log, and that all nodes in contact share one history. Operator
+mistakes break both: an initial member with a different member list, an emptied directory under a used id, or two
+processes with one id. So every handshake carries an identity, which both sides check (`net.nodes`). This guards against
+mistakes, not attackers: without certificates, anyone who reaches the port can claim any identity.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ _ID_BYTES: Final = 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """The identity of a process, as it says in every handshake."""
+    """The identity that a process sends in every handshake."""
 
     cluster: str
-    """The name that the operator chose."""
+    """The cluster name that the operator chose."""
     cluster_id: str
-    """Made from the name and the founding members (`cluster_id`); empty for a node that no member has let in yet."""
+    """A hash of the cluster's name and initial members; empty until a member has admitted a joining node."""
     node: int
-    """In [1, 2^63). An id stands for one data directory for ever."""
+    """The node id, in [1, 2^63). An id belongs to one data directory forever."""
     directory: int
-    """A random number, drawn when the data directory was made: an emptied directory has another."""
+    """A random number generated when the data directory was created, so an emptied directory gets a new one."""
     incarnation: int
     """The number of processes that have started with this directory, this one included."""
 
     @staticmethod
     def of_new_directory(cluster: str, cluster_id: str, node: int, random: Callable[[int], int]) -> Identity:
-        """Return that of a directory with which no process has started; `random` returns so many random bits. For
-        `node` 0, the id is drawn.
+        """Return the identity for a new data directory. `random(n)` returns n random bits. If `node` is 0, a random
+        node id is generated.
         """
         directory = 1 + random(62)
         node = as_int("node", node or drawn_id(directory))
@@ -50,7 +50,7 @@ class Identity:
 
 
 def drawn_id(directory: int) -> int:
-    """Return the id, of nine digits, of a node that was given none, from the random number of its directory."""
+    """Derive a nine-digit node id from a data directory's random number, for a node that was given no id."""
     return 10**8 + directory % (9 * 10**8)
 
 
@@ -64,17 +64,17 @@ def cluster_id(name: str, founders: Mapping[int, str]) -> str:
 
 
 def group_number(name: str) -> int:
-    """Return the number that stands for the group `name` in messages and in the log; in [1, 2^63)."""
+    """Return the number in [1, 2^63) that identifies the group `name` in messages and in the log."""
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest()) >> 1 or 1
 
 
 def founding_number(cluster: str, name: str, founders: Collection[int]) -> int:
-    """Return a number that two groups of one name, founded by other members, do not share; in [1, 2^32)."""
+    """Return a hash in [1, 2^32) that distinguishes groups with the same name but different initial members."""
     text = f"{cluster}\n{name}\n{sorted(founders)}"
     return int.from_bytes(blake2b(text.encode(), digest_size=4).digest()) or 1
 
 
-@lru_cache(maxsize=1024)  # few are known, and each handshake names some
+@lru_cache(maxsize=1024)  # the same few addresses recur in every handshake
 def normalize_address(text: str) -> str:
     """Return the address of a node in its normal form, `host:port`.
 

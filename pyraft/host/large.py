@@ -1,10 +1,10 @@
-"""LargeDict: a dict of any size whose state can be kept at once, without a copy.
+"""LargeDict: a dict that can be frozen for a snapshot without being copied.
 
-    no snapshot under way    all pairs are in one dict
-    capture()                that dict stands still; changes go to another one
-    close()                  the changes go back, a few with each write
+    no snapshot in progress    all items are in one dict
+    capture()                  that dict is frozen; changes go to a second dict
+    close()                    the changes are merged back, a few with each write
 
-Keeping the state takes the same time whatever the size. Memory grows by what changes while a snapshot is written.
+Capturing takes the same time at any size. Memory grows by the changes made while a snapshot is written.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MOVED_A_WRITE: Final = 16
 
 
 class _Gone:
-    """Stands for a pair that was deleted."""
+    """The type of the marker for a deleted key."""
 
 
 _GONE: Final = _Gone()
@@ -119,7 +119,7 @@ class CapturedDict(Generic[K, V]):
     """
 
     def __init__(self, owner: LargeDict[K, V], pairs: dict[K, V], changes: dict[K, V | _Gone]) -> None:
-        """Use `LargeDict.capture`."""
+        """Do not call this directly; use `LargeDict.capture`."""
         self._owner: LargeDict[K, V] | None = owner
         self._pairs = pairs
         self._changes = changes

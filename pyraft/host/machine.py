@@ -3,13 +3,13 @@
     log ─> apply(requests) ─> replies          the same on every member
     state ─> capture() ─> bytes ─> install()    snapshots
 
-    StateMachine           small, in memory: a snapshot is one piece of bytes
-    FileStateMachine       large: a snapshot is written to files, and read from them, piece by piece
-    DurableStateMachine    keeps its state on the disk, and is not replayed from the beginning
-    AsyncStateMachine      one of the first two, with an `apply` that may wait
+    StateMachine           small, in memory: a snapshot is a single bytes object
+    FileStateMachine       large: a snapshot is streamed to and from files
+    DurableStateMachine    keeps its state on disk, so the log is not replayed from the beginning
+    AsyncStateMachine      a StateMachine or FileStateMachine with an async `apply`
 
 Invariant: the state depends only on the log. `apply` uses only the state and its arguments, on every node and in every
-version of the program: no clock, no random number, no configuration. The members compare digests of their states
+version of the program: no clock, random numbers or configuration. The members compare digests of their states
 (`pyraft.host.replica.machine.digests`).
 
 Source: thesis §2.1; braft StateMachine.
@@ -25,7 +25,7 @@ from pyraft.host.membership import Members
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 
 
-@dataclass(slots=True)  # frozen, it would make applying a request a tenth slower
+@dataclass(slots=True)  # not frozen: that would make applying a request a tenth slower
 class Request:
     """A committed request, as passed to `apply`. Do not modify it.
 
@@ -229,16 +229,17 @@ class DurableStateMachine(FileStateMachine, Protocol):
 
 @runtime_checkable
 class CanSkip(StateMachine, Protocol):
-    """The state machine of a service: if `apply` raises FailedRequestError on every member, the request is skipped. It
-    may do so only once all members run a release that knows verdicts (`pyraft.host.replica.skipping`).
+    """A service's state machine, which can skip a request for which `apply` raises FailedRequestError on every member.
+
+    It may raise that error only once all members run a release that supports skipping (`pyraft.host.replica.skipping`).
     """
 
     def make_new(self) -> CanSkip:
-        """Return another one, which has applied nothing."""
+        """Return a new state machine of the same kind, with an empty state."""
         ...
 
     def undo(self, twin: CanSkip) -> None:
-        """Take what the failed request may have changed from `twin`, which has applied all before it."""
+        """Undo a failed request by copying what it may have changed from `twin`, which has applied all earlier ones."""
         ...
 
     def skip(self, request: Request) -> bytes:
@@ -251,12 +252,13 @@ class HasDigest(Protocol):
     """A state machine with a fast digest of its state."""
 
     def digest(self) -> bytes:
-        """Return at most 32 bytes that are the same for equal states, and different for different ones. Called on the
-        event loop, about every 1,000 entries, and when the group has become quiet.
+        """Return a hash of the state, of at most 32 bytes, that members compare to detect divergence.
 
-        If it covers another part of the state each time, set the attribute `has_partial_digest`: a difference is then
-        not forgotten when later digests are equal. If you change what it returns for the same state, raise the
-        attribute `digest_version` (an int, 0 by default): members compare only digests of one version.
+        It is called on the event loop, about every 1,000 entries and when the group becomes idle.
+
+        If it covers a different part of the state each time, set the attribute `has_partial_digest`, so that later
+        matching digests do not clear a mismatch. If you change the digest of an unchanged state, increase the attribute
+        `digest_version` (an int, 0 by default): members compare only digests of the same version.
         """
         ...
 
@@ -315,16 +317,16 @@ class Listener:
 
 
 class Waiter(Protocol):
-    """Takes the outcome of a request, once: a future, or an object that costs less. No method may raise."""
+    """Receives the outcome of one request, once: a future, or a cheaper equivalent. No method may raise."""
 
     def done(self) -> bool:
-        """Return True if it has the outcome, or does not want it any more."""
+        """Return True if the waiter has its outcome, or no longer wants it."""
         ...
 
     def set_result(self, result: bytes, /) -> None:
-        """Take the reply."""
+        """Receive the request's reply."""
         ...
 
     def set_exception(self, exception: Exception, /) -> None:
-        """Take the reason why there is none."""
+        """Receive the error with which the request failed."""
         ...

@@ -1,7 +1,7 @@
 """Checks of the application's state machine, listener and callbacks, before the host relies on them.
 
-A method that is missing, or that returns a coroutine, would otherwise show at the first snapshot or restart, or never.
-Only what the host will call is looked at: any object with these methods is taken.
+A method that is missing, or that returns a coroutine, would otherwise be noticed only at the first snapshot or restart,
+or never. Only the methods that the host calls are checked, so any object that has them is accepted.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _EMPTY_METHODS: Final = (
     *(FileStateMachine.apply, FileStateMachine.capture, FileStateMachine.install_files),
     *(AsyncStateMachine.apply, AsyncStateMachine.capture),
 )
-"""What a class inherits if it derives from a protocol and does not define the method."""
+"""The empty stubs that a class inherits if it derives from a protocol without defining the method."""
 _NOT_PLAIN: Final = inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _EVENTS: Final = tuple(name for name in vars(Listener) if not name.startswith("_"))
 
@@ -55,7 +55,7 @@ def check_machine(machine: object, listener: object = None) -> None:
 
 
 def check_plain(function: object, name: str) -> None:
-    """Raise TypeError if a call of `function` does not run its body."""
+    """Raise TypeError if `function` is async or a generator, so that calling it would not run its body."""
     for one in (function, type(function).__call__):
         if inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one):
             raise TypeError(f"{name} is `async def`, but the host calls it and does not await it; write `def`")
@@ -71,7 +71,7 @@ def check_done(result: object, name: str) -> None:
 
 
 def _is_ordinary_method(method: object, arguments: int) -> bool:
-    """Return True for a plain `def` with just so many parameters. Building its signature takes much longer."""
+    """Return True for a plain `def` method with exactly `arguments` parameters. Much faster than a signature check."""
     if not (isinstance(method, MethodType) and isinstance(method.__func__, FunctionType)):
         return False
     code = method.__func__.__code__
@@ -96,7 +96,7 @@ def _check_method(machine: object, name: str) -> None:
         )
     try:
         signature = signature_of(method, follow_wrapped=False)
-    except (TypeError, ValueError):  # it is not written in Python
+    except (TypeError, ValueError):  # a method not written in Python may have no signature
         return
     try:
         signature.bind(*_ARGUMENTS[name])

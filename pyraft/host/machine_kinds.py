@@ -1,7 +1,7 @@
-"""Which of the optional protocols a state machine implements.
+"""Tests for the optional protocols that a state machine may implement.
 
-Each function first looks for one method of its protocol. `isinstance` alone needs tens of microseconds to refuse an
-object, and opening a group asks ten times.
+Each function first checks for one method of its protocol, because a failing `isinstance` takes tens of microseconds,
+and opening a group runs ten of these tests.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from pyraft.host.machine import CanSkip, DurableStateMachine, FileStateMachine, 
 
 
 def uses_files(machine: object) -> TypeGuard[FileStateMachine]:
-    """Return True if its snapshots are files."""
+    """Return True if the state machine writes its snapshots as files."""
     return hasattr(machine, "install_files") and isinstance(machine, FileStateMachine)
 
 
 def is_durable(machine: object) -> TypeGuard[DurableStateMachine]:
-    """Return True if it keeps its state on the disk itself."""
+    """Return True if the state machine keeps its own state on disk."""
     return hasattr(machine, "saved") and isinstance(machine, DurableStateMachine)
 
 
 def has_digest(machine: object) -> TypeGuard[HasDigest]:
-    """Return True if members can compare its state."""
+    """Return True if the state machine provides a digest for members to compare."""
     return hasattr(machine, "digest") and isinstance(machine, HasDigest)
 
 
 def can_skip(machine: object) -> TypeGuard[CanSkip]:
-    """Return True if it can go on after a request has failed."""
+    """Return True if the state machine can skip a failed request."""
     return hasattr(machine, "skip") and isinstance(machine, CanSkip)
 
 
 def is_async(machine: object) -> bool:
-    """Return True if its `apply` is an `async def`."""
+    """Return True if the state machine's `apply` is an `async def`."""
     apply = getattr(machine, "apply", None)
     return inspect.iscoroutinefunction(apply) or inspect.iscoroutinefunction(type(apply).__call__)
