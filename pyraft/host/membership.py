@@ -1,18 +1,18 @@
-"""Members: who takes part in a group, who shall take part, and the next step from the one to the other.
+"""Members: a group's current membership, its target membership, and the transitions between them.
 
-A change of membership is a goal in the log: these voters, those learners. Whoever leads works towards it, one
-membership change of Raft at a time (`replica.steps`), so it goes on when the leader or the asking node dies:
+A membership change is logged as a goal: the target set of voters and learners. The current leader works towards it, one
+Raft configuration change at a time (`replica.steps`), so it continues if the leader or the requesting node dies:
 
     new members ─> learners ─> (caught up) ─> one joint change to the voters of the goal ─> goal reached
 
 Invariants:
-    - What is decided when an entry is applied depends on nothing but the log, so that every member decides the same.
-    - An id stands for one log for ever: one that was removed is remembered and never taken again.
-    - A membership change of Raft names the version of the members that it follows, and is refused when another came
-      first. `version` grows with each change.
+    - The effect of applying an entry depends only on the log, so it is the same on every member.
+    - An id belongs to one log forever: a removed id is remembered and never reused.
+    - Each Raft configuration change names the membership version that it is based on, and is refused if another change
+      came first. `version` increases with each change.
 
-Addresses are here so that a newcomer finds the others; they decide nothing. Where a node is now, it says itself
-(`pyraft.host.net.nodes`).
+Addresses are stored only so that a new member can find the others, and affect no decision. Each node reports its
+current address itself (`pyraft.host.net.nodes`).
 
 Source: thesis §4.1 to §4.3; etcd's learners; braft change_peer.
 """
@@ -30,30 +30,31 @@ from pyraft.host.identity import MAX_ID
 from raftpb import ConfState
 
 _ENDED_GOALS: Final = 8
-"""Goals whose end is remembered, for those who wait for it."""
+"""How many outcomes of finished membership changes are kept for callers that wait for them."""
 _PRIORITY_BOUND: Final = 2**31
 
 ENDED_UNSEEN: Final = "it ended unseen, while this node was catching up"
-"""The end of a goal that is not remembered any more: it may have been reached or not."""
+"""The outcome reported for a change that is too old to be remembered; it may or may not have succeeded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """The members that a group shall have. `addresses`: of those who are new."""
+    """The target membership of a change. `addresses` holds the addresses of the new members."""
 
     voters: frozenset[int]
     learners: frozenset[int] = frozenset()
     addresses: Mapping[int, str] = field(default_factory=dict)
     version: int | None = None
-    """The version of the members that it was made for; None: any."""
+    """The `Members.version` that this goal is based on; None accepts any version."""
     patience: int = 0
-    """Ticks that a leader waits for learners to catch up before it gives the goal up; 0: no limit."""
+    """The timeout in ticks for learners to catch up, after which the leader abandons the goal; 0 means no limit."""
     priorities: Mapping[int, int] | None = None
-    """All priorities that are not 0, if they change. They hold as soon as the goal is set. Commit 1069777 refuses a
-    goal that has them."""
+    """All nonzero leader priorities, or None if they do not change. They take effect as soon as the goal is set.
+    Release 0.2 refuses a goal that has them.
+    """
 
     def encode(self) -> bytes:
-        """Return it as JSON."""
+        """Serialize the goal as JSON."""
         addresses = {str(id): address for id, address in sorted(self.addresses.items())}
         more = [] if self.priorities is None else [_encode_priorities(self.priorities)]
         parts = [sorted(self.voters), sorted(self.learners), addresses, self.version, self.patience, *more]
@@ -61,7 +62,7 @@ class Goal:
 
     @staticmethod
     def decode(data: bytes) -> Goal:
-        """Read what `encode` wrote. Raises ChangeRefusedError."""
+        """Parse the output of `encode`. Raises ChangeRefusedError for invalid data."""
         try:
             voters, learners, addresses, version, patience, *more = json.loads(data)
             (priorities,) = map(_decode_priorities, more) if more else (None,)
@@ -86,25 +87,25 @@ class Members:
     """A group's membership as of the last applied change. It is part of the replicated state."""
 
     conf_state: ConfState = field(default_factory=ConfState)
-    """The configuration as Raft knows it."""
+    """The Raft configuration."""
     addresses: Mapping[int, str] = field(default_factory=dict)
-    """The address that each member had when it joined; founders have none here."""
+    """The address that each member had when it joined; initial members are not listed."""
     goal: Goal | None = None
-    """The members that the leader works towards."""
+    """The target membership that the leader works towards; None if no change is in progress."""
     goal_number: int = 0
-    """The version at which `goal` was set."""
+    """The `version` at which `goal` was set, which also identifies the goal."""
     ended: tuple[tuple[int, str], ...] = ()
-    """The last goals that ended, by number, each with the reason why it was not reached; empty if it was."""
+    """The latest finished changes, as pairs of goal number and failure reason; the reason is empty on success."""
     removed: frozenset[int] = frozenset()
-    """Ids that are used up."""
+    """The ids of removed members, which can never be reused."""
     version: int = 0
-    """The number of changes so far."""
+    """The number of membership changes so far."""
     priorities: Mapping[int, int] = field(default_factory=dict)
-    """The leader priorities that are not 0, by id. Of the voters that keep up, one with the highest leads."""
+    """The nonzero leader priorities, by id. Among the up-to-date voters, one with the highest priority leads."""
     has_priorities: bool = False
-    """Priorities were set at some time, so nodes of commit 1069777 cannot be members."""
+    """True once priorities have ever been set; nodes of release 0.2 then cannot be members."""
 
-    # -- questions
+    # -- queries
 
     @property
     def voters(self) -> frozenset[int]:
@@ -172,7 +173,7 @@ class Members:
             if id not in self.ids and not goal.addresses.get(id):
                 raise ChangeRefusedError(f"expected the address of the new member {id}")
 
-    # -- what follows from an entry; each returns new Members
+    # -- effects of log entries; each returns a new Members
 
     def found(self, conf_state: ConfState) -> Members:
         """Return a copy of this membership with the configuration `conf_state`, which adds an initial member."""
@@ -211,7 +212,7 @@ class Members:
         return replace(now, removed=self.removed | (before - now.ids))._end_if_reached()._forget_strangers()
 
     def _end_if_reached(self) -> Members:
-        """Drop the goal if it holds, or never can."""
+        """End the goal if it is reached, or has become unreachable."""
         goal = self.goal
         if goal is None:
             return self
@@ -223,7 +224,7 @@ class Members:
         return replace(self, goal=None, ended=(*self.ended, (self.goal_number, reason))[-_ENDED_GOALS:])
 
     def _forget_strangers(self) -> Members:
-        """Keep the addresses and priorities of members, and of those who shall be."""
+        """Drop the addresses and priorities of nodes that are neither members nor in the goal."""
         known = self.ids if self.goal is None else self.ids | self.goal.voters | self.goal.learners
         return replace(
             self,
@@ -279,18 +280,18 @@ class Members:
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The context of a membership change of Raft: the version of the members that it follows."""
+    """The context of a Raft configuration change: the `Members.version` that the change is based on."""
 
     after: int
 
     def encode(self) -> bytes:
-        """Return it as JSON."""
+        """Serialize the context as JSON."""
         return b"[%d]" % self.after
 
     @staticmethod
-    @lru_cache(maxsize=16)  # All groups begin with the same few.
+    @lru_cache(maxsize=16)  # All groups begin with the same few contexts.
     def decode(data: bytes) -> Context:
-        """Read what `encode` wrote. Raises ChangeRefusedError."""
+        """Parse the output of `encode`. Raises ChangeRefusedError for invalid data."""
         try:
             (after,) = json.loads(data)
             return Context(int(after))
@@ -299,22 +300,22 @@ class Context:
 
 
 def founding_contexts(founders: Iterable[int]) -> dict[int, bytes]:
-    """Return the contexts of a new group's first entries, in the order of the ids.
+    """Return the contexts of a new group's bootstrap entries, by node id in ascending order.
 
-    Each founder writes these entries by itself, so they hold nothing but what all of them know: no addresses, which may
-    have changed and reached only some.
+    Each initial member writes these entries independently, so they must be identical everywhere. They hold no
+    addresses, since only some members may know of an address change.
     """
     return {id: Context(after).encode() for after, id in enumerate(sorted(founders))}
 
 
 def list_ids(ids: Iterable[int]) -> str:
-    """Return `ids` in order, for a text."""
+    """Format `ids` as a sorted, comma-separated list."""
     return ", ".join(map(str, sorted(ids)))
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """A membership change as it was asked for."""
+    """A membership change as the caller requested it: the nodes to add or remove, and new priorities."""
 
     add: Mapping[int, str]
     learners: Mapping[int, str]
@@ -322,17 +323,18 @@ class Wish:
     priorities: Mapping[int, int] = field(default_factory=dict)
 
     def goal_after(self, members: Members) -> Goal:
-        """Return the members that the group shall have, from those that it has or shall have already.
+        """Return the target membership that results from applying this change to the pending goal, or else to
+        `members`.
 
-        Raises ChangeRefusedError for a wish that contradicts itself or names a stranger.
+        Raises ChangeRefusedError if the change contradicts itself or names an unknown node.
         """
         for id in sorted(self.add.keys() | self.learners.keys() | self.remove):
             if (id in self.add) + (id in self.learners) + (id in self.remove) > 1:
                 raise ChangeRefusedError(f"{id} cannot be voter and learner, or join and leave, at once")
-        goal, state = members.goal, members.conf_state  # without a goal, those who leave the joint one do not count
+        goal, state = members.goal, members.conf_state  # without a goal, outgoing voters do not count
         voters = goal.voters if goal is not None else frozenset(state.voters)
         learners = goal.learners if goal is not None else frozenset((*state.learners, *state.learners_next))
-        known = members.ids | voters | learners | members.removed  # to remove one again is no mistake: it is done
+        known = members.ids | voters | learners | members.removed  # removing a node again is not an error
         if strangers := self.remove - known:
             raise ChangeRefusedError(f"{', '.join(map(str, sorted(strangers)))}: not a member")
         if self._gives_up(members):
@@ -348,7 +350,7 @@ class Wish:
         )
 
     def _gives_up(self, members: Members) -> bool:
-        """Return True if it withdraws a future voter of the change in progress, and names no other in its place.
+        """Return True if this change withdraws a future voter of the pending change without naming a replacement.
 
         The voters that were to leave then stay, since nobody has asked for a smaller group.
         """
@@ -358,7 +360,7 @@ class Wish:
         return len(withdrawn) > len(self.add.keys() - members.goal.voters)
 
     def _priorities_after(self, members: Members, staying: frozenset[int]) -> dict[int, int] | None:
-        """Return all priorities that are not 0; None if they stay as they are. Raises ChangeRefusedError."""
+        """Return all nonzero priorities after this change; None if they are unchanged. Raises ChangeRefusedError."""
         for id, priority in self.priorities.items():
             if type(id) is not int or id not in staying:
                 raise ChangeRefusedError(f"{id!r} cannot have a priority: not a member")
@@ -368,7 +370,7 @@ class Wish:
         return None if after == members.priorities else after
 
     def is_reached(self, members: Members) -> bool:
-        """Return True if it holds."""
+        """Return True if `members` already reflects this change."""
         return (
             not members.is_joint
             and self.add.keys() <= members.voters
@@ -377,7 +379,7 @@ class Wish:
         )
 
     def is_in(self, goal: Goal | None) -> bool:
-        """Return True if it holds once `goal` is reached."""
+        """Return True if reaching `goal` also completes this change."""
         return (
             goal is not None
             and self.add.keys() <= goal.voters

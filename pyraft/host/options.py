@@ -28,7 +28,7 @@ _SHORTEST_TICK_SECONDS: Final = 1e-6
 if TYPE_CHECKING:
 
     class OptionalPath:
-        """The type of an option that is given as a `str` or a path, and read as a `Path`; or None."""
+        """For type checkers: an optional path that is assigned as a `str` or a path, and read as a `Path`."""
 
         def __get__(self, options: object, kind: object = None) -> Path | None: ...
         def __set__(self, options: object, value: StrPath | None) -> None: ...
@@ -38,7 +38,7 @@ else:
 
 
 def _check_counts(options: object, *names: str) -> None:
-    """Raise TypeError or ValueError unless these attributes are whole numbers from 1 on."""
+    """Raise TypeError or ValueError unless the named attributes are positive ints."""
     for name in names:
         value = getattr(options, name)
         if not isinstance(value, int):
@@ -326,8 +326,8 @@ class GroupOptions:
         convert_to_declared_types(self)
 
     def check_fit(self, limits: Limits) -> None:
-        """Raise ValueError if an entry may be longer than a message: it would stay in the leader's log, and all that
-        follows with it.
+        """Raise ValueError if an entry could exceed the message size limit. Such an entry could never be replicated,
+        and would block all later entries.
         """
         for name in ("max_request_bytes", "batch_bytes"):
             if problem := misfit(name, getattr(self, name), limits.request_bytes, "message_bytes"):
@@ -339,17 +339,21 @@ class ClientLimits:
     """Limits for the clients of a node: counts and bytes."""
 
     connections: int = 256
-    """Connected clients. Each may use `GroupOptions.max_request_bytes` of memory for an incomplete request."""
+    """The maximum number of connected clients. Each may buffer `GroupOptions.max_request_bytes` of a partial
+    request.
+    """
     requests: int = 1024
-    """Unanswered requests of one client."""
+    """The maximum number of unanswered requests per client."""
     bytes: int = 4 << 20
-    """The total size of these requests; a single one may be larger."""
+    """The maximum total size of one client's unanswered requests; a single request may be larger."""
     all_bytes: int = 256 << 20
-    """The total size of the unanswered requests of all clients. Beyond it, new requests are refused; a single one
-    may be larger."""
+    """The maximum total size of all clients' unanswered requests, beyond which new ones are refused; a single request
+    may be larger.
+    """
     network: Limits = field(default_factory=Limits)
-    """Limits for connections: `handshakes`, `handshake_seconds`, `ping_seconds` and `write_seconds` are used; with TLS
-    also `least_snapshot_bytes_per_second`, for what may still be under way when a client stops reading."""
+    """Connection limits. Only `handshakes`, `handshake_seconds`, `ping_seconds` and `write_seconds` apply, and with TLS
+    also `least_snapshot_bytes_per_second`, for data still in flight when a client stops reading.
+    """
 
     def __post_init__(self) -> None:
         _check_counts(self, "connections", "requests", "bytes", "all_bytes")

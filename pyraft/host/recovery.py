@@ -1,17 +1,17 @@
-"""Recovery: what an operator does to the data directory of a stopped node.
+"""Recovery: operator commands for the data directory of a stopped node.
 
-    show       what the directory holds, and how far its logs go (`pyraft.host.survivors` compares several)
-    move       write down where other nodes are now, when all of them have moved at once
-    readmit    let a directory count as the newest of its node, after it was refused as an old copy
-    recover    let this node alone decide, when a quorum is lost for good
+    show       list the directory's contents and the extent of its logs (`pyraft.host.survivors` compares directories)
+    move       record the other nodes' new addresses, when all of them have moved at once
+    readmit    mark a directory as its node's newest copy, after it was refused as an old copy
+    recover    make this node the only member, when a quorum is permanently lost
 
-A node whose own address changes needs none of this: it says so itself, to whichever node it still finds.
+A node whose own address changes needs none of this: it announces the new address to any node that it can still reach.
 
-`recover` takes every entry that this node has of a group for committed, and adds entries that end a membership change
-under way and leave it as the only member. Writes that were acknowledged by a quorum without this node are lost; nothing
-can tell which. The old members must never mix their history with the new one, so the group gets a new founding number,
-which every message carries. If no groups are named, all are recovered and the node gets a new cluster id as well. It is
-all one transaction.
+`recover` treats all of this node's entries of a group as committed, and appends entries that end any pending membership
+change and leave the node as the only member. Writes that a quorum acknowledged without this node are lost, and cannot
+be identified. The old members must never mix their history with the new one, so the group gets a new founding number
+(the id of its history), which every message carries. If no groups are named, all are recovered and the node also gets a
+new cluster id. All of this is one transaction.
 
 Source: etcd's --force-new-cluster; braft reset_peers.
 """
@@ -54,14 +54,15 @@ from raftpb import (
 
 _PAGE_BYTES: Final = 4 << 20
 _STARTS_AHEAD: Final = 1_000_000
-"""No copy of a directory was started so much more often than the directory itself."""
+"""`readmit` adds this to the start count, to put the directory ahead of any other copy of it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """A group that this node decides alone from now on. `last`, `term`: of the last entry that was there; of several
-    survivors, the one with the highest term, then the highest last index, has most. `unsure`: entries that were not
-    known to be committed, and are now.
+    """The result of recovering one group, in which this node is now the only member.
+
+    `last` and `term` describe the last entry before recovery; the survivor with the highest term, then the highest
+    index, has the most data. `unsure` counts the entries that were not known to be committed, and now are.
     """
 
     name: str
@@ -72,7 +73,7 @@ class Recovered:
 
 
 class _NoMachine:
-    """Stands in for the state machine: membership does not depend on it."""
+    """A stub state machine, which suffices because the membership does not depend on the application's state."""
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
         return [b""] * len(requests)
@@ -85,7 +86,7 @@ class _NoMachine:
 
 
 class Replay:
-    """The log of one group on a stopped node, applied to its last entry as far as the members depend on it."""
+    """Replays one group's log on a stopped node up to its last entry, to compute the membership."""
 
     def __init__(self, directory: Path, view: View, record: GroupRecord) -> None:
         """Read the log, and change nothing. Raises SnapshotDamagedError, ValueError, LogError."""
@@ -122,7 +123,7 @@ class Replay:
                 self.state.apply_change(entry, self._core.apply_conf_change(decode_change(entry)))
 
     def check_snapshot(self) -> None:
-        """Read all of the snapshot. Raises SnapshotDamagedError."""
+        """Verify the snapshot by reading all of it. Raises SnapshotDamagedError."""
         if not self.storage.snapshot().is_empty():
             with self._open_snapshot() as reader:
                 for _ in (block for file in reader.manifest.files for block in reader.blocks(file)):
@@ -171,8 +172,9 @@ def _describe(directory: Path, view: View, record: GroupRecord) -> str:
 
 
 def move(directory: StrPath, addresses: Mapping[int, str]) -> None:
-    """Write down that the nodes in `addresses` are there now. Raises DataDirectoryError; ValueError for an address that
-    is none, or a node that is not known.
+    """Record new addresses for the nodes in `addresses`.
+
+    Raises DataDirectoryError, or ValueError for an invalid address or an unknown node.
     """
     directory = as_path(directory, "directory")
     new = {id: normalize_address(address) for id, address in addresses.items()}
@@ -190,10 +192,10 @@ def move(directory: StrPath, addresses: Mapping[int, str]) -> None:
 
 
 def readmit(directory: StrPath) -> None:
-    """Let `directory`, which was refused as an old copy, count as newer than all other copies of it.
+    """Mark `directory`, which was refused as an old copy, as newer than all other copies of it.
 
-    It must have all that its node ever acknowledged, or the cluster may lose that. Raises DataDirectoryError;
-    ValueError if it was not refused.
+    It must hold everything that its node ever acknowledged, or the cluster may lose that data. Raises
+    DataDirectoryError, or ValueError if it was not refused.
     """
     directory = as_path(directory, "directory")
     with changing(directory) as store, store.transaction(sync=True) as transaction:
@@ -206,7 +208,7 @@ def readmit(directory: StrPath) -> None:
 
 
 def _table(identity: Identity, text: str) -> NodeTable:
-    """Return the table of nodes that a stopped node has kept; it meets nobody here."""
+    """Decode the node table that a stopped node has stored, for offline use."""
 
     async def admit(_: str) -> None:
         raise AssertionError("a stopped node cannot be admitted")
@@ -221,17 +223,18 @@ def recover(
 ) -> list[Recovered]:
     """Make this node the only member of `groups`; return what was done, and what may be lost.
 
-    With `groups`, the node stays in its cluster and in its other groups. Without, it leaves the cluster with all its
-    groups, which must have the same voters: otherwise some of them may still have a quorum elsewhere. `new_id`: the
-    directory belongs to a node of this unused id from now on, which is a member of the recovered groups only; for a
-    survivor that was leaving a group, or had left it. `dry_run`: change nothing.
+    With `groups`, the node stays in its cluster and in its other groups. Without it, the node leaves the cluster with
+    all its groups. These must have the same voters, since otherwise some may still have a quorum elsewhere.
 
-    Raises DataDirectoryError, SnapshotDamagedError, ValueError; then nothing was changed.
+    `new_id` gives the node an unused id, under which it is a member of the recovered groups only. Use it for a survivor
+    that was leaving a group, or had left it. With `dry_run`, nothing is changed.
+
+    Raises DataDirectoryError, SnapshotDamagedError or ValueError, in which case nothing was changed.
     """
     directory = as_path(directory, "directory")
     if isinstance(groups, str):
         raise TypeError(f"expected groups as a list of names, got {groups!r}")
-    with reading(directory) as view:  # a refusal writes nothing
+    with reading(directory) as view:  # read-only, so that a refusal writes nothing
         plans = _plan(directory, view, groups, new_id)
     if dry_run:
         return [plan.done for plan in plans]
@@ -244,7 +247,7 @@ def recover(
         table = _table(identity, transaction.nodes)
         if groups is None:
             table.note_replaced(identity.cluster_id)
-        if groups is None or transaction.identity.node != identity.node:  # nobody knows a later start of that node
+        if groups is None or transaction.identity.node != identity.node:  # under a new identity, it is not an old copy
             table.mark_stale(0)
             transaction.nodes = table.encode()
         for plan in plans:
@@ -263,7 +266,7 @@ class _Plan:
 
 
 def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: int | None) -> list[_Plan]:
-    """Return the plan of each group that needs one. Raises as `recover`."""
+    """Return a recovery plan for each group that needs one. Raises like `recover`."""
     identity = view.contents.identity
     logs = view.contents.logs.values()
     if not identity.cluster_id or (names is None and logs and not any(log.last for log in logs)):
@@ -305,7 +308,7 @@ def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: in
 
 
 def _named(directory: Path, view: View, names: Collection[str] | None) -> list[GroupRecord]:
-    """Return the groups of these names, or all. Raises ValueError."""
+    """Return the records of the named groups, or of all groups if `names` is None. Raises ValueError."""
     records = {record.name: record for record in view.contents.groups.values() if not record.is_destroyed}
     if names is None:
         return [records[name] for name in sorted(records)]
@@ -332,8 +335,9 @@ def _check_member(replay: Replay, node: int, is_renamed: bool) -> None:
 
 
 def _take_alone(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
-    """Return the entries that end the goal and remove everybody but `node`, all of them committed. `marks`: the
-    requests that have failed on it.
+    """Plan the committed entries that end any pending membership change and remove all members but `node`.
+
+    `marks` are the keys of the requests that have failed on this node.
     """
     members, record, state = replay.members, replay.record, replay.state
     term = max(replay.hard_state.term, replay.last_term) + 1
@@ -343,9 +347,11 @@ def _take_alone(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
         entries.append(Entry(type, term, replay.last + 1 + len(entries), data))
         replay.apply(entries[-1])
 
-    for key in marks:  # a lost member may have run it, and no verdict could be logged before the members have changed
+    # Log a verdict to run each failed request: a lost member may have run it, and no verdict could be logged later,
+    # before the membership change.
+    for key in marks:
         append(EntryType.EntryNormal, Verdict(key, skips=False).encode())
-    if members.goal is not None:  # the node would go on with it, and perhaps hand the group to those who are lost
+    if members.goal is not None:  # otherwise the node would resume the change, and might hand over to lost members
         append(EntryType.EntryNormal, Registration(node, secrets.randbits(63), MAX_PROCESSES).encode())
         end = Item(1, members.goal_number.to_bytes(8) + b"the group was recovered", Kind.END_GOAL)
         append(EntryType.EntryNormal, Batch(state.sessions_made, 1, [end]).encode())
@@ -353,12 +359,12 @@ def _take_alone(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
     if node not in members.conf_state.voters:
         steps.append((ConfChangeSingle(ConfChangeType.ConfChangeAddNode, node),))
     others = sorted(members.ids - {node})
-    staying = [id for id in others if id not in members.leaving]  # the others are removed by the first step
+    staying = [id for id in others if id not in members.leaving]  # leaving the joint configuration removes the rest
     steps += [(ConfChangeSingle(ConfChangeType.ConfChangeRemoveNode, id),) for id in staying]
     for step in steps:
         context = Context(state.members.version).encode() if step else b""
         append(EntryType.EntryConfChangeV2, encode_conf_change_v2(ConfChangeV2(step, context=context)))
-    founding = (record.founding + secrets.randbelow(2**32 - 2)) % (2**32 - 1) + 1  # any other in [1, 2^32)
+    founding = (record.founding + secrets.randbelow(2**32 - 2)) % (2**32 - 1) + 1  # a different number in [1, 2^32)
     write = Write(record.group, entries, HardState(term, node, replay.last + len(entries)))
     removed = sorted((members.ids | replay.committed.ids) - {node})
     done = Recovered(record.name, replay.last, replay.last_term, replay.last - replay.hard_state.commit, tuple(removed))
@@ -366,7 +372,7 @@ def _take_alone(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
 
 
 def _entries(storage: Storage, next: int) -> Iterator[Entry]:
-    """Yield the entries from `next` on; a log may be larger than memory."""
+    """Yield the entries from index `next` on, in pages, since a log may not fit in memory."""
     end = storage.last_index() + 1
     while next < end:
         entries = storage.entries(next, end, _PAGE_BYTES)

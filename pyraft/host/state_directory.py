@@ -1,10 +1,10 @@
-"""StateDirectory: the directory of a durable state machine, which one has it, and how its state is replaced.
+"""StateDirectory: ownership of a durable state machine's directory, and atomic replacement of the state in it.
 
-The states are numbered, and the highest number counts. The next one is made under another name and then renamed, so a
-crash leaves the old state or the new one.
+The states are numbered, and the highest number is current. A new state is built under a temporary name and then
+renamed, so a crash leaves either the old state or the new one.
 
-A thread may still install a snapshot for a state machine whose group was given up: opening it took too long. What it
-makes must not take the place of the state that the next one uses. Other processes are kept out by a lock.
+A thread may still be installing a snapshot for a state machine that was abandoned because opening its group took too
+long. Its result must not replace the state that a newer state machine uses. A lock keeps other processes out.
 """
 
 from __future__ import annotations
@@ -31,24 +31,24 @@ _STATE_IS_LOST: Final = (
 
 _LOCK: Final = threading.Lock()
 _OWNERS: Final[dict[Path, list[StateDirectory]]] = defaultdict(list)
-"""The state machines of this process that are open, by directory; the last one has it."""
+"""This process's open StateDirectory objects, by path; the last in each list owns the directory."""
 _TAKEN: Final[Counter[Path]] = Counter()
-"""The number of times that each directory was taken."""
+"""How many times each directory has been claimed."""
 
 
 class StateDirectory:
-    """A directory, as one state machine has it. The next one that is made for it takes it over, until it is closed."""
+    """One state machine's claim on a directory. A newer claim in this process takes over until it is closed."""
 
     def __init__(self, path: Path, suffix: str = "") -> None:
-        """Take the directory; make it if it is not there. `suffix` ends the name of a state in it.
+        """Claim the directory, and create it if necessary. `suffix` is the file name suffix of the states in it.
 
-        Raises DataDirectoryError if another process has it.
+        Raises DataDirectoryError if another process has locked it.
         """
         refuse_inherited(path)
         make_directory(path, 0o700)
         self._path = path.resolve()
         self._given_path = path
-        """The path as the application wrote it, which errors show."""
+        """The path as the application gave it, for error messages."""
         self._suffix = suffix
         self._generation = 0
         with _LOCK:
@@ -58,14 +58,15 @@ class StateDirectory:
             _TAKEN[self._path] += 1
 
     def find_state(self, names: re.Pattern[str]) -> Path:
-        """Return the path of the state that counts. `names` matches the files of states, with their number first."""
+        """Return the path of the current state. `names` matches state files, and its first group is their number."""
         matches = (names.fullmatch(path.name) for path in self._given_path.iterdir())
         self._generation = max((int(match[1]) for match in matches if match), default=0)
         return self._state_path(self._generation)
 
     def replace_state(self, make: Callable[[Path], None], remove: Callable[[Path], None]) -> Path:
-        """Have `make` write the next state, durably, and return its path once it counts. If `make` raises, the state
-        stays as it was. `remove` deletes a state that may be half made or missing.
+        """Call `make` to write a new state durably, make that state current, and return its path.
+
+        If `make` raises, the old state stays. `remove` deletes a state that may be incomplete or missing.
         """
         arriving = self._given_path / f"arriving{self._suffix}"
         path = self._state_path(self._generation + 1)
@@ -74,7 +75,7 @@ class StateDirectory:
         try:
             make(arriving)
             self._rename(arriving, path, taken)
-        except BaseException:  # perhaps there is no space: it must not be in the way of the log as well
+        except BaseException:  # the disk may be full, and the log needs the space
             remove(arriving)
             raise
         self._generation += 1
@@ -85,8 +86,8 @@ class StateDirectory:
         return self._given_path / f"state-{generation}{self._suffix}"
 
     def _rename(self, old: Path, new: Path, taken: int) -> None:
-        """Raises RuntimeError if another state machine has the directory, or had it since its count was `taken`: that
-        one has removed what was half made.
+        """Rename `old` to `new`. Raises RuntimeError if another state machine owns the directory, or has claimed it
+        since the claim count was `taken`: that claim has deleted the incomplete state.
         """
         with _LOCK:
             if _OWNERS[self._path][-1:] != [self] or _TAKEN[self._path] != taken:
@@ -94,12 +95,12 @@ class StateDirectory:
             old.rename(new)
 
     def close(self) -> None:
-        """Give the directory back."""
+        """Release the claim on the directory."""
         with _LOCK:
             if self in _OWNERS[self._path]:
                 _OWNERS[self._path].remove(self)
                 if not any(os.path.sameopenfile(self._fd, other._fd) for other in _OWNERS[self._path]):
-                    fcntl.flock(self._fd, fcntl.LOCK_UN)  # a child that was forked just now may still have a copy
+                    fcntl.flock(self._fd, fcntl.LOCK_UN)  # unlock explicitly: a new child may share the descriptor
                 forks.release(self)
                 os.close(self._fd)
             if not _OWNERS[self._path]:
@@ -107,17 +108,17 @@ class StateDirectory:
 
 
 class ReplacedStates(Generic[S]):
-    """The open states that snapshots have replaced. Removing one takes long if it is large, so threads do that."""
+    """Open states that snapshots have replaced. Deleting a large state is slow, so worker threads do it."""
 
     def __init__(self, remove: Callable[[S], None]) -> None:
         """`remove` closes a state, and deletes its files."""
         self._remove = remove
         self.readable: list[S] = []
-        """The event loop may still read these, until the next save."""
+        """Replaced states that the event loop may still read, until the next save."""
         self._unused: list[S] = []
 
     def note_save(self) -> None:
-        """Take note that the event loop has gone on to the present state."""
+        """Mark all replaced states as unused, since the event loop has moved on to the current state."""
         while self.readable:
             self._unused.append(self.readable.pop())
 
@@ -132,12 +133,12 @@ class ReplacedStates(Generic[S]):
         self._drain(self._unused)
 
     def remove_all(self) -> None:
-        """Remove all of them."""
+        """Remove all replaced states, including the readable ones."""
         self._drain(self._unused)
         self._drain(self.readable)
 
     def _drain(self, states: list[S]) -> None:
-        # Two threads may be here at a time, so a list that was not empty a moment ago can be empty at the `pop`.
+        # Two threads may run this at once, so catch IndexError instead of testing for an empty list.
         with suppress(IndexError):
             while True:
                 self._remove(states.pop())
@@ -149,7 +150,7 @@ def state_error(path: Path, problem: str) -> DataDirectoryError:
 
 
 def _lock(path: Path, owners: list[StateDirectory]) -> int:
-    """Return a file descriptor that keeps other processes out of `path`. Its `owners` in this process share a lock."""
+    """Lock `path` against other processes, and return the descriptor. `owners` in this process share one lock."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         for owner in owners:

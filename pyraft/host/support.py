@@ -1,16 +1,16 @@
-"""Parts of the host for the code around it: a server of your own, files beside the log, metrics, a proxy for tests.
+"""Host internals exported for surrounding code: custom servers, files beside the log, metrics and test proxies.
 
 outlive, report_crash, abort, QuietLog                tasks, transports, and log lines that a client can cause
-TcpServer                                             a listening socket with the guards of the host's own ports
-is_loopback                                           whether only this machine reaches an address with a port
+TcpServer                                             a listening socket with the same protections as the host's ports
+is_loopback                                           whether only this machine can reach a host:port address
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
-errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
+errno_of, is_of_disk                                  the cause of an error from the OS, SQLite or RocksDB
 crc32                                                 zlib's checksum, faster with the extra `fast`
-FailedRequestError, open_store                        for `pyraft.service` alone: a skipped command, a directory's id
-differing_from, quorum_against                        the members whose states differ, by their announcements
-disk_space                                            the free bytes of a host's disk, and those that it needs
+FailedRequestError, open_store                        only for `pyraft.service`: skip a command, read a directory's id
+differing_from, quorum_against                        the members whose states have diverged, by their announcements
+disk_space                                            the free and needed bytes of a host's disk
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
-HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/contributing/wire.md)
+HELLO_BYTES, decode_hello, split_frame, Kind, Lane    the wire format between nodes (docs/contributing/wire.md)
 """
 
 from pyraft.host.base.announcements import differing_from, quorum_against

@@ -1,9 +1,9 @@
-"""Survivors: which groups have lost their quorum, and which of the remaining nodes has the most of each.
+"""Survivors: finds the groups that have lost their quorum, and the surviving node with the most complete log of each.
 
-Logs compare as in an election (thesis §3.6.1): by the term of the last entry, then by its index. The current term says
-nothing, since survivors that have met share it. Without a quorum this rule can still prefer a log that lacks a
-committed entry of an older term (thesis figure 3.7), so a log that lacks what another survivor knows to be committed is
-never chosen.
+Logs are compared as in an election (thesis §3.6.1): by the term of the last entry, then by its index. The current term
+is no guide, since survivors that have been in contact share it. Without a quorum, this rule can prefer a log that lacks
+a committed entry of an older term (thesis figure 3.7). So a log is never chosen if it lacks an entry that another
+survivor knows to be committed.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from pyraft.user_input import StrPath, as_path
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The survivor that has the most of a group."""
+    """The surviving node with the most complete log of a group."""
 
     group: str
     directory: Path
     node: int
     term: int
     last: int
-    """Term and index of its last entry."""
+    """The index of the survivor's last log entry; `term` is that entry's term."""
     voters: tuple[int, ...]
     has_quorum: bool
-    """The survivors are a quorum: start them, and do not recover the group."""
+    """True if the survivors form a quorum: start them instead of recovering the group."""
     needs_new_id: bool
-    """The node was leaving the group, or has left it: `recover` needs `new_id`."""
+    """True if the node was leaving the group or has left it, so that `recover` needs `new_id`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,15 +52,16 @@ class _Survivor:
         return commit > mine.last or mine.storage.term(commit) != other.replay.storage.term(commit)
 
     def was_left_behind_by(self, other: _Survivor) -> bool:
-        """Return True if the group was recovered without this node, and `other` is of the recovered one."""
+        """Return True if the group was recovered without this node, and `other` belongs to the recovered group."""
         is_another = self.replay.record.founding != other.replay.record.founding
         return is_another and self.node in other.replay.members.removed
 
 
 def compare(directories: Iterable[StrPath]) -> list[Choice]:
-    """Return a choice for each group, by name, given the directories of all nodes that remain. Changes nothing.
+    """Choose the best survivor of each group, given the data directories of all surviving nodes. Changes nothing.
 
-    Raises DataDirectoryError, SnapshotDamagedError; ValueError if they are not different nodes of one cluster.
+    The result is sorted by group name. Raises DataDirectoryError or SnapshotDamagedError, or ValueError if the
+    directories are not distinct nodes of one cluster.
     """
     paths = [as_path(directory, "directories") for directory in directories]
     with ExitStack() as opened:
@@ -88,7 +89,7 @@ def _check_one_cluster(views: dict[Path, View]) -> None:
 
 
 def _read(directory: Path, view: View) -> list[_Survivor]:
-    """Return the groups of which a node has received anything."""
+    """Return a _Survivor for each group for which this node has any data."""
     survivors = []
     for group in view.contents.logs:
         record = view.contents.groups[group]
