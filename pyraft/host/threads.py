@@ -33,12 +33,12 @@ from pyraft.host.options import HostOptions
 T = TypeVar("T")
 
 _SECONDS_TO_END: Final = 1.0
-"""The time that is left to a call when the host is closed; the host's own end at once."""
+"""When the host closes, pending calls get this many seconds before they are cancelled. Host methods end at once."""
 _OWN_THREAD: Final = "the host's thread, which runs the listener and the state machine, would wait for itself"
 
 
 class _Call(Future[T]):
-    """The future of a call. It raises if somebody waits for it where it can never be done."""
+    """The future of a BlockingHost call. Waiting raises in the host's thread or a forked child, where it would hang."""
 
     def __init__(self, host: BlockingHost) -> None:
         super().__init__()
@@ -59,7 +59,7 @@ class _Call(Future[T]):
             raise RuntimeError(f"{_OWN_THREAD}; the call goes on, and `add_done_callback` gets its result")
 
     def start(self, work: Coroutine[Any, Any, T]) -> None:
-        """Run `work` as a task, and take its outcome; in the host's thread."""
+        """Run `work` as a task whose outcome completes this future. Call this in the host's thread."""
         task = asyncio.ensure_future(work)
         task.add_done_callback(self._finish)
         self.add_done_callback(partial(_pass_cancel, task))
@@ -110,11 +110,11 @@ class BlockingHost:
         """
         self._loop = asyncio.new_event_loop()
         self._is_open = True
-        """Calls are taken; changed and looked at under the lock, so that none is left behind."""
-        self._lock = threading.RLock()  # a signal handler or a finalizer may call while its thread has it
+        """True while calls are accepted. It is read and written under the lock, so that no call is lost at closing."""
+        self._lock = threading.RLock()  # a signal handler or finalizer may call in while its thread holds the lock
         self._stopping = asyncio.Event()
         self._problem: Exception | None = None
-        """What `Host.close` has raised, until a caller of `close` gets it."""
+        """The exception from `Host.close`, kept until `close` raises it; otherwise None."""
         self._helpers: list[threading.Thread] = []
         """The threads of the loop's executor."""
         self._thread = threading.Thread(target=self._run, name="host", daemon=True)
@@ -225,7 +225,7 @@ class BlockingHost:
         call = self.call(work)
         try:
             return call.result()
-        except CancelledError:  # nobody else has the future
+        except CancelledError:  # only closing the host can have cancelled this future
             raise NotServedError("the host was closed during the call", may_still_happen=False) from None
         finally:
             call.cancel()
@@ -243,7 +243,7 @@ class BlockingHost:
         with self._lock:
             if self._is_open:
                 self._loop.call_soon_threadsafe(self._stopping.set)
-        if self._thread.ident is None:  # the process may have no more threads
+        if self._thread.ident is None:  # the thread could not be started
             self._loop.close()
         elif not self._is_own_thread():
             self._thread.join()
@@ -254,7 +254,7 @@ class BlockingHost:
         self.host = await Host.open(options, streams=streams)
 
     def _run(self) -> None:
-        """Run the loop until `close`, or until somebody calls sys.exit() here. Then close everything."""
+        """Run the event loop until `close`, or until code on the loop calls sys.exit(). Then close everything."""
         loop = self._loop
         executor = ThreadPoolExecutor(initializer=lambda: self._helpers.append(threading.current_thread()))
         loop.set_default_executor(executor)
@@ -276,21 +276,21 @@ class BlockingHost:
             thread.join(_SECONDS_TO_END)
 
     async def _close(self) -> None:
-        """Close the host, and end what was called until then."""
+        """Close the host, then wait for or cancel all pending calls."""
         is_opened = hasattr(self, "host")
         if is_opened:
             await self._close_host()
         with self._lock:
             self._is_open = False
-        await asyncio.sleep(0)  # calls that came just before are tasks then
+        await asyncio.sleep(0)  # let calls that were just submitted become tasks
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.wait(tasks, timeout=_SECONDS_TO_END)
             for task in tasks:
                 task.cancel()
-        if not is_opened and hasattr(self, "host"):  # whoever waited for it was interrupted
+        if not is_opened and hasattr(self, "host"):  # opening finished after its caller was interrupted
             await self._close_host()
         await self._loop.shutdown_asyncgens()
-        await asyncio.sleep(0)  # whoever called is informed
+        await asyncio.sleep(0)  # let the callbacks complete the callers' futures
 
     async def _close_host(self) -> None:
         try:
@@ -306,7 +306,7 @@ class BlockingGroup:
     """
 
     def __init__(self, host: BlockingHost, group: Group) -> None:
-        """Use `BlockingHost.open_group`."""
+        """Do not call this directly; use `BlockingHost.open_group`."""
         self.group = group
         self._host = host
 

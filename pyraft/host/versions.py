@@ -1,13 +1,13 @@
-"""Versions: how a state machine gets new commands while members of the old program still run.
+"""Versions: rolling upgrades, which give a state machine new commands while some members still run the old program.
 
-    start the new program, node by node     each announces its newest version; any node can still go back
-    Group.upgrade                           once all have announced it, a request raises the version
-    apply                                   on every member at the same index; older programs stop here
+    start the new program, node by node     each announces its newest version; any node can still be downgraded
+    Group.upgrade                           once all have announced the version, a request activates it
+    apply                                   at the same index on every member; older programs stop here
 
-The version in force is part of the state machine's state, and of its snapshots. Every log begins at the oldest one.
+The active version is part of the state machine's state and snapshots. Every log begins at the oldest version.
 
-A library that wraps the application's code, as `pyraft.service` does, has formats of its own. It counts them as levels,
-which work in the same way: the machine has a second `Versions` in `format_levels`, and `format_level` is in force.
+A library that wraps the application's code, such as `pyraft.service`, versions its own formats in the same way. These
+protocol versions are called levels: `format_levels` is a second `Versions`, and `format_level` is the active one.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ class Versions:
 
     newest: int
     oldest: int = 1
-    """The version of a new state."""
+    """The version at which a new state begins."""
     name: str = "version"
     """The name under which members announce `newest`."""
     prefix: bytes = b"\xffversion"
-    """The first bytes of the request that raises the version. No other request may begin with them."""
+    """The prefix of the upgrade request. No other request may begin with these bytes."""
 
     def __post_init__(self) -> None:
         if not (type(self.oldest) is type(self.newest) is int and 1 <= self.oldest <= self.newest <= _MOST):
@@ -135,13 +135,15 @@ class HasVersions(Protocol):
 
 
 def levels_of(machine: object) -> Versions | None:
-    """Return the levels of formats that a state machine knows; None if it has none."""
+    """Return the protocol versions (`format_levels`) that a state machine supports; None if it has none."""
     levels = getattr(machine, "format_levels", None)
     return levels if isinstance(levels, Versions) else None
 
 
 def check_state(machine: Any) -> None:
-    """Raise NewerVersionError if the state of a state machine is of a version or level that its program lacks."""
+    """Raise NewerVersionError if the machine's state has a version or protocol version that its code does not
+    support.
+    """
     if isinstance(versions := getattr(machine, "versions", None), Versions):
         versions.check(machine.version, "a state of")
     if levels := levels_of(machine):
@@ -153,11 +155,11 @@ class VersionStatus:
     """The versions of a group, as one node sees them."""
 
     current: int
-    """The version in force."""
+    """The active version."""
     newest: int
-    """The newest that this node's program knows."""
+    """The newest version that this node's code supports."""
     members: dict[int, int]
-    """The newest that each member has announced; 0 if it has announced none."""
+    """The newest version that each member has announced, by node id; 0 if it has announced none."""
 
     def lacking(self, version: int) -> list[int]:
         """Return the members that have not announced `version`."""

@@ -1,1 +1,1 @@
-"""What all layers of the host use: threads, turns, lifecycles, announcements, the bytes of requests and sessions."""
+"""Utilities shared by all layers of the host: threads, scheduling, lifecycles, announcements, requests and sessions."""

@@ -1,11 +1,11 @@
-"""Announcements: what each member of a group supports and promises, as levels by name.
+"""Announcements: named integers (levels) with which a member tells the others what it supports and promises.
 
-    a group is opened, or announces something   ─> a note to every node that this one is connected to
+    a group is opened, or announces something   ─> a note (control message) to every connected node
     a connection is made                        ─> notes for all open groups, before anything else
 
-So no message of a group arrives before the announcement that held when it was sent. What a node has announced is kept
-while it is away, and forgotten when another process of it connects. A name that was not announced has level 0, and a
-node of a release without announcements ignores the notes. Nothing of this is replicated, or on the disk.
+So a group's message never arrives before the announcement that was current when it was sent. A node's announcements are
+kept while it is disconnected, and dropped when a new process of that node connects. An unannounced name has level 0,
+and releases without announcements ignore the notes. Announcements are neither replicated nor stored.
 """
 
 from __future__ import annotations
@@ -18,39 +18,41 @@ from types import MappingProxyType
 from typing import Final
 
 ANNOUNCE: Final = 7
-"""The kind of the notes."""
+"""The note kind that marks an announcement on the wire."""
 
 OWN_PREFIX: Final = "pyraft."
-"""Names that begin so are the library's."""
+"""Announcement names with this prefix are reserved for the library."""
 PROMISE: Final = "pyraft.promise_microseconds"
-"""The time for which the node gives no vote after a message of a leader (`pyraft.host.replica.leading.promises`)."""
+"""Announces how long the node refuses to vote after a leader's message (`pyraft.host.replica.leading.promises`)."""
 REQUEST_BYTES: Final = "pyraft.request_bytes"
-"""The longest request that fits into a message which the node takes."""
+"""Announces the size of the largest request that fits within the node's message size limit."""
 ENTRY_REQUESTS: Final = "pyraft.entry_requests"
-"""The requests that an entry should have at most; only of a node that applies slowly (`replica.machine.pace`)."""
+"""Announces the most requests that an entry should hold; only sent by a slow node (`replica.machine.pace`)."""
 BEHIND: Final = "pyraft.behind"
-"""The node does not keep up (`pyraft.host.replica.fitness`), or does not serve the group."""
+"""Announces that the node is lagging (`pyraft.host.replica.fitness`), or does not serve the group."""
 FAILED: Final = "pyraft.failed"
-"""The key of a request that has failed on the node, which waits for a verdict (`replica.skipping.rules`)."""
+"""Announces the key of a failed request that awaits the decision to skip or run it (`replica.skipping.rules`)."""
 DIFFERS: Final = "pyraft.differs."
-"""Before a member's id: the index at which its state was seen to differ from the node's (`replica.machine.digests`)."""
+"""A name prefix, followed by a member's id. Announces the index at which that member's state was found to differ from
+this node's (`replica.machine.digests`).
+"""
 DIGEST_VERSION: Final = "pyraft.digest_version"
-"""How the node's state machine makes its digest. Digests of different versions are not compared."""
+"""Announces the version of the state machine's digest. Digests of different versions are not compared."""
 STATE_DIGEST: Final = 1 << 62
-"""Added to that version if the digest covers the state machine's state, and none of its replies."""
+"""Added to the digest version if the digest covers only the state machine's state, and no replies."""
 
 HOST: Final = 0
-"""No group has this number. The levels below are announced for it, and hold for the whole process."""
+"""A reserved group number for process-wide announcements, which are the names below."""
 RELEASE: Final = "pyraft.release"
-"""The node's release of pyraft, with three digits for each part: 1.2.3 is 1002003. For people: nothing waits for it."""
+"""Announces the node's pyraft release, with three digits per part: 1.2.3 is 1002003. It is only informational."""
 PRIORITIES: Final = "pyraft.priorities"
-"""The node applies changes of `Members.priorities`."""
+"""Announces that the node can apply changes of `Members.priorities`."""
 QUORUM_READS: Final = "pyraft.quorum_reads"
-"""The node answers no read by its lease that asks for a quorum (`replica.requests.reads`)."""
+"""Announces that the node never answers a quorum read from its lease (`replica.requests.reads`)."""
 DRAINING: Final = "pyraft.draining"
-"""The node is to lead no group (`Host.drain`)."""
+"""Announces that the node should not lead any group (`Host.drain`)."""
 SLOW_DISK: Final = "pyraft.slow_disk"
-"""The node's disk is slow, or was not long ago: it is to get no group for its priority or for balance."""
+"""Announces a currently or recently slow disk, so the node gets no leadership by priority or balancing."""
 
 Levels = Mapping[str, int]
 NOTHING: Final[Levels] = MappingProxyType({})
@@ -63,7 +65,7 @@ _GROUP: Final = struct.Struct(">Q")
 
 
 def with_level(levels: Levels, name: str, level: int) -> Levels:
-    """Return `levels` with one that an application announces. Raises TypeError, ValueError."""
+    """Return a copy of `levels` with an application's announcement set. Raises TypeError or ValueError."""
     if not isinstance(name, str) or not isinstance(level, int):
         raise TypeError(f"expected a name and a whole number, got {type(name).__name__} and {type(level).__name__}")
     if not (0 < len(name) <= _NAME_LENGTH and name.isascii() and name.isprintable()) or name.startswith(OWN_PREFIX):
@@ -80,8 +82,9 @@ def with_level(levels: Levels, name: str, level: int) -> Levels:
 
 
 def differing_from(member: int, members: Iterable[int], announced: Callable[[int], Levels]) -> dict[int, int]:
-    """Return the `members` whose state differs from that of `member`, as either of the two has announced, and since
-    which index. What was seen before one of the two got another digest version does not count.
+    """Return the `members` whose state has diverged from `member`'s, each with the index where that was detected.
+
+    An announcement from either side counts, unless the two now have different digest versions.
     """
     own, name = announced(member), f"{DIFFERS}{member}"
     found: dict[int, int] = {}
@@ -95,8 +98,9 @@ def differing_from(member: int, members: Iterable[int], announced: Callable[[int
 
 
 def quorum_against(member: int, voters: Collection[int], announced: Callable[[int], Levels]) -> list[int]:
-    """Return a quorum of `voters` whose states differ from that of `member`, and not from each other; empty if there is
-    none. A digest that covers replies shows no such quorum, since a compatible program may word a reply differently.
+    """Return a quorum of `voters` that agree with each other but differ from `member`; empty if there is none.
+
+    The result is also empty if the digest covers replies, since a compatible program may word a reply differently.
     """
     if announced(member).get(DIGEST_VERSION, 0) < STATE_DIGEST:
         return []
@@ -109,14 +113,14 @@ def quorum_against(member: int, voters: Collection[int], announced: Callable[[in
 
 
 def encode(levels: Levels, groups: Sequence[int]) -> Iterator[bytes]:
-    """Yield the notes which say that `levels`, and nothing else, holds for each of `groups`."""
+    """Yield the notes that replace the announcements of each of `groups` with `levels`."""
     text = _encode_levels(tuple(levels.items()))
     for start in range(0, len(groups), _GROUPS_A_NOTE):
         yield _LENGTH.pack(len(text)) + text + b"".join(map(_GROUP.pack, groups[start : start + _GROUPS_A_NOTE]))
 
 
 def decode(data: bytes) -> tuple[Levels, list[int]]:
-    """Read a note. Values that are no levels are left out, for later versions. Raises ValueError."""
+    """Parse a note into levels and groups, skipping invalid values for forward compatibility. Raises ValueError."""
     try:
         end = _LENGTH.size + _LENGTH.unpack_from(data)[0]
         levels = _decode_levels(bytes(data[_LENGTH.size : end]))
@@ -126,7 +130,7 @@ def decode(data: bytes) -> tuple[Levels, list[int]]:
     return levels, groups
 
 
-@lru_cache(maxsize=16)  # Thousands of groups announce the same.
+@lru_cache(maxsize=16)  # Thousands of groups announce the same levels.
 def _encode_levels(levels: tuple[tuple[str, int], ...]) -> bytes:
     return json.dumps(dict(levels), sort_keys=True, separators=(",", ":")).encode()
 
@@ -146,9 +150,9 @@ class Announcements:
         self._send_all = send_all
         self._changed = changed
         self._levels: dict[int, dict[int, Levels]] = {node: {}}
-        """By node and group."""
+        """The announced levels, by node id and then by group."""
         self._processes: dict[int, int] = {}
-        """By node, the nonce of the process that has announced them."""
+        """By node id, the nonce of the process whose announcements are stored."""
 
     def of(self, group: int, id: int) -> Levels:
         """Return what node `id` has announced for `group`."""
@@ -165,7 +169,7 @@ class Announcements:
         self._put(self._node, group, levels)
 
     def first_notes(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the notes that a new connection begins with, each with its kind."""
+        """Yield the kind and data of each note to send first on a new connection."""
         alike: dict[tuple[tuple[str, int], ...], list[int]] = {}
         for group, levels in self._levels[self._node].items():
             alike.setdefault(tuple(sorted(levels.items())), []).append(group)
@@ -174,14 +178,14 @@ class Announcements:
                 yield ANNOUNCE, note
 
     def note_process(self, id: int, nonce: int) -> None:
-        """Take note that the process `nonce` of node `id` has connected."""
+        """Record that process `nonce` of node `id` has connected; drop the announcements of an earlier process."""
         if self._processes.get(id) != nonce:
             self._processes[id] = nonce
             for group in self._levels.pop(id, {}):
                 self._changed(group)
 
     def take_note(self, sender: int, data: bytes) -> None:
-        """Take an announcement; what makes no sense is ignored."""
+        """Store an announcement from node `sender`; ignore a malformed one."""
         try:
             levels, groups = decode(data)
         except ValueError:

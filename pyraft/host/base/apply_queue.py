@@ -1,8 +1,8 @@
-"""ApplyQueue: the time that a turn has for state machines, and the order in which slow ones get it.
+"""ApplyQueue: budgets the time for state machines in each turn (scheduler pass), and queues the slow ones.
 
-If each busy group applied whenever it was served, the heartbeats of the last would wait for the calls of all others. So
-a group whose state machine is slow pauses applying, and goes on with its messages; they are let in one by one.
-After a long call any group does so: its next requests may be slow, too, and nobody has measured them yet.
+If each busy group applied whenever it was served, the last group's heartbeats would wait for all other groups' `apply`
+calls. So a group with a slow state machine pauses applying but keeps handling messages, and paused groups are admitted
+one at a time. Any group pauses after a long call, since its next requests are unmeasured and may be slow too.
 """
 
 from __future__ import annotations
@@ -13,27 +13,27 @@ from typing import Final
 Resume = Callable[[], None]
 
 CALL_SECONDS: Final = 0.01
-"""The time that a call should take. Once applying has taken so long, the rest waits for another turn."""
+"""The target duration of an `apply` call. Once a turn has spent this long applying, the rest waits for a later turn."""
 
 _MOST_TURNS: Final = 4
-"""Turns for messages alone between two groups that are let in, if the host never gets through with them."""
+"""If the host is never idle, admit the next waiting group after this many turns that only handle messages."""
 _ABSENT_TURNS: Final = 16
-"""After so many, the next is let in although the last has not come: it may be closed, or need no turn any more."""
+"""After this many turns, admit the next group even if the last one has not applied: it may be closed or idle."""
 
 
 class ApplyQueue:
-    """The groups of a host that wait to apply, each known by the function that lets it go on."""
+    """The groups of a host that wait to apply, each identified by its `resume` callback."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
-        """The time that state machines have taken in this turn."""
+        """The seconds that state machines have used in this turn."""
         self.is_busy = False
-        """The last turn that applied anything took long for it."""
+        """True if the last turn that applied anything spent at least CALL_SECONDS on it."""
         self.waiting: dict[Resume, None] = {}
         self._admitted: dict[Resume, bool] = {}
-        """Those that were let in, and whether they have begun to apply."""
+        """The admitted groups, each with whether it has begun to apply."""
         self._turns = 0
-        """Turns since a group was let in, or has applied."""
+        """The number of turns since a group was admitted, or an admitted group applied."""
 
     def admits(self, resume: Resume) -> bool:
         """Return True if a group may apply in this turn. If not, it pauses until `resume` is called."""
@@ -48,7 +48,7 @@ class ApplyQueue:
         self.seconds += seconds
 
     def begin_turn(self, was_idle: bool) -> None:
-        """Let the next group in once all have been served since the last. `was_idle`: the last turn has done that."""
+        """Start a turn, and admit the next waiting group if it is due. `was_idle`: the last turn served all groups."""
         if not (self.seconds or self._admitted or self.waiting):
             self._turns += 1
             return

@@ -1,7 +1,7 @@
-"""Checks of the types of arguments and options. Each raises a TypeError that names the argument.
+"""Type checks for arguments and options. Each raises a TypeError that names the argument.
 
-Values from the environment, a file or JSON are often text, or lists. Unchecked, they fail later and far from the call,
-or pass for another value: the id "1" is no member of any group.
+Values from the environment, a file or JSON are often strings or lists. Unchecked, they fail later and far from the
+call, or misbehave silently: the id "1" is not a member of any group.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _NO_LIMIT: Final = 2**62
 
 
 def check_type(name: str, value: object, kind: type | UnionType, expected: str = "") -> None:
-    """Raise TypeError unless `value` is of that `kind`; `expected` describes it if its name does not."""
+    """Raise TypeError unless `value` is a `kind`. `expected` replaces the type's name in the message."""
     if not isinstance(value, kind):
         raise TypeError(f"{name} is {value!r:.60}; expected {expected or getattr(kind, '__name__', kind)}")
 
@@ -28,7 +28,7 @@ def check_is_number(name: str, value: object) -> None:
 
 
 def as_int(name: str, value: Any) -> int:
-    """Return a whole number of any type, such as 2.0, as an int: compiled code takes no other. Raises TypeError."""
+    """Convert a whole number of any type, such as 2.0, to the int that compiled code requires. Raises TypeError."""
     check_type(name, value, Real, "a whole number")
     if value % 1 != 0:
         raise TypeError(f"{name} is {value!r:.60}; expected a whole number")
@@ -41,7 +41,7 @@ def check_id(name: str, value: object) -> None:
 
 
 def check_ids(name: str, ids: object) -> None:
-    """Raise TypeError unless `ids` holds ints. An iterator is not looked into."""
+    """Raise TypeError unless `ids` holds only ints. An iterator is not checked."""
     if isinstance(ids, str | bytes | Real) or (
         isinstance(ids, Collection) and not all(isinstance(id, Integral) for id in ids)
     ):
@@ -49,15 +49,15 @@ def check_ids(name: str, ids: object) -> None:
 
 
 def check_by_id(name: str, values: object) -> None:
-    """Raise TypeError unless `values` maps ints to something."""
+    """Raise TypeError unless `values` is a mapping with int keys."""
     if not (isinstance(values, Mapping) and all(isinstance(id, Integral) for id in values)):
         raise TypeError(f"{name} is {values!r:.60}; expected a dict by the ids of nodes, as ints")
 
 
 def convert_to_declared_types(options: Any) -> None:
-    """Store the numbers and flags of a frozen dataclass as the types that it declares; compiled code takes no others.
+    """Convert a frozen dataclass's numbers and flags to their declared types, which compiled code requires.
 
-    `4e6` and `math.inf` are usual ways to write a limit, and 1 to write True.
+    Users often write a limit as `4e6` or `math.inf`, and True as 1.
     """
     for field in fields(options):
         value = getattr(options, field.name)

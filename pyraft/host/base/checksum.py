@@ -1,4 +1,4 @@
-"""crc32: that of zlib-ng if it is installed (the extra `fast`), or else zlib's. Both give the same numbers."""
+"""crc32: zlib-ng's implementation if it is installed (the `fast` extra), or else zlib's. The results are equal."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Final, Protocol
 
 
 class Checksum(Protocol):
-    """As `zlib.crc32`."""
+    """The signature of `zlib.crc32`."""
 
     def __call__(self, data: bytes | bytearray | memoryview, before: int = 0, /) -> int:
-        """Return the checksum of `data`, continued from that of the bytes `before`."""
+        """Return the CRC-32 of `data`, continuing from the running checksum `before`."""
         ...
 
 

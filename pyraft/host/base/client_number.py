@@ -1,4 +1,4 @@
-"""ClientNumber: the name by which a group recognises a client's request when it is sent again."""
+"""ClientNumber: the id by which a group recognises the retry of a client's request."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _MAX_NUMBER: Final = 2**64 - 1
 
 
 def check_number(name: str, value: int) -> None:
-    """Raise TypeError or ValueError unless `value` has a place in a request."""
+    """Raise TypeError or ValueError unless `value` fits an unsigned 64-bit field."""
     if not isinstance(value, int):
         raise TypeError(f"expected {name} as an int, got {type(value).__name__}")
     if not 0 <= value <= _MAX_NUMBER:

@@ -1,6 +1,6 @@
-"""Figures: counts of what a host has done since it began, for operators and benchmarks.
+"""Figures: a host's metrics since it started, for operators and benchmarks.
 
-They only grow; whoever wants a rate takes the difference of two moments. `Host.figures` returns them by name.
+The counters only increase, so subtract two samples to get a rate. `Host.figures` returns them by name.
 """
 
 from __future__ import annotations
@@ -11,43 +11,43 @@ from typing import Final
 from pyraft.host.base.latencies import Latencies
 
 LATE_MILLISECONDS: Final = (1, 2, 5, 10, 20, 50, 100)
-"""The delays of a tick that are counted separately. A tick is late when the event loop was busy."""
+"""The histogram thresholds for late ticks, in milliseconds. A tick is late when the event loop was busy."""
 
 
 @dataclass(slots=True)
 class Figures:
-    """The counts of one host."""
+    """The metrics of one host."""
 
     log_commits: int = 0
     """Commits of the log store."""
     log_records: int = 0
-    """The records in them."""
+    """Records in all log store commits."""
     log_syncs: int = 0
-    """Those of the commits that had to be durable."""
+    """Log store commits that required an fsync."""
     log_sync_microseconds: int = 0
-    """The time that these took, all together, until the event loop went on."""
+    """The total duration of the synced commits, until the event loop resumed."""
     sent_messages: int = 0
-    """Messages of groups to other nodes, without snapshots."""
+    """Raft messages sent to other nodes, excluding snapshots."""
     sent_frames: int = 0
-    """The frames that carried them."""
+    """Frames that carried the sent Raft messages."""
     sent_bytes: int = 0
-    """The bytes of these frames."""
+    """Bytes in the frames of the sent Raft messages."""
     sent_notes: int = 0
-    """Notes to other nodes, a frame each: digests."""
+    """Notes (control messages such as digests) sent to other nodes, one frame each."""
     snapshot_sent_bytes: int = 0
-    """Bytes of snapshots that were sent, also in vain."""
+    """Snapshot bytes sent, including failed transfers."""
     snapshot_received_bytes: int = 0
     """Bytes of snapshots that came from other nodes."""
     snapshot_resumed_bytes: int = 0
-    """Bytes that did not have to come again, because they were there from an attempt before."""
+    """Snapshot bytes that were not transferred again, because an earlier attempt had delivered them."""
     ticks: int = 0
-    """Times that the clock of the groups has run."""
+    """Ticks of the host's clock."""
     late_ticks: tuple[int, ...] = (0,) * len(LATE_MILLISECONDS)
-    """The number of them that were late by more than each of LATE_MILLISECONDS."""
+    """For each threshold in LATE_MILLISECONDS, the number of ticks that were later than that."""
     writes: Latencies = field(default_factory=Latencies)
-    """The time from taking a request to its outcome or its timeout."""
+    """The latencies of requests, from submission to outcome or timeout."""
     reads: Latencies = field(default_factory=Latencies)
-    """The time that linearizable reads have waited."""
+    """The latencies of linearizable reads."""
 
     def note_tick(self, late_seconds: float) -> None:
         """Count a tick, and how late it was."""
@@ -58,7 +58,7 @@ class Figures:
             self.late_ticks = tuple(count + (late > limit) for limit, count in counts)
 
     def as_dict(self) -> dict[str, int]:
-        """Return all of them by name; the late ticks as `ticks_late_1_ms` and so on."""
+        """Return all metrics by name, with the late ticks as `ticks_late_1_ms` and so on."""
         values = {one.name: getattr(self, one.name) for one in fields(self)}
         counts = {name: value for name, value in values.items() if isinstance(value, int)}
         late = zip(LATE_MILLISECONDS, self.late_ticks, strict=True)

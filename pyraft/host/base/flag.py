@@ -1,4 +1,4 @@
-"""Flag: what `asyncio.Event` does, in a tenth of its memory. Each group has five, and mostly nobody waits for them."""
+"""Flag: an `asyncio.Event` in a tenth of the memory. Each group has five, and they rarely have waiters."""
 
 from __future__ import annotations
 
@@ -6,32 +6,32 @@ import asyncio
 
 
 class Flag:
-    """As `asyncio.Event`."""
+    """A lightweight replacement for `asyncio.Event`."""
 
     __slots__ = ("_event", "_is_set")
 
     def __init__(self) -> None:
         self._is_set = False
         self._event: asyncio.Event | None = None
-        """What callers wait for; it is made for the first of them, and dropped once it is set."""
+        """The event that waiters block on. The first waiter creates it, and `set` drops it."""
 
     def is_set(self) -> bool:
         """Return True from `set` until `clear`."""
         return self._is_set
 
     def set(self) -> None:
-        """Wake all who wait."""
+        """Set the flag, and wake all waiters."""
         self._is_set = True
         if self._event is not None:
             self._event.set()
             self._event = None
 
     def clear(self) -> None:
-        """Let `wait` wait again."""
+        """Clear the flag, so that `wait` blocks again."""
         self._is_set = False
 
     async def wait(self) -> None:
-        """Return once it is set."""
+        """Wait until the flag is set."""
         if not self._is_set:
             if self._event is None:
                 self._event = asyncio.Event()

@@ -1,10 +1,10 @@
-"""What a forked child does with the hosts of its parent: it gives up their descriptors, and never closes their objects.
+"""Fork safety: a child releases the file descriptors of its parent's hosts, and never closes their objects.
 
 A child inherits all descriptors, so it would keep ports bound, connections open and directories locked. It also
 inherits the objects, but not their threads. If it closed them, or the interpreter did at its exit, SQLite would delete
 the parent's write-ahead log, RocksDB would write a table, and the event loop would change the parent's selector.
 
-    hold(holder, fd)    in a child, `fd` leads to /dev/null. The number stays taken, so whoever closes it does no harm
+    hold(holder, fd)    in a child, `fd` points to /dev/null. The number stays in use, so closing it is harmless
     hold_directory      the same for a directory's lock, and on Linux for the files that are open in it
     own(thing)          in a child, `thing` is never finalized, `is_inherited` is true, and `check` raises
 """
@@ -37,8 +37,8 @@ class _Held(NamedTuple):
 
 
 class Handle:
-    """Stands for `thing` in `hold` and `own`, which need weak references: compiled classes have none. Whoever would
-    have been named there keeps the handle.
+    """A weakly referenceable stand-in for `thing` in `hold` and `own`, since compiled classes do not support weak
+    references. The object that it represents must keep the handle alive.
     """
 
     def __init__(self, thing: object = None) -> None:
@@ -52,22 +52,22 @@ _inherited_directories: Final[set[Path]] = set()
 
 
 def hold(holder: object, fd: int) -> None:
-    """Keep `fd` from forked children, as long as `holder` lives and `release` was not called."""
+    """Make forked children drop `fd`, until `holder` is freed or passed to `release`."""
     _held[holder] = _Held(fd, _inode(fd), None, ())
 
 
 def hold_directory(holder: object, lock: int, directory: Path, names: tuple[str, ...]) -> None:
-    """As `hold` for the `lock` of `directory`, and for the open files in it whose paths begin with one of `names`."""
+    """Like `hold`, for the `lock` of `directory` and its open files whose paths begin with one of `names`."""
     _held[holder] = _Held(lock, _inode(lock), directory.resolve(), names)
 
 
 def release(holder: object) -> None:
-    """Forget the descriptor of `holder`, which is closed."""
+    """Stop tracking the descriptor of `holder`, because it is being closed."""
     _held.pop(holder, None)
 
 
 def own(thing: object) -> None:
-    """Take note that `thing`, and all that it refers to, belongs to this process."""
+    """Mark `thing`, and everything that it refers to, as belonging to this process and not to forked children."""
     _owned[id(thing.thing if isinstance(thing, Handle) else thing)] = thing
 
 
@@ -77,7 +77,7 @@ def is_inherited(thing: object) -> bool:
 
 
 def is_inherited_directory(directory: Path) -> bool:
-    """Return True if `directory` was open at the fork. SQLite and RocksDB then believe that this process has it."""
+    """Return True if `directory` was open at the fork. SQLite and RocksDB then consider it open in this child."""
     return directory.resolve() in _inherited_directories
 
 
@@ -93,7 +93,7 @@ def _inode(fd: int) -> tuple[int, int]:
 
 
 def _open_files(beginnings: tuple[str, ...]) -> list[int]:
-    """Return the descriptors of files whose paths begin so. A child would keep the space of those that are deleted."""
+    """Return the descriptors of open files with these path prefixes. A child would pin the space of deleted ones."""
     found = []
     for name in os.listdir("/proc/self/fd") if beginnings and os.path.isdir("/proc/self/fd") else ():
         with suppress(OSError):
@@ -109,7 +109,7 @@ def _give_up_descriptors() -> None:
     fds = _open_files(tuple(f"{one.directory}/{name}" for one in held for name in one.names))
     for one in held:
         with suppress(OSError):
-            if _inode(one.fd) == one.inode:  # an event loop closes sockets without telling
+            if _inode(one.fd) == one.inode:  # the event loop may have closed the socket without `release`
                 fds.append(one.fd)
     nothing = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
     for fd in fds:
@@ -124,7 +124,7 @@ def _in_child() -> None:
 
         _inherited.update(_owned)
         _owned.clear()
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(_inherited))  # it outlives the interpreter
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(_inherited))  # leak a reference, so that exit finalizes nothing
     if _held:
         _give_up_descriptors()
 

@@ -14,7 +14,7 @@ _EDGES: Final[list[float]] = [-inf, *BOUNDS, inf]
 
 
 def now() -> float:
-    """Return the time by which latencies are measured. The event loop's will not do: uvloop counts milliseconds."""
+    """Return the clock for latencies, in seconds. The event loop's is too coarse: uvloop counts milliseconds."""
     return monotonic()
 
 
@@ -25,7 +25,7 @@ class Latencies:
         self._counts = [0] * (len(BOUNDS) + 1)
         self._total_seconds = 0.0
         self._bucket = 0
-        """That of the last request. Requests end in batches, so the next one mostly needs no search."""
+        """The bucket of the last request. Requests finish in batches, so the next one usually needs no search."""
         self._lower = self._upper = 0.0
 
     def observe(self, seconds: float) -> None:

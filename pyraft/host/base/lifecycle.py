@@ -1,17 +1,17 @@
-"""Lifecycle: the phases of a group or a host, whether it serves, and the one way in which either shuts down.
+"""Lifecycle: the phases of a group or a host, whether it serves calls, and the shutdown sequence that both share.
 
     LOADING ─> REPLAYING ─> SERVING ─> CLOSING ─> CLOSED
        └───────────┴───────────┴─> FAILED ─┘
 
-A group that runs still refuses calls once this node was removed from it, or while it is suspended.
+A running group also refuses calls after this node was removed from it, or while it is suspended.
 
-`close` may come in any phase. A host has nothing to replay. Shutting down has three steps:
+`close` may be called in any phase. A host has nothing to replay. Shutdown has three steps:
 
-    stop       at once: refuse calls, fail those that wait, cancel the tasks. `fail` goes only so far.
+    stop       at once: refuse calls, fail pending calls, cancel the tasks. `fail` does only this step.
     join       wait for the tasks, and for the jobs that run in threads
     release    flush unless there was a failure, and free the resources
 
-The last two run in a task of their own. A caller that is cancelled, or runs out of time, only stops waiting for it.
+The last two run in their own task, which continues if the caller is cancelled or times out.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ REMOVED: Final = "this node has been removed from the group"
 
 
 class Phase(Enum):
-    """Where a group or a host is in its life."""
+    """The lifecycle phase of a group or a host."""
 
     LOADING = auto()
-    """The log and the state are read."""
+    """The log and the state are being loaded."""
     REPLAYING = auto()
     """The group takes part in Raft, and applies what was committed when it last stopped."""
     SERVING = auto()
@@ -47,7 +47,7 @@ class Phase(Enum):
 
 
 def _call_all(callbacks: list[Callable[[], None]]) -> None:
-    """Take the callbacks out of the list, the last one first, and call each, also if another one raises."""
+    """Pop and call each callback, last one first, even if one of them raises."""
     while callbacks:
         try:
             callbacks.pop()()
@@ -60,21 +60,21 @@ class Lifecycle:
     """The phase of one group or host. Others read its attributes; only its methods change them."""
 
     def __init__(self, name: str, scope: Scope) -> None:
-        """`name` stands for the owner in messages, as in "group a". `scope` has its tasks and jobs."""
+        """`name` identifies the group or host in messages, as in "group a". `scope` holds its tasks and jobs."""
         self.name = name
         self.scope = scope
         self.phase = Phase.LOADING
         self.reason = ""
-        """Why it has stopped; empty until then."""
+        """Why the group or host has stopped; empty while it runs."""
         self.cause: BaseException | None = None
-        """The error with which it has failed."""
+        """The error that caused the failure; None if there was none."""
         self.is_removed = False
         self.suspended = ""
-        """The reason why this node neither votes nor serves (`pyraft.host.runtime.doubts`); empty if it does."""
+        """Why this node is suspended from voting and serving (`pyraft.host.runtime.doubts`); empty if it is not."""
         self.refusal = ""
-        """Why it serves no call: it has stopped, was removed, or is suspended. Empty if it serves."""
+        """Why calls are refused (stopped, removed or suspended); empty while they are served."""
         self.settled = Flag()
-        """Set once it serves, or has stopped."""
+        """Set once the group or host is serving, or has stopped."""
         self.callers = 0
         """The number of calls that wait in `until`."""
         self._on_failure: list[Callable[[BaseException], None]] = []
@@ -85,32 +85,32 @@ class Lifecycle:
         self._shutdown: asyncio.Task[None] | None = None
         self._waiters = 0
 
-    # -- what the owner and its parts register
+    # -- callback registration
 
     def on_failure(self, callback: Callable[[BaseException], None]) -> None:
         """Call `callback` with the first error, before the callbacks of `on_stop`."""
         self._on_failure.append(callback)
 
     def on_refusal(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when it is removed or suspended."""
+        """Call `callback` when this node is removed from the group, or suspended."""
         self._on_refusal.append(callback)
 
     def on_stop(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once, when it fails or begins to close. The last one registered is called first."""
+        """Call `callback` once, on failure or when closing begins. The last one registered is called first."""
         self._on_stop.append(callback)
 
     def on_release(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Await `step` after the join and after the steps registered before, unless one of these raises."""
+        """Add a shutdown step. Steps run in order after all tasks and jobs have ended, until one of them raises."""
         self._releases.append(step)
 
     def on_closed(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when it is closed, with or without an error. The last one registered is called first."""
+        """Call `callback` when shutdown ends, with or without an error. The last one registered is called first."""
         self._on_closed.append(callback)
 
     # -- waiting
 
     def check_open(self, *, may_still_happen: bool = False) -> None:
-        """Raise NotServedError if it has stopped."""
+        """Raise NotServedError if the group or host has stopped."""
         if self.reason:
             raise NotServedError(self.reason, may_still_happen=may_still_happen) from self.cause
 
@@ -123,8 +123,9 @@ class Lifecycle:
         *,
         may_still_happen: bool = True,
     ) -> None:
-        """Return once `condition` holds; look whenever `changed` is set. Raises NotServedError if it has stopped, and
-        with `reason`, or what it returns then, after `seconds`.
+        """Wait until `condition` holds, checking it whenever `changed` is set.
+
+        Raises NotServedError if the group or host stops, or after `seconds` with `reason` (a string or a function).
         """
         self.callers += 1
         try:
@@ -142,12 +143,12 @@ class Lifecycle:
     # -- transitions
 
     def note_removal(self) -> None:
-        """Serve no more, for good: this node is no member."""
+        """Record that this node was removed from the group, and refuse calls permanently."""
         self.is_removed = True
         self._refuse(is_new=True)
 
     def suspend(self, reason: str) -> None:
-        """Send nothing and serve nobody, for `reason`; go on if it is empty."""
+        """Stop sending and serving because of `reason`; resume if `reason` is empty."""
         self.suspended = reason
         self._refuse(is_new=bool(reason))
 
@@ -157,14 +158,14 @@ class Lifecycle:
             callback()
 
     def advance(self, phase: Phase) -> None:
-        """Go on to REPLAYING or SERVING, unless it has stopped."""
+        """Move to REPLAYING or SERVING, unless already stopped."""
         if not self.reason:
             self.phase = phase
             if phase is Phase.SERVING:
                 self.settled.set()
 
     def fail(self, reason: str, cause: BaseException) -> None:
-        """Stop because of an error. If it is closing already, nothing more is flushed."""
+        """Stop because of an error. If shutdown has already begun, nothing more is flushed."""
         if self.cause is not None or self.phase is Phase.CLOSED:
             return
         self.cause = cause
@@ -177,7 +178,7 @@ class Lifecycle:
             self._stop()
 
     def close(self, reason: str) -> None:
-        """Stop, and begin to shut down, unless that has begun. `wait_closed` waits for the end."""
+        """Stop, and start the shutdown unless it is already running. `wait_closed` waits for it to finish."""
         if self.phase is Phase.CLOSED or (self._shutdown is not None and not self._shutdown.done()):
             return
         self.phase, self.reason = Phase.CLOSING, self.reason or reason
@@ -208,7 +209,7 @@ class Lifecycle:
         _call_all(self._on_stop)
 
     async def _shut_down(self) -> None:
-        """Join and release. If the event loop cancels all its tasks, the next `close` begins again."""
+        """Run the join and release steps. If the event loop cancels this task, the next `close` restarts it."""
         try:
             await self.scope.join()
             for step in self._releases:

@@ -1,12 +1,12 @@
-"""Requests: what an entry of a group holds, as bytes.
+"""Requests: the binary format of a group's log entries.
 
     registration   version | 0 | node | nonce | keep
     batch          version | 1 | session | low | request | request | ...
     request        number | kind and flags | length | [term] | [client session, client's number, client's low] | data
 
-A batch belongs to the session of the process that took the requests (`sessions`). A request may belong to a
-client's session besides, which outlives the process. Requests that arrive while an entry is being written go into the
-next one together.
+A batch belongs to the session of the process that accepted the requests (`sessions`). A request may also belong to a
+client session, which outlives the process. Requests that arrive while an entry is being written are batched into the
+next entry.
 
 Source: thesis §6.3.
 """
@@ -31,12 +31,12 @@ _HEAD: Final = struct.Struct(">BB")
 _PROCESS: Final = struct.Struct(">QQI")
 _SESSION: Final = struct.Struct(">QQ")
 _REQUEST_HEAD: Final = 13
-"""The number in 8 bytes, the flags in 1 and the length in 4, big-endian."""
+"""The size of a request's header: 8 bytes for the number, 1 for the flags and 4 for the length, big-endian."""
 _TERM: Final = struct.Struct(">Q")
 _CLIENT: Final = struct.Struct(">QQQ")
 
 REQUEST_BYTES: Final = _REQUEST_HEAD + _TERM.size + _CLIENT.size
-"""Bytes that a request takes in an entry besides its data, at most."""
+"""The maximum overhead of a request in an entry, in bytes."""
 
 _NUMBERS: Final = 2**64
 
@@ -48,32 +48,33 @@ _UNKNOWN_BITS: Final = 0xFF & ~(_KIND_BITS | _HAS_TERM | _HAS_CLIENT | _FOLLOWS)
 
 
 class Kind(IntEnum):
-    """The kinds of requests, by who is to act on them."""
+    """The kinds of requests in a batch."""
 
     COMMAND = 0
-    """The state machine is to apply its data."""
+    """An application request, whose data the state machine applies."""
     REGISTER_CLIENT = 1
-    """A client wants a session; the data is how many to keep, in 4 bytes, and the nonce of the process, in 8."""
+    """Opens a client session. The data is the session limit (4 bytes) and the process's nonce (8 bytes)."""
     SET_GOAL = 2
-    """The members are to become those in the data (`pyraft.host.membership.Goal`)."""
+    """Starts a membership change. The data is the target membership (`pyraft.host.membership.Goal`)."""
     END_GOAL = 3
-    """The leader gives a goal up; the data names it and the reason."""
+    """Abandons a membership change. The data holds the goal's number and the reason."""
 
 
 _COMMAND: Final = Kind.COMMAND
 _KINDS: Final = tuple(Kind)
-"""By their numbers, without gaps."""
+"""All kinds, indexed by their numbers, which have no gaps."""
 
 _new: Final = tuple.__new__
-"""Makes a named tuple in a third of the time."""
+"""Builds a named tuple in a third of its constructor's time."""
 
 
 @mypyc_attr(acyclic=True)
 class Item:
-    """One request of a batch. `term`: the term that its entry must have, 0 for any. `follows`: it is not applied before
-    the one with the next lower number was decided.
+    """One request of a batch.
 
-    A plain class: compiled, it is made several times as fast as a named tuple or a dataclass.
+    `term` is the term that its entry must have, or 0 for any. With `follows`, it is applied only after request `number
+    - 1` has an outcome. This is a plain class because, compiled, it is constructed several times as fast as a named
+      tuple or a dataclass.
     """
 
     __slots__ = ("client", "data", "follows", "kind", "number", "term")
@@ -106,8 +107,8 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """A process wants a session. `nonce`: a number that nobody else had, nor this process when it opened the group
-    before; `keep`: how many sessions the group remembers from now on.
+    """A log entry that opens a session for a process. `nonce` is unique to this process and this opening of the group.
+    `keep` is the number of sessions that the group keeps from now on.
     """
 
     node: int
@@ -115,20 +116,20 @@ class Registration:
     keep: int
 
     def encode(self) -> bytes:
-        """Return it as the data of an entry."""
+        """Serialize the registration as the data of a log entry."""
         return _HEAD.pack(VERSION, _REGISTRATION) + _PROCESS.pack(self.node, self.nonce, self.keep)
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """The requests of one entry. `low`: the least number that the session still waits for."""
+    """The requests of one entry. `low` is the lowest request number whose outcome the session still awaits."""
 
     session: int
     low: int
     items: list[Item]
 
     def encode(self) -> bytes:
-        """Return it as the data of an entry."""
+        """Serialize the batch as the data of a log entry."""
         out = BytesWriter()
         out.write(_HEAD.pack(VERSION, _BATCH) + _SESSION.pack(self.session, self.low))
         for item in self.items:
@@ -147,7 +148,7 @@ class Batch:
 
 
 def decode_entry(data: bytes) -> Registration | Batch | None:
-    """Read the data of an entry; None if no host of this version wrote it."""
+    """Parse the data of a log entry; return None if it is malformed or has another format version."""
     try:
         version, form = _HEAD.unpack_from(data)
         if version != VERSION:
