@@ -67,18 +67,18 @@ _RESERVED: Final[Mapping[str, tuple[float, float]]] = {
     "leases": (1.0, 0.5),
     "promises": (1.0, 0.3),
 }
-"""Faults that only the seeds in `_RESERVED_PLACES` can have."""
+"""Faults that are enabled only for seeds whose theme index is in `_RESERVED_PLACES`."""
 _SMALL: Final[Mapping[str, tuple[float, float]]] = {
     "thresholds": (1.0, 1.0),
     "reload": (1.0, 0.8),
     "files": (1.0, 0.5),
 }
-"""Faults of the seeds of `thresholds.is_small`. `files` also comes with `async-apply`."""
+"""Faults for the seeds that `thresholds.is_small` selects. `files` can also accompany `async-apply`."""
 _WAITING: Final[Mapping[str, tuple[float, float]]] = {
     "async-apply": (1.0, 0.8),
     "quorum-reads": (1.0, 0.8),
 }
-"""Faults that only the seeds of `_may_wait` can have."""
+"""Faults that are enabled only for the seeds that `_may_wait` selects."""
 _STUCK: Final = "stuck-apply"
 """A fault that only seeds with `async-apply` can have."""
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
@@ -86,40 +86,40 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **{
         name: (fault.mean_seconds, fault.share)
         for name, fault in COMMON_FAULTS.items()
-        if name not in _TUNED and name != "slow-link"  # `--without` knows that one as "latency".
+        if name not in _TUNED and name != "slow-link"  # This simulator and its `--without` call that fault "latency".
     },
     **_RESERVED,
     **_SMALL,
     **_WAITING,
     _STUCK: (1.0, 0.6),
 }
-"""By name: seconds between two of a kind, on average, and the share of the seeds that have them.
+"""For each fault: the mean seconds between occurrences, and the fraction of seeds that enable it.
 
-`change`, `priority`, `transfer`, `drain`, `snapshot`, `group` and `stop` are kinds of rows in the table of calls. These
-hold for a whole run, or not at all:
+`change`, `priority`, `transfer`, `drain`, `snapshot`, `group` and `stop` are row kinds in the table of calls. The
+following faults are either on or off for an entire run:
 
-    mistake    founders get different lists
+    mistake    initial members get different member lists
     durable    state machines are durable
-    files      state machines that are not durable write their snapshots as files
+    files      non-durable state machines write their snapshots as files
     thresholds blocks, pieces, pages and batches are small
-    reload     a node is killed soon after it has made or installed a snapshot
-    silence    after so many seconds no client asks for a while, and groups come to rest
-    clocks     those of the machines run at different rates
-    timings    groups read by lease, and each process has a timing and a promise of its own
-    leases     groups read by lease
-    promises   groups read by lease, and one or two founders promise nothing
-    notes      notes between hosts are lost, and there are two groups from the start
-    aim        crashes, pauses, partitions and calls follow some kinds of events
+    reload     a node is killed soon after it takes or installs a snapshot
+    silence    after this many seconds, all clients pause for a while and groups quiesce
+    clocks     the machines' clocks run at different rates
+    timings    groups use lease reads, and each process has its own timing and lease promise
+    leases     groups use lease reads
+    promises   groups use lease reads, and one or two initial members make no lease promise
+    notes      control messages (notes) between hosts are lost, and the run starts with two groups
+    aim        crashes, pauses, partitions and calls are triggered by certain events
     cancel     calls are cancelled
-    options    each process has options of its own
-    threads    some jobs of threads take long
+    options    each process has its own options
+    threads    some jobs in worker threads are slow
     minority   some nodes stay down when the other faults end
     balance    all hosts balance their leaders
-    many       there are 4 or 18 groups from the start
+    many       the run starts with 4 or 18 groups
     check      when the other faults end, nodes are restarted, each as soon as `status --check` passes
     async-apply   the built-in state machine has an `async def apply` that waits, unless it is durable
-    stuck-apply   at the end, that `apply` waits on a leader until the others have served a client
-    quorum-reads  some reads ask the quorum, even if the group reads by lease
+    stuck-apply   at the end, that `apply` blocks on a leader until the other nodes have served a client
+    quorum-reads  some reads ask the quorum, even if the group uses lease reads
 """
 _THEMES: Final = (
     ("timings", "cut", "transfer"),
@@ -136,50 +136,60 @@ _THEMES: Final = (
     ("stall", "leases", "absence"),
     ("joint", "promises"),
 )
-"""Faults that work on one part of the host. Most seeds have those of one theme, twice as often, and few others: among
-all faults together, a cluster seldom lasts long enough to get into a rare state. Seeds take these places in turn."""
+"""Themes: sets of faults that stress one part of the host. Seeds cycle through them.
+
+A seed with a theme gets that theme's faults at twice their usual rate, and few others. With all faults at once, a
+cluster seldom stays up long enough to reach a rare state.
+"""
 _RESERVED_PLACES: Final = (8, 11, 12)
-"""The places whose seeds draw from all faults. The corpus and the planted bugs rely on what the other seeds do."""
+"""Indexes into `_THEMES` whose seeds may get the `_RESERVED` faults. The regression corpus and the mutation tests rely
+on the other seeds staying unchanged.
+"""
 _NEED_THREE: Final = frozenset({"timings", "notes", "replay", "stall", "joint"})
-"""A theme with one of these has three founders or more."""
+"""A theme that includes any of these faults gets at least three initial members."""
 _SLOW: Final = ("slow-apply", "slow-disk", "latency", "burst", "replay")
 NEWEST_VERSION: Final = 3
-"""That of the newest program."""
+"""The state machine version of the newest simulated program."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The decisions of a seed. Times are in virtual seconds."""
+    """The settings and faults that a seed has chosen for its run. Times are in virtual seconds."""
 
     seed: int
     founders: int
     seconds: float
-    """The time for which there are faults."""
+    """Duration of the fault phase."""
     latency: float
-    """One way between two machines."""
+    """One-way network latency between two machines."""
     jitter: float
-    """The share by which it may grow each time."""
+    """Maximum random increase of each delivery's latency, as a multiple of `latency`."""
     thread_seconds: float
-    """The time that work in a thread takes, at most."""
+    """Maximum duration of a job in a worker thread."""
     clients: int
     remote_clients: int
-    """Clients that come over the network."""
+    """Number of clients that connect over the network."""
     faults: Mapping[str, float]
-    """Seconds between two of a kind, on average, by name."""
+    """The enabled faults by name, each with the mean seconds between occurrences."""
     split: float
-    """The share of writes to a connection that arrive in two pieces."""
+    """Fraction of the writes to a connection that arrive in two pieces."""
     no_descriptors: float
-    """The share of connections that are refused for want of a descriptor."""
+    """Fraction of connections that fail because no file descriptor is available."""
     most_unsent: int
-    """Bytes that may wait in a connection before its writer is paused."""
+    """Number of bytes that a connection buffers before its writer is paused."""
     group: GroupOptions
     limits: Limits
     reads_back: bool = False
-    """Logs leave old entries on the disk, as segments do. Snapshots then come in proportion to the state."""
+    """If True, old log entries are kept only on disk, as with segment files. The snapshot interval then grows with the
+    state.
+    """
 
 
 def draw(seed: int, *, is_slow: bool = False) -> Options:
-    """Return the options of `seed`; `is_slow` adds slowness. The order of the draws is the meaning of a seed."""
+    """Generate the options for `seed`. `is_slow` adds faults that slow things down.
+
+    Changing the order of the random choices changes what every seed does.
+    """
     random = Random(f"{seed} options")
     chance = random.random
     place = seed % len(_THEMES)
@@ -187,7 +197,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     for name, (seconds, likely) in FAULTS.items():
         if name in (*_SMALL, *_WAITING, _STUCK) or (name in _RESERVED and place not in _RESERVED_PLACES):
             continue
-        own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
+        own = Random(f"{seed} {name}")  # One generator per fault, so adding a fault changes no others.
         if own.random() < likely:
             faults[name] = seconds * own.uniform(0.5, 2.0)
     if theme := _THEMES[place]:
@@ -197,8 +207,9 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
         faults |= {name: FAULTS[name][0] / 2 for name in Random(f"{seed} slow").sample(_SLOW, 3)}
     is_tiny = chance() < (
         0.2 if "check" in theme else 1.0 if "replay" in theme or "absence" in faults else 0.5
-    )  # a long log is long to replay
-    is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8  # or connections end before late answers
+    )  # Tiny snapshot intervals, since a long log is slow to replay.
+    # Use long timeouts, or connections would close before delayed responses arrive.
+    is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8
     leases = chance() < 0.15
     options = Options(
         seed=seed,
@@ -244,12 +255,15 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
 
 
 def _may_wait(seed: int) -> bool:
-    """Return True for two of seven seeds. The corpus and the planted bugs rely on what the others do."""
+    """Return True for the two in seven seeds that may get the `_WAITING` faults.
+
+    The regression corpus and the mutation tests rely on the other seeds staying unchanged.
+    """
     return seed % 7 in (2, 6)
 
 
 def _with_waiting(options: Options) -> Options:
-    """Add quorum reads, and an `apply` that waits in a state machine of either kind that may have one."""
+    """Randomly add quorum reads and an async `apply` that waits, the latter with in-memory or file snapshots."""
     random = Random(f"{options.seed} waiting")
     faults = {**options.faults}
     faults |= {name: seconds for name, (seconds, share) in _WAITING.items() if random.random() < share}
@@ -263,7 +277,7 @@ def _with_waiting(options: Options) -> Options:
 
 
 def _with_small_sizes(options: Options) -> Options:
-    """Add small thresholds, and what leads up to them: snapshots of each kind, and several groups."""
+    """Add small size thresholds, and the faults that exercise them: each kind of snapshot, and multiple groups."""
     random = Random(f"{options.seed} small")
     shares = {name: share for name, (_, share) in _SMALL.items()} | {"durable": 0.2, "many": 0.2}
     added = {name: FAULTS[name][0] for name, share in shares.items() if random.random() < share}
@@ -285,7 +299,7 @@ def promises_nothing(options: Options, node: int) -> bool:
 
 
 def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOptions]:
-    """Return the `tick_seconds` of one process, and the options of its groups."""
+    """Return the `tick_seconds` and the group options for process run number `life` of `node`."""
     if "timings" not in options.faults:
         if {"leases", "promises"} & options.faults.keys():
             promises = not promises_nothing(options, node)
@@ -304,7 +318,7 @@ def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOpt
 
 
 def settings_of(options: Options, node: int, life: int, must_work: bool) -> Settings:
-    """Return all options of one process."""
+    """Return all settings for process run number `life` of `node`."""
     tick_seconds, group = draw_timing(options, node, life)
     balances = "balance" in options.faults
     settings = Settings(tick_seconds=tick_seconds, balance_leaders=balances, group=group, limits=options.limits)
@@ -312,7 +326,7 @@ def settings_of(options: Options, node: int, life: int, must_work: bool) -> Sett
         choose = Choices.of(Random(f"{options.seed} settings {node} {life}"))
         settings = draw_settings(choose, settings, must_work=must_work)
     if "clocks" in options.faults and (settings.group.lease_reads or settings.group.promise_lease):
-        # The more ticks a lease has, the less the rates of clocks may differ (`pyraft.core.lease`).
+        # Cap the election ticks: a longer lease tolerates less clock drift (`pyraft.core.lease`).
         settings = replace(
             settings, group=replace(settings.group, election_ticks=min(5, settings.group.election_ticks))
         )
@@ -320,7 +334,7 @@ def settings_of(options: Options, node: int, life: int, must_work: bool) -> Sett
 
 
 def without(options: Options, names: Collection[str]) -> Options:
-    """Leave faults out. Raises ValueError for a name that is none."""
+    """Return `options` with the named faults disabled. Raises ValueError for an unknown name."""
     if unknown := set(names) - FAULTS.keys():
         raise ValueError(f"expected some of {', '.join(FAULTS)}; got {', '.join(sorted(unknown))}")
     faults = {name: mean for name, mean in options.faults.items() if name not in names}

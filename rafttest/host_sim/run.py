@@ -1,4 +1,4 @@
-"""Run: one seed from beginning to end. The same seed gives the same result, in any process."""
+"""Runs one seed of the host simulator. The same seed gives the same result in any process."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ _LOOK_SECONDS: Final = 1.0
 
 
 class RunObserver(HostObserver, Protocol):
-    """An observer of a whole run."""
+    """A `HostObserver` that also receives the cluster at the start of the run."""
 
     def begins(self, cluster: Cluster) -> None:
-        """Take the cluster, whose nodes have not started yet."""
+        """Receive the cluster before its nodes start."""
         ...
 
 
@@ -98,7 +98,7 @@ def run(
     """
     options = draw(seed) if options is None else options
     application = application or Ledger()
-    # Another application may have so large a state that it could not be sent in tiny blocks within the time limits.
+    # Lower the thresholds only for `Ledger`: a user's state may be too large to send in tiny blocks before a timeout.
     is_lowered = "thresholds" in options.faults and type(application) is Ledger
     with _quiet(), lowered(draw_thresholds(options.seed) if is_lowered else {}):
         return _run(options, application, keeps_all, observer)
@@ -114,7 +114,7 @@ def run_slow(seed: int) -> HostResult:
 
 
 def _run(options: Options, application: Application, keeps_all: bool, observer: RunObserver | None) -> HostResult:
-    """Run it to its end. Once this has returned, nobody holds the nodes any more, and one collection frees them all."""
+    """Run the simulation to its end. No reference to the nodes outlives the call, so one GC pass frees them all."""
     sim = Simulation(options, application)
     sim.keeps_all = keeps_all
     try:
@@ -147,7 +147,7 @@ def _run(options: Options, application: Application, keeps_all: bool, observer: 
 
 
 def _check_calls(sim: Simulation, calls: list[Call]) -> str:
-    """Return what the application finds wrong with the calls of one group, or an empty string."""
+    """Check one group's client calls with the application. Return the problem found, or an empty string."""
     application = sim.application
     if type(application) is not Ledger:
         return application.judge(calls)
@@ -178,7 +178,7 @@ async def _play(cluster: Cluster) -> None:
 
 
 async def _look_on(cluster: Cluster) -> None:
-    """Ask the nodes once in a while what they say of themselves."""
+    """Periodically check the status that each running node reports."""
     while True:
         await asyncio.sleep(_LOOK_SECONDS)
         for node in cluster.up():
@@ -193,7 +193,9 @@ async def _note_states(cluster: Cluster) -> None:
 
 @contextmanager
 def _quiet() -> Iterator[None]:
-    """Let hosts log nothing, and collect no garbage meanwhile: it would close coroutines of processes that died."""
+    """Silence the hosts' logging, and disable garbage collection, which would close the coroutines of killed
+    processes.
+    """
     logger = logging.getLogger("pyraft.host")
     level, collects = logger.level, gc.isenabled()
     logger.setLevel(logging.CRITICAL)

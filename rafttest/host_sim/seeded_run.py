@@ -1,6 +1,4 @@
-"""SeededRun: a seed and the names of what is left out, as on a command line; and the search for the smallest failing
-run.
-"""
+"""Describes a host simulator run by its command-line arguments, and shrinks a failing run."""
 
 from __future__ import annotations
 
@@ -16,21 +14,21 @@ from rafttest.seeds.seed import Seed
 
 _MOST_RUNS: Final = 60
 _ONLY_SLOW: Final = 4
-"""One of so many slow seeds has no faults."""
+"""With `--slow`, one in this many seeds has slowness only, and no failures."""
 
 
 @dataclass(frozen=True, slots=True)
 class SeededRun(Seed):
-    """See the module."""
+    """A run as the command line specifies it: a seed, the faults to leave out, and the application."""
 
     machine: str = ""
-    """The application, as `module:name`; empty: `Ledger`."""
+    """The application class as `module:name`. Empty means `Ledger`."""
     is_slow: bool = False
-    """The seed has more that is slow."""
+    """If True, the run gets additional faults that slow down disks, links or state machines."""
 
     @property
     def is_only_slow(self) -> bool:
-        """True if nothing fails in it, so that the laws of `rafttest.host_sim.slow` hold."""
+        """True if the run has slowness but no failures, so the invariants of `rafttest.host_sim.slow` apply."""
         return self.is_slow and self.seed % _ONLY_SLOW == 0 and not (self.without or self.until or self.machine)
 
     def options(self) -> Options:
@@ -53,14 +51,14 @@ class SeededRun(Seed):
 
 
 def simulate(one: SeededRun, keeps_all: bool = False) -> HostResult:
-    """Run it."""
+    """Simulate the run `one`, and return its result."""
     if one.is_only_slow:
         return run_slow(one.seed)
     return run(one.seed, options=one.options(), application=load_application(one.machine), keeps_all=keeps_all)
 
 
 def load_application(name: str) -> Application:
-    """Return the application `module:name`; a `Ledger` if there is no name. Raises ValueError if there is none."""
+    """Instantiate the application `module:name`, or `Ledger` if `name` is empty. Raises ValueError if that fails."""
     if not name:
         return Ledger()
     module, _, factory = name.partition(":")
@@ -74,7 +72,7 @@ def load_application(name: str) -> Application:
 
 
 def shrink(one: SeededRun, law: str) -> SeededRun:
-    """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
+    """Return the smallest run, found within `_MOST_RUNS` attempts, that still violates the invariant `law`."""
     if one.is_only_slow:
         return one
     options = one.options()

@@ -1,4 +1,4 @@
-"""Simulation: one cluster of real hosts under one seed, and the parts that all its nodes share."""
+"""The state that all nodes of one simulated run share."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _ENCODING_DELAY_SECONDS: Final = 0.2
 
 
 class Simulation:
-    """See the module."""
+    """The shared state of one run: virtual event loop and network, random generators, trace, counters and checkers."""
 
     def __init__(self, options: Options, application: Application) -> None:
         self.options = options
@@ -49,9 +49,9 @@ class Simulation:
         self.violation: Violation | None = None
         self.unchecked: list[str] = []
         self.last_machine: object = None
-        """The state machine that the application has made last."""
+        """The state machine that the application created most recently."""
         self.ended: asyncio.Future[None] = self.loop.create_future()
-        """Done when the run is over, or a law was broken."""
+        """Completes when the run ends or an invariant is violated."""
         self.counts: dict[str, int] = {}
         self.events = 0
         self.recent: list[str] = []
@@ -64,33 +64,33 @@ class Simulation:
         self.meetings = Meetings()
         self.reloads = Reloads(next((kind for kind in ("durable", "files") if kind in options.faults), "bytes"))
         self.applied_at: dict[str, list[float]] = {}
-        """By group, when each request of its history was first applied."""
+        """For each group: the time at which each request in its history was first applied."""
         self.used: set[GroupOptions] = set()
-        """The options that any process has had."""
+        """All group options that any process has used so far."""
         self.election_seconds = 0.0
-        """The longest election timeout of a process with workable options."""
+        """The longest election timeout among the processes whose options allow them to serve."""
         self.members = Members()
-        """The members of the main group, as the node knows that has applied most."""
+        """The membership of the main group, according to the node that has applied the most."""
         self.is_calm = False
-        """Faults are over."""
+        """True once the fault phase has ended."""
         self.loses_notes = True
-        """In seeds with that fault; it is the last one to end."""
+        """True while the `notes` fault, if enabled, drops control messages. It is the last fault to end."""
         self.leaders: dict[tuple[str, int], int] = {}
-        """The leader of each term, by group."""
+        """The leader's id for each (group, term)."""
         self.mistaken: set[int] = set()
-        """Nodes that were started by mistake, or from a directory that is not their own: nobody may listen to them."""
+        """Nodes that were misconfigured or started from the wrong data directory. Other nodes must ignore them."""
         self.contexts: set[bytes] = set()
-        """Names under which somebody has asked to read."""
+        """The ReadIndex contexts used so far, to detect reuse."""
         self.numbers = 0
-        """The number of the last request."""
+        """The most recently assigned request number."""
         self.on_event: Callable[[int, str, str], None] = lambda *_: None
-        """Is called with node, group and name of each event of a listener; faults aim at them."""
+        """Hook called with the node, group and name of each listener event, so that faults can target events."""
         self.on_snapshot: Callable[[int, str], None] = lambda *_: None
-        """Is called with a node that has a new snapshot, and with `made` or `installed`."""
+        """Hook called when a node has a new snapshot, with the node and either `made` or `installed`."""
         self.on_transfer: Callable[[Group, int], None] = lambda *_: None
-        """Is called with a member that begins a transfer of the leadership, and the target."""
+        """Hook called when a leadership transfer starts, with the initiating `Group` and the target node."""
         self.on_joint: Callable[[str, Members], None] = lambda *_: None
-        """Is called with a group and its members when the first node has applied a joint configuration."""
+        """Hook called with a group's name and members when the first node applies a joint configuration."""
         self._hash = hashlib.blake2b(digest_size=16)
         self._delays = Random(f"{options.seed} delays")
         self._waits = Random(f"{options.seed} waits")
@@ -115,7 +115,7 @@ class Simulation:
         return self.options.thread_seconds * self._delays.random()
 
     def _encoding_delay(self, executor: Executor | None) -> float:
-        """Let requests pass between the capture of a user's state and its encoding, so that a missing copy shows."""
+        """Delay the encoding of a user's snapshot, so that later requests expose a `capture` that fails to copy."""
         is_encoding = getattr(executor, "_thread_name_prefix", "") == "making snapshots"
         if not is_encoding or self.is_calm or type(self.application) is Ledger:
             return 0.0
@@ -133,7 +133,7 @@ class Simulation:
         short = 0.005 if self.is_calm else 0.1
         return random.choice((None, 0.0, 0.005 * random.random(), short * random.random()))
 
-    # -- what happens
+    # -- events and violations
 
     def note(self, text: str) -> None:
         """Add an event to the trace."""
@@ -151,11 +151,11 @@ class Simulation:
         self.counts[what] = self.counts.get(what, 0) + many
 
     def meet(self, kind: str, group: str) -> None:
-        """Take note that something of `feature_pairs.KINDS` happens in a group."""
+        """Record that a feature or fault from `feature_pairs.KINDS` is active in `group` now."""
         self.meetings.note(kind, group, self.loop.now)
 
     def report(self, law: str, detail: str) -> None:
-        """End the run: a law is broken."""
+        """Record a violation of the invariant `law` and end the run. Only the first violation is kept."""
         if self.violation is None:
             self.violation = Violation(law, detail)
             self.note(f"violation {law}")
@@ -163,25 +163,25 @@ class Simulation:
                 self.ended.set_result(None)
 
     def note_unchecked(self, sentence: str) -> None:
-        """Add something that the run could not compare to its result."""
+        """Add a sentence to the result's list of things that this run could not check."""
         if sentence not in self.unchecked:
             self.unchecked.append(sentence)
 
     def trace_hash(self) -> str:
-        """Return the hash of the trace, and of how much the loop had to do for it."""
+        """Return a hash of the trace, the event loop's step count and time, and the state of the delay generator."""
         whole = self._hash.copy()
         whole.update(f"{self.loop.steps} {self.loop.now} {self._delays.random()}".encode())
         return whole.hexdigest()
 
     def lead(self, group: str, term: int, leader: int) -> None:
-        """Somebody takes `leader` for the leader of `term`."""
+        """Record that a node sees `leader` as the leader of `term`, and check that the term has no other leader."""
         self.leases.note_leader(group, term)
         known = self.leaders.setdefault((group, term), leader)
         if known != leader:
             self.report("S1", f"nodes {known} and {leader} both lead term {term} of group {group}")
 
     def ask_to_read(self, context: bytes) -> None:
-        """A process asks its leader under this name."""
+        """Record the context of a ReadIndex request, and check that it has never been used before."""
         if context in self.contexts:
             self.report("H5", f"two questions were asked under the name {context.hex()}")
         self.contexts.add(context)
@@ -200,11 +200,11 @@ class Simulation:
     # -- time
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
-        """Call something after a while, on behalf of nobody."""
+        """Schedule `call` to run after `seconds`, outside any simulated process."""
         self.loop.call_later(seconds, call, context=self._outside.copy())
 
     def begin(self, work: Coroutine[Any, Any, None], process: Process | None = None) -> asyncio.Task[None]:
-        """Let something go on beside, or in a process; what it raises ends the run."""
+        """Start `work` as a task in `process`, or outside any process if None. An exception in it ends the run."""
         context = self._outside if process is None else process.context
         task = context.copy().run(self.loop.create_task, work, name=OWN_TASK)
         task.add_done_callback(self._note_end, context=context.copy())

@@ -1,6 +1,6 @@
-"""Host seeds: a seed of simulated hosts as a timeline. The run is repeated and watched, which changes nothing about it.
+"""Builds a timeline for the viewer by rerunning a host simulator seed with an observer, which does not affect the run.
 
-Moments are milliseconds. Messages are those of the main group, as its members gave them to the network and took them.
+Times are in milliseconds. Only the main group's messages are shown, as its members sent and received them.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ _KINDS: Final[dict[str, Kind]] = {
     "start": Kind.START,
     "violation": Kind.VIOLATION,
 }
-"""Kind of event, by the first word of a note; any other word is a note."""
+"""Maps the first word of a trace line to an event kind. Any other word gives `Kind.NOTE`."""
 
 
 def timeline_of_host_seed(one: SeededRun) -> tuple[Timeline, HostResult]:
-    """Run a seed; the timeline, and the result of the run."""
+    """Run a seed, and return its timeline and its result."""
     watcher = _Watcher(one)
     result = run_seed(one.seed, options=one.options(), observer=watcher)
     watcher.end(result)
@@ -47,7 +47,7 @@ def timeline_of_host_seed(one: SeededRun) -> tuple[Timeline, HostResult]:
 
 
 class _Watcher:
-    """Fills a timeline."""
+    """A run observer that records the events in a `Timeline`."""
 
     def __init__(self, one: SeededRun) -> None:
         self.timeline = Timeline(f"host seed {one.seed}", unit="tick", moments_per_tick=_TICK_MILLISECONDS)
@@ -69,7 +69,7 @@ class _Watcher:
         is_about_node = word not in ("answer", "violation") and id.isdigit()
         kind = _KINDS.get(word, Kind.NOTE)
         if kind is Kind.VIOLATION:
-            return  # it comes last, with its text
+            return  # `end` adds the violation, with its details.
         self._recorder.add(kind, self._now, int(id) if is_about_node else WORLD, more if is_about_node else text)
         if word == "heal":
             self.timeline.sections.append(Section(len(self.timeline.events) - 1, "liveness phase"))
@@ -81,7 +81,7 @@ class _Watcher:
         self._recorder.arrived(Kind.RECEIVE, self._now, message, at=node)
 
     def end(self, result: HostResult) -> None:
-        """Add the end of the run."""
+        """Add the violation, if any, and the run's options and trace hash to the timeline."""
         if result.violation is not None:
             self._recorder.add(Kind.VIOLATION, self._now, WORLD, str(result.violation))
         self.timeline.facts = [

@@ -1,13 +1,13 @@
-"""The table of all public calls of a host, with drawn arguments, options and points of cancellation.
+"""Exercises every public call of a host with random arguments, options and cancellation points.
 
-Internal. It knows nothing of the simulator, so it also runs on real hosts: derive from `World` and `Site`, and `play`
-rows.
+Internal. The package does not depend on the simulator, so it also runs on real hosts: subclass `World` and `Site`, and
+`play` rows of the table of calls.
 
-    choices    where draws come from: a seed, or a list of numbers
-    world      a cluster, and what is known of its groups
-    site       one process: a host, its port for clients, its state machines
-    turn       one drawn call: how it is cancelled, and how it may end
-    table      the rows; what they do is in `requests`, `clients`, `operating` and `lifecycle`
+    choices    the source of random choices: a seed, or a list of numbers
+    world      the cluster under test, and what is known about its groups
+    site       one process: a host, its client port and its state machines
+    turn       one random call: how it is cancelled, and which outcomes are allowed
+    table      the table of calls; its rows are implemented in `requests`, `clients`, `operating` and `lifecycle`
     settings   the options of one process
 """
 

@@ -1,4 +1,6 @@
-"""Choices: the source of all draws. The number 0 gives the plainest choice, so a list of numbers shrinks well."""
+"""The source of all random choices. The number 0 always gives the simplest choice, so a list of numbers shrinks
+well.
+"""
 
 from __future__ import annotations
 
@@ -10,19 +12,21 @@ T = TypeVar("T")
 
 
 class Choices:
-    """`below(n)` returns a number in [0, n)."""
+    """Random choices built on one function, `below(n)`, which returns an integer in [0, n)."""
 
     def __init__(self, below: Callable[[int], int]) -> None:
         self.below = below
 
     @classmethod
     def of(cls, random: Random) -> Choices:
-        """Return the choices that `random` makes."""
+        """Return a `Choices` backed by the generator `random`."""
         return cls(random.randrange)
 
     @classmethod
     def from_tape(cls, numbers: Iterable[int]) -> Choices:
-        """Return choices that use up `numbers`, and are the plainest ones afterwards."""
+        """Return a `Choices` that consumes `numbers` in order, and always makes the simplest choice once they run
+        out.
+        """
         tape = iter(numbers)
         return cls(lambda limit: next(tape, 0) % limit)
 
@@ -31,18 +35,18 @@ class Choices:
         return values[self.below(len(values))]
 
     def chance(self, share: float) -> bool:
-        """Return True in this share of all cases."""
+        """Return True with probability `share`."""
         return self.below(100) >= 100 - round(100 * share)
 
     def rarely(self, usual: T, *others: T) -> T:
-        """Return `usual` in four of five cases."""
+        """Return `usual` with probability 0.8, and otherwise one of `others`."""
         return self.pick(others) if self.chance(0.2) else usual
 
     def some(self, values: Iterable[T], count: int) -> list[T]:
-        """Return `count` of `values`, or all if there are fewer."""
+        """Return `count` randomly chosen items of `values`, or all of them if there are fewer."""
         left = list(values)
         return [left.pop(self.below(len(left))) for _ in range(min(count, len(left)))]
 
     def random(self) -> Random:
-        """Return a generator for code that needs one."""
+        """Return a new `Random`, seeded from these choices."""
         return Random(self.below(1 << 30))

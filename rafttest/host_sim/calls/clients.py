@@ -1,4 +1,4 @@
-"""The rows of `Client` and `ClientServer`."""
+"""Random test actions (rows of the table of calls) for `Client` and `ClientServer`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ _RAISES: Final = (NotServedError, SessionExpiredError, ValueError)
 
 
 async def use_client(turn: Turn) -> int:
-    """Make a client, ask one or several things at a time, and close it, perhaps while it is busy. Return the number of
-    answers.
+    """Create a client, send requests singly or concurrently, and close it, possibly while requests are in flight.
+
+    Return the number of answers.
     """
     choose, world = turn.choose, turn.world
     sites = world.sites()
@@ -74,7 +75,7 @@ async def ask_read(turn: Turn, client: Client, seconds: float) -> bool:
 
 
 async def ask_node(turn: Turn) -> None:
-    """Let a node answer for itself, without a group."""
+    """Register a node-local query handler, which needs no group, and check its answer through a client."""
     site, world = turn.site, turn.world
     await turn.do(lambda: site.server.add_local("node", lambda query: b"%s of %d" % (query, site.id)))
 
@@ -88,7 +89,7 @@ async def ask_node(turn: Turn) -> None:
 
 
 async def restart_port(turn: Turn) -> None:
-    """Close the port for clients, and open it again, or a new one."""
+    """Close the client port, then reopen the same server or start a new one."""
     first = turn.choose.pick(("", turn.name))
     with suppress(CallFailedError):
         await turn.call(turn.site.stop_listening)
@@ -97,7 +98,7 @@ async def restart_port(turn: Turn) -> None:
 
 
 async def withdraw_group(turn: Turn) -> None:
-    """Serve a group to no client for a moment, and send them to any node or refuse them."""
+    """Briefly remove a group from the client port, redirecting its clients to a random node or refusing them."""
     where = turn.choose.pick([None, "", *(site.client_address for site in turn.world.sites())])
     await turn.do(lambda: turn.site.server.redirect(lambda _: where))
     await turn.do(lambda: turn.site.server.remove(turn.name))
@@ -106,7 +107,7 @@ async def withdraw_group(turn: Turn) -> None:
 
 
 async def refuse_requests(turn: Turn) -> None:
-    """Let the port's `check` refuse all requests for a moment."""
+    """Make the client port's `check` callback refuse all requests for a short time."""
     turn.site.refuses_requests = True
     await asyncio.sleep(turn.choose.pick((0.05, 0.5, 2.0)))
     turn.site.refuses_requests = False

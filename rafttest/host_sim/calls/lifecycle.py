@@ -1,4 +1,4 @@
-"""The rows that open, close and destroy groups and hosts."""
+"""Random test actions (rows of the table of calls) that open, close and destroy groups and hosts."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _RAISES: Final = (GroupError, TimeoutError)
 
 
 async def open_group(turn: Turn) -> None:
-    """Open a group, which may be open, closing or destroyed."""
+    """Try to open a group, even if it is already open, closing or destroyed."""
     await turn.call(lambda: turn.site.open_group(turn.name), _RAISES)
 
 
 async def open_wrongly(turn: Turn) -> None:
-    """Open a group with a state machine or a name that cannot work."""
+    """Check that opening a group with an invalid state machine or name is refused."""
     machine: Any = SimpleNamespace(apply=list, capture=lambda: bytes, install=len)
     name, wrong = "never opened", turn.choose.pick(("apply", "capture", "install", ""))
     if not wrong:
@@ -39,7 +39,7 @@ async def _yield_replies(requests: Sequence[object]) -> AsyncIterator[bytes]:
 
 
 async def found_group(turn: Turn) -> None:
-    """Found a group on some members of the first one. The other sites open it with their next `reopen`."""
+    """Bootstrap a new group on some members of the first group. The other sites open it in their next `reopen`."""
     world = turn.world
     members = world.groups[world.first_group].members.ids
     ids = [site.id for site in world.sites() if site.id in members]
@@ -66,7 +66,7 @@ async def close_group(turn: Turn) -> None:
 
 
 async def destroy_group(turn: Turn) -> None:
-    """Destroy a group here; the first one only where it is not needed. It can never be opened again."""
+    """Destroy a group on this site, and check that it cannot be reopened. Spare the first group where it is needed."""
     site, world = turn.site, turn.world
     if turn.name == world.first_group and (site.id in turn.facts.needed or site.id in world.staying):
         return
@@ -89,7 +89,7 @@ async def _open_soon(turn: Turn) -> None:
 
 
 async def close_host(turn: Turn) -> None:
-    """Close the host, perhaps before its port for clients, or after a failure that the application reports."""
+    """Close the host, sometimes before its client port, and sometimes after an application failure."""
     site, choose = turn.site, turn.choose
     site.is_closing = True
     with suppress(CallFailedError):
@@ -101,10 +101,10 @@ async def close_host(turn: Turn) -> None:
         try:
             await turn.call(site.close)
         except CallFailedError as failure:
-            if failure.error is None and site in turn.world.sites():  # cancelled
+            if failure.error is None and site in turn.world.sites():  # The call was cancelled, so retry.
                 continue
         return
 
 
 class DrawnFailureError(Exception):
-    """A failure that the test has caused."""
+    """An application failure that the test injects on purpose."""

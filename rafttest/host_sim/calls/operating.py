@@ -1,4 +1,6 @@
-"""The rows of an operator: members, leadership, snapshots, backups, and what a host says of itself."""
+"""Random test actions (rows of the table of calls) of an operator: membership, leadership, snapshots, backups,
+status.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +20,13 @@ _STRANGER: Final = 999
 
 
 async def change(turn: Turn) -> None:
-    """Ask for any other members, and switch off the nodes that no group needs afterwards."""
+    """Request a random membership change, then retire the nodes that no group needs any more."""
     if turn.name in turn.site.handles and turn.world.allows_changes and turn.facts.members.ids:
         await change_to(turn, *_draw_wish(turn))
 
 
 async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], remove: list[int]) -> None:
-    """As `change`, with these members; the other arguments are drawn."""
+    """Request the given membership change with random options, then retire the nodes that no group needs any more."""
     world, choose, facts, group = turn.world, turn.choose, turn.facts, turn.group
     version = group.members.version
     ranked = choose.some(sorted({*facts.members.ids, *add}), choose.rarely(0, 1, 3))
@@ -62,7 +64,7 @@ async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], r
 
 
 def _draw_wish(turn: Turn) -> tuple[dict[int, str], dict[int, str], list[int]]:
-    """Return the arguments `add`, `learners` and `remove`."""
+    """Generate a random membership change, as the `add`, `learners` and `remove` arguments of `Group.change`."""
     world, choose, members = turn.world, turn.choose, turn.facts.members
     add: dict[int, str] = {}
     learners: dict[int, str] = {}
@@ -96,7 +98,7 @@ async def prefer(turn: Turn) -> None:
 
 
 async def transfer(turn: Turn) -> None:
-    """Make another node the leader."""
+    """Request a leadership transfer to a random node, and check the reported leader."""
     group, choose = turn.group, turn.choose
     to = choose.rarely(choose.pick(sorted(turn.facts.members.ids) or [0]), 0, 0, _STRANGER)
     seconds = choose.rarely(2.0, 0.0, 0.05)
@@ -118,7 +120,7 @@ async def campaign(turn: Turn) -> None:
 
 
 async def drain(turn: Turn) -> None:
-    """Hand all groups to other nodes; most of the time, let this one lead again later."""
+    """Drain the host of its leaderships, and usually end the drain a little later."""
     host, seconds = turn.site.host, turn.choose.rarely(2.0, 0.0, 0.05)
 
     async def ask() -> None:
@@ -146,7 +148,9 @@ async def snapshot(turn: Turn) -> None:
 
 
 async def backup(turn: Turn) -> None:
-    """Take a backup, or its first pieces. A whole one has all that was applied anywhere before, also just before."""
+    """Take a backup, sometimes only its first pieces. Check that a complete one has everything applied before the
+    call.
+    """
     with suppress(CallFailedError):
         await propose(turn.at(turn.choose.pick(turn.world.sites())))
     group, applied = turn.group, turn.history.applied
@@ -171,7 +175,7 @@ async def backup(turn: Turn) -> None:
 
 
 async def announce(turn: Turn) -> None:
-    """Announce a level; the group supports none above it then."""
+    """Announce a protocol version (level), and check that the group then reports no higher one as supported."""
     group, level = turn.group, turn.choose.pick((1, 0, 2, 2**63 - 1))
 
     def ask() -> None:
@@ -183,7 +187,7 @@ async def announce(turn: Turn) -> None:
 
 
 async def upgrade(turn: Turn) -> None:
-    """Raise the version of the state machine, and ask for it. Without versions both are refused."""
+    """Upgrade the state machine version, then require that version. Both calls are refused in an unversioned group."""
     group, to = turn.group, turn.choose.pick((None, 0, 1, 2, 2, 4))
     raises, seconds = (*_REFUSED, VersionError, ValueError), 2 * turn.request_seconds
     if turn.choose.chance(0.7):
@@ -195,7 +199,7 @@ async def upgrade(turn: Turn) -> None:
 
 
 async def add_node(turn: Turn) -> None:
-    """Tell the host where another node is, and listen for nodes that ask to join."""
+    """Register a callback for join requests, and tell the host another node's address."""
     await turn.do(lambda: turn.site.host.watch_joiners(lambda *_: turn.world.count("joiners that asked")))
     other = turn.choose.pick(turn.world.sites())
     id, address = turn.choose.rarely(other.id, 0, 2**63), other.host.address
@@ -203,7 +207,7 @@ async def add_node(turn: Turn) -> None:
 
 
 async def inspect(turn: Turn) -> None:
-    """Ask a host and a group, open or not, all that they say of themselves."""
+    """Call all status accessors of a host and a group, open or closed, and check that they are consistent."""
     host, group, server = turn.site.host, turn.group, turn.site.server
 
     def ask() -> None:

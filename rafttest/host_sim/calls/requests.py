@@ -1,4 +1,4 @@
-"""The rows that write and read through a `Group`."""
+"""Random test actions (rows of the table of calls) that write and read through a `Group`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyraft.host import ClientNumber, SessionExpiredError
 from rafttest.host_sim.calls.turn import NOT_SERVED, CallFailedError, Proposal, Query, Turn
 
 _REFUSED: Final = (*NOT_SERVED, ValueError)
-"""ValueError: a drawn limit may be below the length of any request."""
+"""The errors allowed for a proposal. ValueError is included because a random size limit may reject every request."""
 _ATTEMPTS: Final = 4
 
 
@@ -27,7 +27,7 @@ def _check_term(turn: Turn, proposal: Proposal, term: int) -> None:
 
 
 async def propose(turn: Turn) -> None:
-    """Have one request applied."""
+    """Propose one request, and check its reply."""
     group, term, forward = turn.group, _draw_term(turn), turn.choose.rarely(True, False)
     with Proposal(turn) as one:
         one.take(
@@ -37,7 +37,7 @@ async def propose(turn: Turn) -> None:
 
 
 async def propose_all(turn: Turn) -> None:
-    """Have several requests applied in their order."""
+    """Propose several requests at once, and check that they are applied in order."""
     group, term = turn.group, _draw_term(turn)
     with ExitStack() as stack:
         proposals = [stack.enter_context(Proposal(turn)) for _ in range(turn.choose.pick((2, 3, 4, 0, 1)))]
@@ -53,7 +53,7 @@ async def propose_all(turn: Turn) -> None:
 
 
 async def submit(turn: Turn) -> None:
-    """Propose a request and do not wait."""
+    """Submit a request without waiting for its result."""
     group = turn.group
     with Proposal(turn) as one:
         await turn.do(lambda: group.submit(one.data), _REFUSED)
@@ -61,7 +61,7 @@ async def submit(turn: Turn) -> None:
 
 
 async def propose_in_session(turn: Turn) -> None:
-    """Register a client, and send each of its requests to any sites until one answers."""
+    """Register a client session, and retry each of its requests on random sites until one answers."""
     session = await turn.call(turn.group.register_client, NOT_SERVED, turn.request_seconds)
     for number in range(1, 2 + turn.choose.below(3)):
         with Proposal(turn) as one:
@@ -93,7 +93,9 @@ async def _try_anywhere(turn: Turn, one: Proposal, client: ClientNumber) -> bool
 
 
 async def read(turn: Turn) -> bool:
-    """Read the state, linearizably unless an age is drawn. Return False if the group was closed just afterwards."""
+    """Read the state, linearizably unless a `max_age` is chosen. Return False if the group closed right after the
+    read.
+    """
     group, choose, query = turn.group, turn.choose, Query(turn)
     max_age, forward = choose.rarely(0.0, 1e-9, 0.5, math.inf), choose.rarely(True, False)
     by_future = not max_age and choose.chance(0.2)
@@ -116,7 +118,7 @@ async def read(turn: Turn) -> bool:
 
 
 async def ask_wrongly(turn: Turn) -> None:
-    """Make a request that must be refused, and must harm nobody."""
+    """Send an invalid request, which must be refused without side effects."""
     group = turn.group
     text: Any = "text"
 

@@ -1,4 +1,4 @@
-"""Settings: the options of one process, and the values that are drawn for each option."""
+"""The options of one process, and the candidate values from which each option is randomly chosen."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from rafttest.host_sim.calls.choices import Choices
 _HUGE: Final = 2**62
 _YEAR: Final = 365 * 86400.0
 _LONGEST_PROMISE_SECONDS: Final = 10.0
-"""A promise not to vote also binds the next process, whatever its options are."""
+"""Longest election timeout for which leases are enabled. A promise not to vote also binds the restarted process,
+whatever its options.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """All options of one process that may be drawn."""
+    """All options of one process that the test may randomize."""
 
     tick_seconds: float = 0.1
     close_seconds: float = 60.0
@@ -28,12 +30,14 @@ class Settings:
     limits: Limits = field(default_factory=Limits)
     clients: ClientLimits = field(default_factory=ClientLimits)
     is_workable: bool = True
-    """False: with these values no host could serve, as with a timeout below the latency. All other laws hold."""
+    """False if no host could serve with these values, such as a timeout below the latency. Only liveness is then not
+    required.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Values:
-    """The values of one option: those with which a host must serve, and those with which it need not."""
+    """Candidate values for one option. A host must serve with the `workable` ones, but need not with the others."""
 
     workable: tuple[object, ...]
     unworkable: tuple[object, ...] = ()
@@ -104,11 +108,13 @@ VALUES: Final[Mapping[str, Mapping[str, Values]]] = {
         "all_bytes": _ANY_SIZE,
     },
 }
-"""By the field of `Settings` that has the option; empty for its own."""
+"""The candidate values of each option, grouped by the `Settings` field that holds it ("" for `Settings` itself)."""
 
 
 def draw_settings(choose: Choices, base: Settings, *, must_work: bool = False) -> Settings:
-    """Return `base` with other values for some options. Unless it `must_work`, one of them may be unworkable."""
+    """Return `base` with random values for some options. Unless `must_work`, one value may keep the host from
+    serving.
+    """
     settings, share = base, choose.pick((0.05, 0.2, 0.5))
     options = [(part, name, values) for part, named in VALUES.items() for name, values in named.items()]
     for part, name, values in options:
@@ -123,7 +129,7 @@ def draw_settings(choose: Choices, base: Settings, *, must_work: bool = False) -
 
 
 def _with_value(settings: Settings, part: str, name: str, value: Any) -> Settings:
-    """Return `settings` with one option changed; unchanged if the value does not fit the others."""
+    """Return `settings` with one option changed, or unchanged if the value conflicts with other options."""
     with suppress(ValueError):
         changed = replace(
             settings, **{part: replace(getattr(settings, part), **{name: value})} if part else {name: value}

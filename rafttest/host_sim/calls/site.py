@@ -1,4 +1,4 @@
-"""Site: one process of an application: a host, its port for clients, and a state machine for each open group."""
+"""Defines `Site`, the test's model of one application process."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from rafttest.host_sim.calls.world import World
 T = TypeVar("T")
 
 PLACE_BYTES: Final = 8
-"""Bytes in front of an answer to a client: how many requests the state holds."""
+"""Length of the prefix of each read response, which encodes how many requests the state machine has applied."""
 
 
 class SiteEndedError(Exception):
@@ -33,7 +33,10 @@ class SiteEndedError(Exception):
 
 
 class Site(ABC):
-    """See the module. It uses the host as the manual says."""
+    """One application process: a host, its client port, and a state machine per open group.
+
+    It uses the host only as the manual prescribes.
+    """
 
     def __init__(self, world: World, host: Host, settings: Settings, client_address: str) -> None:
         self.world = world
@@ -43,25 +46,25 @@ class Site(ABC):
         self.client_address = client_address
         self.server = ClientServer(settings.clients, host.system)
         self.port_lock = asyncio.Lock()
-        """Held by whoever opens or closes the port for clients."""
+        """Held while the client port is being opened or closed."""
         self.is_listening = False
         self.is_closing = False
         self.refuses_requests = False
-        """The port's `check` refuses every request."""
+        """While True, the client port's `check` callback refuses every request."""
         self.handles: dict[str, Group] = {}
-        """The last handle of each group, also if it is closed by now."""
+        """The most recent `Group` object for each group name, even if it has since been closed."""
         self.kept_closed: set[str] = set()
-        """Groups that `reopen` leaves alone."""
+        """Names of the groups that `reopen` must not open."""
         self._machines: dict[str, Any] = {}
-        """Those that the host may use."""
+        """The state machines that the host may still be using, by group name."""
         self._events: dict[str, _Events] = {}
         self._has_ended = False
 
-    # -- what a world provides
+    # -- hooks for subclasses
 
     @abstractmethod
     def make_machine(self, name: str) -> Any:
-        """Return a state machine for a group. The one before it was released."""
+        """Create a state machine for the group `name`. The group's previous one has already been released."""
 
     @abstractmethod
     def look(self, machine: Any, query: bytes) -> tuple[int, bytes]:
@@ -69,11 +72,11 @@ class Site(ABC):
 
     @abstractmethod
     def release(self, machine: Any) -> None:
-        """Take back a state machine: the host has promised that nothing uses it any more."""
+        """Dispose of a state machine that the host has promised not to use any more."""
 
     @abstractmethod
     def ended(self) -> None:
-        """Take note that the host is closed: nothing of it may be left, and the node is to start again."""
+        """Handle the end of the process. The closed host must have left nothing behind, and the node should restart."""
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work` in this process. Raises SiteEndedError."""
@@ -88,12 +91,14 @@ class Site(ABC):
         return self.is_disk_failure(error)
 
     def heard(self, name: str, event: str, *arguments: Any) -> None:
-        """Take an event of a group's listener."""
+        """Handle a listener event of the group `name`."""
         if event == "members_changed" and arguments[0].version > self.world.groups[name].members.version:
             self.world.groups[name].members = arguments[0]
 
     def founders_of(self, name: str) -> Collection[int] | None:
-        """Return the argument `founders` for a group."""
+        """Return the `founders` argument for opening a group: its initial members, or None if they are the host's
+        own.
+        """
         founders = self.world.groups[name].founders
         return None if {*founders} == self.host.options.founders.keys() else founders
 
@@ -104,7 +109,7 @@ class Site(ABC):
         await self.reopen()
 
     async def reopen(self) -> None:
-        """Open what drawn calls or failures have closed, as far as that is possible now."""
+        """Reopen, where possible, the groups and the client port that test actions or failures have closed."""
         for name in [name for name in self.world.groups if name not in self.kept_closed]:
             try:
                 if name in self.host.groups and self.host.groups[name].closed:
@@ -122,7 +127,8 @@ class Site(ABC):
 
     async def open_group(self, name: str) -> Group:
         """Open a group with a new state machine, and serve it to clients. Raises as `Host.open_group`."""
-        if await self._is_taken(name) or self._has_ended:  # nobody would release a state machine after the end
+        # A state machine created after the site has ended would never be released.
+        if await self._is_taken(name) or self._has_ended:
             await self.host.open_group(name, _Unused(self.world))
             self.world.report("H17", f"node {self.id} has opened group {name} beside its last state machine")
         machine = self._machines[name] = self.make_machine(name)
@@ -133,7 +139,7 @@ class Site(ABC):
                 name, machine, founders=founders, options=self.settings.group, listener=events
             )
         except GroupError:
-            for site in self.world.sites():  # the host may not know where the other founders are
+            for site in self.world.sites():  # The host may not know the other initial members' addresses.
                 if site.id in (founders or ()) and not self.host.addresses_of(site.id).address:
                     self.host.add_node(site.id, site.host.address)
             raise
@@ -146,7 +152,7 @@ class Site(ABC):
         """Return True if the host may still use a state machine of this group. Never waits."""
         if name in self.host.groups:
             return True
-        if name in self._machines:  # an opening has failed, or was cancelled
+        if name in self._machines:  # An earlier open failed or was cancelled.
             try:
                 await self.host.close_group(name)
             except GroupBusyError:
@@ -156,7 +162,7 @@ class Site(ABC):
         return False
 
     async def close_group(self, name: str, close: Callable[[str], Awaitable[None]]) -> None:
-        """Close a group by one of the calls that wait for the end."""
+        """Close a group with `close`, which must wait until it has stopped, and then release its state machine."""
         machine = self._machines.get(name)
         await close(name)
         self._release(name, machine)
@@ -172,13 +178,13 @@ class Site(ABC):
         return events.machine if events is not None and name in self.host.groups else None
 
     def look_at(self, group: Group, query: bytes) -> tuple[int, bytes] | None:
-        """As `look`, for the state machine of `group`; None if it was closed meanwhile."""
+        """Call `look` on the state machine of `group`. Return None if the group has been closed."""
         return None if group.closed else self.look(self._machines[group.name], query)
 
-    # -- the port for clients
+    # -- the client port
 
     def serve(self, name: str) -> None:
-        """Serve a group at the port, if it is open."""
+        """Serve the group `name` on the client port, if the group is open."""
         if self.machine(name) is not None:
             self.server.add(self.handles[name], self._query_of(name), self._check)
 
@@ -199,11 +205,13 @@ class Site(ABC):
             raise ValueError("this node takes no requests now")
 
     async def listen(self, first: str = "") -> None:
-        """Open the port unless it is open; with `first`, as a new server that begins with this group."""
+        """Open the client port unless it is open. If `first` names an open group, start a new server with that
+        group.
+        """
         async with self.port_lock:
             if self.is_listening or self.is_closing:
                 return
-            await self.server.close()  # a cancelled call may have left it in any state
+            await self.server.close()  # A cancelled call may have left the server in any state.
             tls = self.host.options.tls
             if self.machine(first) is None:
                 await self.server.start(self.client_address, tls)
@@ -222,12 +230,12 @@ class Site(ABC):
                 self.serve(name)
 
     async def stop_listening(self) -> None:
-        """Close the port."""
+        """Close the client port."""
         async with self.port_lock:
             self.is_listening = False
             await self.server.close()
 
-    # -- the end
+    # -- shutdown
 
     async def close(self) -> None:
         """Close the port and the host, however long that takes, and call `ended` once."""
@@ -253,7 +261,7 @@ class Site(ABC):
 
 
 class _Events(Listener):
-    """Passes on the events of one opening of a group, and checks their order."""
+    """The listener for one opening of a group. It checks the order of the events and forwards them to the site."""
 
     def __init__(self, site: Site, name: str, release: Callable[[], None]) -> None:
         self.machine: Any = None
@@ -267,62 +275,62 @@ class _Events(Listener):
     def _tell(self, event: str, *arguments: object) -> None:
         try:
             self._site.heard(self._name, event, *arguments)
-        except Exception as error:  # the host would only log it
+        except Exception as error:  # Report the error here, because the host would only log it.
             self._site.world.report("H8", f"the test has failed at {event}: {error!r}")
 
     def _report(self, what: str) -> None:
         self._site.world.report("H19", f"group {self._name} on node {self._site.id}: {what}")
 
     def check_stopped(self) -> None:
-        """Report it if the application still believes that it leads."""
+        """Report a violation if `leader_started` was called without a matching `leader_stopped`."""
         if self._leading:
             self._report(f"it has stopped, and leader_stopped({self._leading}) was not called")
 
     def leader_started(self, term: int) -> None:
-        """As Listener."""
+        """Check that the node was not already leading and that the term has increased, then forward the event."""
         if self._leading or term <= self._last_term:
             self._report(f"leader_started({term}) follows leader_started({self._last_term})")
         self._leading = self._last_term = term
         self._tell("leader_started", term)
 
     def leader_stopped(self, term: int) -> None:
-        """As Listener."""
+        """Check that the node was leading `term`, then forward the event."""
         if term != self._leading:
             self._report(f"leader_stopped({term}) without leader_started({term})")
         self._leading = 0
         self._tell("leader_stopped", term)
 
     def following_started(self, leader: int, term: int) -> None:
-        """As Listener."""
+        """Check that the node has stopped leading, then forward the event."""
         if self._leading:
             self._report(f"it follows node {leader}, and leader_stopped({self._leading}) was not called")
         self._tell("following_started", leader, term)
 
     def members_changed(self, members: Members) -> None:
-        """As Listener."""
+        """Forward the new membership to the site."""
         self._tell("members_changed", members)
 
     def snapshot_made(self, index: int) -> None:
-        """As Listener."""
+        """Tell the site that a snapshot was taken."""
         self._tell("snapshot_made", index)
 
     def snapshot_installed(self, index: int) -> None:
-        """As Listener."""
+        """Tell the site that a snapshot was installed."""
         self._tell("snapshot_installed", index)
 
     def failed(self, error: BaseException) -> None:
-        """As Listener."""
+        """Forward the failure, and schedule a check that the node has stopped leading."""
         asyncio.get_running_loop().call_soon(self.check_stopped)
         self._tell("failed", error)
 
     def closed(self) -> None:
-        """As Listener."""
+        """Release the state machine, then forward the event."""
         self._release()
         self._tell("closed")
 
 
 class _Unused:
-    """The state machine for an `open_group` that must be refused."""
+    """A placeholder state machine for an `open_group` call that must be refused. Any use of it is a violation."""
 
     def __init__(self, world: World) -> None:
         self._world = world

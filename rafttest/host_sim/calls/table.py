@@ -1,7 +1,7 @@
-"""The table: a row for each public call of `Host`, `Group`, `Client` and `ClientServer`, or a reason why it has none.
+"""The table of calls: a row (test action) for each public call of `Host`, `Group`, `Client` and `ClientServer`.
 
-`tests/rafttest/host_sim/test_table_of_calls.py` fails for a call, a parameter or an option that is in neither. The
-values of options are in `settings`.
+`REASONS` explains the calls without a row. `tests/rafttest/host_sim/test_table_of_calls.py` fails for any call,
+parameter or option that is covered by neither. The values for options are in `settings`.
 """
 
 from __future__ import annotations
@@ -20,15 +20,17 @@ from rafttest.host_sim.calls.world import World
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Row:
-    """One kind of drawn call."""
+    """One test action that can be chosen at random, and the API calls that it covers."""
 
     act: Callable[[Turn], Awaitable[object]]
     kind: str
-    """`load` and `client` are what applications do all the time; the others are names of the simulator's faults."""
+    """`load` or `client` for an application's normal traffic. Otherwise, the name of the fault that triggers the
+    row.
+    """
     weight: int
-    """How often it is drawn among those of its kind."""
+    """Relative probability of this row among the rows of the same kind."""
     covers: str
-    """The calls that it makes, each with the parameters that it draws: `Group.read(max_age forward)`."""
+    """The calls that the row makes, each with the parameters that it varies: `Group.read(max_age forward)`."""
 
     def __repr__(self) -> str:
         return self.act.__name__
@@ -123,11 +125,11 @@ REASONS: Final[Mapping[str, str]] = {
     "HostOptions(data_dir log tls)": "real disks and TLS: the world of real hosts draws them",
     "HostOptions(limits) ClientLimits(network)": "each of their fields is drawn",
 }
-"""What has no row and no values, in the form of `Row.covers`, and why."""
+"""The calls and options that the table does not cover, written like `Row.covers`, each with the reason."""
 
 
 async def play(world: World, row: Row, choose: Choices, at: tuple[Site, str] | None = None) -> None:
-    """Make the calls of `row` on a drawn site and group, or `at` these. Broken laws go to `world.report`."""
+    """Run `row` on the (site, group name) given by `at`, or on a random one. Violations go to `world.report`."""
     sites: list[Site] = list(world.sites())
     if not sites or (at is not None and at[0] not in sites):
         return
@@ -140,7 +142,7 @@ async def play(world: World, row: Row, choose: Choices, at: tuple[Site, str] | N
 
 
 async def serves(world: World, name: str, site: Site | None) -> bool:
-    """Return True if a plain write and a plain read are answered: by `site`, or for None through a `Client`."""
+    """Return True if a simple write and read both succeed, on `site` or, if that is None, through a `Client`."""
     if not (sites := world.sites()):
         return False
     turn = Turn(world, Choices.from_tape(()), "a plain request", site or sites[0], name)

@@ -1,4 +1,4 @@
-"""Turn: one row at work, on a drawn site and group. It cancels calls at drawn points, and checks how each one ends."""
+"""Runs the API calls of one test action, cancels them at random points, and checks how each one ends."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ Errors = tuple[type[Exception], ...]
 
 NOT_SERVED: Final[Errors] = (NotServedError, RemovedError)
 _SLACK_STEPS: Final = 20
-"""The slack passes in steps, because a process that stood still finds all its timers due at once."""
+"""Number of steps in which the grace period is awaited, because a paused process finds all its timers due at once."""
 
 
 class CallFailedError(Exception):
-    """A call has ended without a result, in a way that is allowed. `error`: None if it was cancelled or cut short."""
+    """A call ended without a result, in a permitted way. `error` is None if it was cancelled or interrupted."""
 
     def __init__(self, error: BaseException | None = None) -> None:
         super().__init__(repr(error))
@@ -35,7 +35,7 @@ class CallFailedError(Exception):
 
 
 class Turn:
-    """See the module. `label` names the row in reports."""
+    """One execution of a test action (row) on a site and the group `name`. `label` names the row in reports."""
 
     def __init__(self, world: World, choose: Choices, label: str, site: Site, name: str) -> None:
         self.world = world
@@ -48,33 +48,33 @@ class Turn:
 
     @property
     def group(self) -> Group:
-        """The site's last handle of the group, which may be closed. Raises CallFailedError if it never had one."""
+        """The site's latest `Group` object, which may be closed. Raises CallFailedError if the site never opened it."""
         if self.name not in self.site.handles:
             raise CallFailedError(NotServedError("the group was never open here", may_still_happen=False))
         return self.site.handles[self.name]
 
     @property
     def request_seconds(self) -> float:
-        """The timeout of a request or a read on the site. It is noticed at a tick."""
+        """The site's timeout for a request or read, plus two ticks because timeouts are only detected on a tick."""
         return self.site.settings.group.request_seconds + 2 * self.site.settings.tick_seconds
 
     def at(self, site: Site) -> Turn:
-        """Return the same turn on another site."""
+        """Return a copy of this turn that targets another site."""
         return Turn(self.world, self.choose, self.label, site, self.name)
 
     def report(self, law: str, what: str) -> None:
-        """Report that this call has broken a law."""
+        """Report that this turn's call has violated the invariant `law`."""
         self.world.report(law, f"{self.label} in group {self.name} on node {self.site.id}: {what}")
 
     async def call(self, work: Callable[[], Awaitable[T]], raises: Errors = (), seconds: float | None = None) -> T:
-        """As `watch`, in the site's process."""
+        """Run `work` under `watch`, inside the site's process. Raises CallFailedError."""
         try:
             return await self.site.run(lambda: self.watch(work, raises, seconds))
         except SiteEndedError:
             raise CallFailedError from None
 
     async def do(self, work: Callable[[], T], raises: Errors = ()) -> T:
-        """As `call`, for one that does not wait."""
+        """Run the synchronous `work` inside the site's process, and check its errors. Raises CallFailedError."""
 
         async def at_once() -> T:
             try:
@@ -88,8 +88,9 @@ class Turn:
             raise CallFailedError from None
 
     async def watch(self, work: Callable[[], Awaitable[T]], raises: Errors = (), seconds: float | None = None) -> T:
-        """Make a call, perhaps cancel it, and return its result. It must end within `seconds`, its own timeout, and
-        raise nothing but `raises`. Raises CallFailedError.
+        """Await `work`, possibly cancelling it at a random point, and return its result. Raises CallFailedError.
+
+        Report a violation unless the call ends within `seconds`, its own timeout, and raises only errors in `raises`.
         """
 
         async def begin() -> T:
@@ -98,7 +99,7 @@ class Turn:
         longest = self.world.longest_seconds
         task = asyncio.get_running_loop().create_task(begin(), name=OWN_TASK)
         is_cancelled = False
-        if seconds is not None and seconds > longest:  # nobody waits for a year
+        if seconds is not None and seconds > longest:  # Do not wait out a huge timeout, such as a year.
             is_cancelled = await self._cancel(task, 3.0)
         elif self.choose.chance(self.world.cancel_share):
             is_cancelled = await self._cancel(task, self.choose.pick((0.0, 0.0, 0.001, 0.005, 0.03, 0.2)))
@@ -119,7 +120,7 @@ class Turn:
         return task.result()
 
     async def _cancel(self, task: asyncio.Task[T], seconds: float) -> bool:
-        """Cancel `task` some turns of the loop after `seconds`, and perhaps once more while it cleans up."""
+        """Cancel `task` a few loop iterations after about `seconds`, and sometimes again during its cleanup."""
         if seconds:
             await asyncio.wait([task], timeout=seconds * (1 + self.choose.below(8)) / 4)
         is_cancelled = False
@@ -130,7 +131,7 @@ class Turn:
         return is_cancelled
 
     def judge(self, error: BaseException, raises: Errors) -> CallFailedError:
-        """Check an error of a call, and return what the row gets for it."""
+        """Check that `error` is a permitted outcome of a call, and return the CallFailedError to raise for it."""
         if isinstance(error, CallFailedError):
             return error
         if not isinstance(error, raises) and not self.site.is_expected(error):
@@ -142,7 +143,7 @@ class Turn:
         return CallFailedError(error)
 
     async def expect_refusal(self, work: Callable[[], Awaitable[object]], raises: Errors) -> None:
-        """Make a call that cannot succeed. Raises CallFailedError."""
+        """Make a call that must fail, and report a violation if it succeeds. Raises CallFailedError when it fails."""
         await self.call(work, raises)
         self.report("H15", "it accepts arguments that make no sense")
 
@@ -156,7 +157,7 @@ def _survives_pickling(error: BaseException) -> bool:
 
 
 class Proposal:
-    """One request, however often it is tried. At the end of its `with` block nobody tries any more."""
+    """One client request, across all its retries. Leaving its `with` block means that it will not be retried again."""
 
     def __init__(self, turn: Turn) -> None:
         world = turn.world
@@ -165,12 +166,12 @@ class Proposal:
         bare = world.application.make_request(turn.choose.random(), self.number)
         self.data = numbered(self.number, bare)
         self.is_doubtful = False
-        """An attempt may have an effect."""
+        """True if an attempt with an unknown outcome may have taken effect, or still may."""
         self.is_answered = False
         turn.history.ask(self.number, bare, world.now())
 
     def take(self, reply: bytes) -> None:
-        """Take the answer."""
+        """Record the request's reply in the trace and the history."""
         self.is_answered = True
         self._turn.world.note(f"answer {self.number} {reply!r}")
         self._turn.history.answer(self.number, reply, self._turn.world.now())
@@ -191,7 +192,7 @@ class Proposal:
 
 
 class Query:
-    """One linearizable read, from the moment at which it is made."""
+    """One linearizable read. Create it when the read starts, to record how many requests were applied by then."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
@@ -200,7 +201,7 @@ class Query:
         self.data = turn.world.application.make_query(turn.choose.random())
 
     def take(self, node: int, place: int, answer: bytes) -> None:
-        """Take the answer from a state with `place` requests; `node` is 0 for a client elsewhere."""
+        """Record and check the answer from a state with `place` applied requests. `node` is 0 for a remote client."""
         turn = self._turn
         turn.history.read(node, self._floor, place, self.data, answer, self._begin, turn.world.now())
         turn.world.note(f"read {node} place={place} group={turn.name}")

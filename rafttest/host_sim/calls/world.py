@@ -1,4 +1,4 @@
-"""World: a cluster of hosts as drawn calls see it, and what is known of each of its groups."""
+"""Defines `World`, the test actions' view of a cluster of hosts, and the facts known about each group."""
 
 from __future__ import annotations
 
@@ -14,47 +14,47 @@ from rafttest.host_sim.checker.history import History
 T = TypeVar("T")
 
 OWN_TASK: Final = "of the test"
-"""The name of each task that is not the host's."""
+"""The name given to every task that the test creates, to tell them apart from the host's tasks."""
 
 
 class GroupFacts:
-    """What is known of one group, from all its members together."""
+    """What the test knows about one group, combined from all its members."""
 
     def __init__(self, founders: Collection[int]) -> None:
         self.founders = tuple(sorted(founders))
         self.members = Members()
-        """The newest that any member has applied."""
+        """The latest membership that any member has applied."""
         self.needed = set(founders)
-        """Nodes that are members or may become some, until a `change` has said that they can be switched off."""
+        """Current and prospective members. A node is dropped once a completed `change` confirms its removal."""
         self.destroyed: set[int] = set()
-        """Nodes on which somebody has begun to destroy it."""
+        """Nodes on which `destroy_group` has been called for this group."""
         self.changes = 0
-        """Calls of `change` that are under way."""
+        """Number of `change` calls in flight."""
         self.transfers = 0
-        """Calls of `transfer` that are under way."""
+        """Number of `transfer` calls in flight."""
         self.unsure_version = -1
-        """A change of unknown outcome may still follow this version of the members."""
+        """The membership version on top of which a change with an unknown outcome may still apply, or -1."""
 
     @property
     def is_settled(self) -> bool:
-        """True if the members stay as they are until somebody asks for a change."""
+        """True if no membership change is in progress or can still take effect."""
         members = self.members
         return members.goal is None and not (members.is_joint or self.changes) and members.version > self.unsure_version
 
 
 class World(ABC):
-    """A cluster. Its first group is never destroyed on a member."""
+    """The cluster that test actions run against. Its first group is never destroyed on one of that group's members."""
 
     client_tls: TlsFiles | None = None
-    """For clients and their ports."""
+    """The TLS files for clients and client ports, or None for plain TCP."""
     cancel_share = 0.25
-    """The share of calls that are cancelled."""
+    """Fraction of calls that are cancelled."""
     has_quorum_reads = True
-    """Some reads are made with `quorum=True`."""
+    """If True, some reads use `quorum=True`."""
     longest_seconds = 60.0
-    """The time within which a call must end that has no timeout of its own, or a longer one."""
+    """Time limit for a call that has no timeout of its own, or a longer one than this."""
     slack_seconds = 5.0
-    """The time by which a call may end later than its timeout."""
+    """Grace period by which a call may overrun its timeout."""
     most_nodes = 6
     most_groups = 3
 
@@ -64,11 +64,11 @@ class World(ABC):
         self.groups = {first_group: GroupFacts(founders)}
         self.histories: dict[str, History] = {}
         self.staying: set[int] = set()
-        """Nodes that no change may remove."""
+        """Nodes that membership changes must not remove."""
         self.allows_changes = True
-        """False: no members are changed, and no groups founded."""
+        """If False, test actions neither change membership nor bootstrap new groups."""
         self.numbers = 0
-        """The number of the last request."""
+        """The most recently assigned request number."""
 
     @abstractmethod
     def sites(self) -> Sequence[Any]:
@@ -80,27 +80,27 @@ class World(ABC):
 
     @abstractmethod
     def retire(self, id: int) -> None:
-        """Switch off for ever a node that no group needs."""
+        """Permanently shut down a node that no group needs."""
 
     @abstractmethod
     def report(self, law: str, detail: str) -> None:
-        """Take note that a law is broken."""
+        """Record a violation of the invariant `law`."""
 
     def count(self, what: str, many: int = 1) -> None:  # noqa: B027
         """Count a coverage point."""
 
     def meet(self, kind: str, group: str) -> None:  # noqa: B027
-        """Take note that something of `feature_pairs.KINDS` happens in a group."""
+        """Record that a feature or fault from `feature_pairs.KINDS` is active in `group` now."""
 
     def note(self, text: str) -> None:  # noqa: B027
         """Add an event to the trace."""
 
     def now(self) -> float:
-        """Return the time, by one clock for all."""
+        """Return the current time on the clock that all sites share."""
         return asyncio.get_running_loop().time()
 
     async def run_client(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run `work` as a program elsewhere. It closes all that it opens."""
+        """Run `work` as a remote client program. `work` must close everything that it opens."""
         return await work()
 
     def history(self, group: str) -> History:
@@ -115,5 +115,5 @@ class World(ABC):
         return self.numbers
 
     def needed(self) -> set[int]:
-        """Return the nodes that some group needs."""
+        """Return the nodes that are current or prospective members of any group."""
         return {id for facts in self.groups.values() for id in facts.needed}

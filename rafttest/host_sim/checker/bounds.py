@@ -1,4 +1,4 @@
-"""Bounds: what a member may keep on its disk and in memory, by its options."""
+"""Checks that what a member keeps on disk and in memory stays within the limits that its options set."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from pyraft.host.options import Unset
 from pyraft.host.snapshots.manifest import Reference
 
 _SPARE_SNAPSHOTS = 2
-"""Besides `keep_snapshots`: one that has arrived in part, and one that has arrived and was not needed."""
+"""Snapshots allowed beyond `keep_snapshots`: one partly received, and one fully received but not needed."""
 
 
 def find_long_queue(group: Group) -> str:
-    """Return which queue of a member is longer than its options allow at any time; empty if none is."""
+    """Describe a request or read queue that exceeds its configured limit, or return "" if none does."""
     driver, options = group.driver, group.options
     if len(driver.requests.outbox) > options.max_requests:
         return f"{len(driver.requests.outbox)} requests wait, and max_requests is {options.max_requests}"
@@ -25,10 +25,10 @@ def find_long_queue(group: Group) -> str:
 
 
 def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: Collection[GroupOptions]) -> str:
-    """Return what an idle member keeps beyond its bounds; empty if nothing.
+    """Describe what an idle member keeps beyond its limits, or return "" if it is within them.
 
-    `stored`: its log, as the disk has it. `snapshots`: the names of their directories. `used`: the options of all
-    processes so far, because any of them may have shortened the log last, or registered a client.
+    `stored` is its log as stored on disk, and `snapshots` lists its snapshot directories. `used` holds the options of
+    all processes so far, because any of them may have been the last to compact the log or register a client.
     """
     driver, options = group.driver, group.options
     if driver.requests.is_awaited:
@@ -37,7 +37,8 @@ def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: C
         return f"the snapshots {snapshots}, and keep_snapshots is {options.keep_snapshots}"
     if len(driver.state.clients) > (most := max(one.max_client_sessions for one in used)):
         return f"{len(driver.state.clients)} sessions of clients, and max_client_sessions is {most}"
-    if driver.storage.first_index() < stored.first_index():  # usually until the log's thread reports the compaction
+    # Usually transient, until the log thread reports the compaction.
+    if driver.storage.first_index() < stored.first_index():
         return f"entries below index {stored.first_index()} in memory, which its disk has compacted"
     for place, log in (("on its disk", stored), ("in memory", driver.storage)):
         if excess := _find_long_log(log, group, used):
@@ -46,7 +47,7 @@ def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: C
 
 
 def find_early_snapshot(group: Group) -> str:
-    """Return why the snapshot that is due should not be; empty if all is well. `apply` must have taken no time."""
+    """Describe why a snapshot is due too early, or return "". Valid only if `apply` has taken no time."""
     driver = group.driver
     snapshots = driver.applier.snapshots
     if group.closed or snapshots.wanted or not snapshots.is_due():
@@ -56,7 +57,7 @@ def find_early_snapshot(group: Group) -> str:
 
 
 def _needs_snapshot(group: Group, count: int, size: int) -> bool:
-    """Return True if so many entries of `size` bytes after the last snapshot call for another, however fast."""
+    """Return True if `count` entries totalling `size` bytes require a new snapshot, however fast they were applied."""
     options, log = group.options, group.driver.storage
     limits = ((count, options.snapshot_entries), (size, options.snapshot_bytes))
     reached = [limit for have, limit in limits if have >= limit]

@@ -1,6 +1,6 @@
-"""Coverage points of simulated hosts: events that must have happened before a run without violations means anything.
+"""Coverage points of the host simulator: events that must have occurred for a pass to be meaningful.
 
-Each point has a name, under which `Simulation.count` counts, and a meaning.
+Each point maps the name that `Simulation.count` uses to an explanation.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Meetings: which features and faults were at work in one group at about the same time."""
+"""Pairwise coverage: which features and faults were active in the same group at about the same time."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ KINDS: Final = (
     "durable state",
 )
 APART: Final[Mapping[tuple[str, str], str]] = {("lease reads", "rest"): "a group that reads by lease never rests"}
-"""Pairs that need not meet, and why."""
+"""Pairs that are not expected to occur together, each with the reason."""
 SLOT_SECONDS: Final = 0.25
-"""Two kinds meet if they happen in the same slot of time, or in neighbouring ones."""
+"""Length of a time slot. Two features count as occurring together if they fall in the same or adjacent slots."""
 
 
 def name_of(one: str, other: str) -> str:
-    """Return the name under which a run counts that two kinds have met; they are in the order of KINDS."""
+    """Return the name of the counter for two features occurring together. Pass them in the order of KINDS."""
     return f"{one} met {other}"
 
 
@@ -26,17 +26,17 @@ PAIRS: Final = frozenset(name_of(*pair) for pair in combinations(KINDS, 2))
 
 
 class Meetings:
-    """What has happened when, in one run."""
+    """Records which features and faults were active in each group and time slot of one run."""
 
     def __init__(self) -> None:
         self._slots: dict[tuple[str, int], set[str]] = {}
 
     def note(self, kind: str, group: str, now: float) -> None:
-        """Take note that something of this kind happens in `group`."""
+        """Record that the feature or fault `kind` is active in `group` at time `now`."""
         self._slots.setdefault((group, int(now / SLOT_SECONDS)), set()).add(kind)
 
     def pairs(self) -> set[str]:
-        """Return the names of the pairs that have met."""
+        """Return the counter names of the pairs that occurred together."""
         near = {
             frozenset(kinds | self._slots.get((group, slot + 1), set())) for (group, slot), kinds in self._slots.items()
         }
@@ -44,7 +44,7 @@ class Meetings:
 
 
 def matrix(counts: Mapping[str, int]) -> Iterator[str]:
-    """Yield the lines of a report, from the sums of the counts of runs."""
+    """Yield the lines of the pairwise coverage matrix, given the counts summed over all runs."""
     width = 1 + max(2, len(str(max(counts.get(name, 0) for name in PAIRS))))
     yield "seeds in which two of these met in one group:"
     yield " " * 22 + "".join(f"{number:>{width}}" for number in range(1, len(KINDS)))

@@ -1,4 +1,4 @@
-"""History: the requests that one group has applied, as seen on all its members, and the answers to its clients.
+"""Records and checks the requests that a group's members apply, and the answers that its clients receive.
 
 The first member that applies a request defines what belongs at this position. Every other member must agree, also after
 restarts. A request is answered only after a member has applied it, so all clients can agree on this order.
@@ -14,12 +14,12 @@ from pyraft.host import Request
 from rafttest.host_sim.application import Call
 
 Report = Callable[[str, str], None]
-"""Takes the name of a law and what broke it."""
+"""A callback that reports a violation, given the invariant's name and the details."""
 
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """A request at its position; `number` identifies the request."""
+    """One applied request: its log index and term, its unique `number`, and its reply."""
 
     index: int
     term: int
@@ -28,22 +28,22 @@ class Applied:
 
 
 class History:
-    """One group."""
+    """The agreed order of one group's applied requests, and the calls of its clients."""
 
     def __init__(self, report: Report) -> None:
         self.applied: list[Applied] = []
         self.places: dict[int, int] = {}
-        """The place of each request that was applied, by its number."""
+        """The position in `applied` of each applied request, by request number."""
         self._calls: list[Call] = []
         self._open: dict[int, tuple[bytes, float]] = {}
-        """Requests that have no end yet, with their beginnings, by number."""
+        """The data and start time of each request without an outcome yet, by request number."""
         self.acknowledged = 0
         self.reads = 0
         self._refused: set[int] = set()
         self._report = report
 
     def apply(self, node: int, place: int, requests: Sequence[tuple[int, Request]], replies: Sequence[bytes]) -> None:
-        """Member `node` has applied `requests`, each with its number, from `place` on."""
+        """Record and check that `node` applied `requests`, as (number, request) pairs, starting at position `place`."""
         for at, ((number, request), reply) in enumerate(zip(requests, replies, strict=True), place):
             one = Applied(request.index, request.term, number, bytes(reply))
             if at < len(self.applied):
@@ -66,15 +66,17 @@ class History:
     # -- clients
 
     def calls(self) -> list[Call]:
-        """Return all that clients have asked, and what they were answered."""
+        """Return all client calls with their answers, including those whose outcome is unknown."""
         return self._calls + [Call(data, None, begin, math.inf, False) for data, begin in self._open.values()]
 
     def ask(self, number: int, data: bytes, begin: float) -> None:
-        """A client makes request `number`. Until it hears more, nobody knows what becomes of it."""
+        """Record that a client has sent request `number`. Its outcome is unknown until `answer` or `refuse` is
+        called.
+        """
         self._open[number] = (data, begin)
 
     def answer(self, number: int, reply: bytes, end: float) -> None:
-        """Request `number` was answered."""
+        """Record the reply to request `number`, and check that it matches the reply of the applied request."""
         self.acknowledged += 1
         data, begin = self._open.pop(number)
         self._calls.append(Call(data, reply, begin, end, False))
@@ -85,15 +87,16 @@ class History:
             self._report("H4", f"request {number} is answered by {reply!r}; its reply is {self.applied[place].reply!r}")
 
     def refuse(self, number: int) -> None:
-        """Request `number` was refused for good."""
+        """Record that request `number` was definitely refused, so it must never be applied."""
         self._refused.add(number)
         del self._open[number]
         if number in self.places:
             self._report("H6", f"request {number} is refused for good, and it was applied")
 
     def read(self, node: int, floor: int, place: int, query: bytes, answer: bytes, begin: float, end: float) -> None:
-        """A reader may look at the state of `node`, which has applied `place` requests; when it asked, there were
-        `floor`.
+        """Record a read that saw `place` applied requests on `node`.
+
+        Report it as stale if that is less than `floor`, the number applied anywhere when the read began.
         """
         self.reads += 1
         self._calls.append(Call(query, answer, begin, end, True))

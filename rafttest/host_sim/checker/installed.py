@@ -1,7 +1,7 @@
-"""Installed snapshots: a node that has installed one must be as if it had applied the log up to there.
+"""Checks that installing a snapshot leaves a node as if it had applied the log up to the snapshot's index.
 
-That covers more than the state machine. A node also learns from the log who the members are, and tells its listener
-and its connections.
+That covers more than the state machine: a node also learns the membership from the log, and passes it on to its
+listener and its connections.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from rafttest.host_sim.checker.history import History
 
 
 class MembersHistory:
-    """The members of one group, as its nodes have applied them."""
+    """The membership versions of one group, as its nodes have applied them."""
 
     def __init__(self) -> None:
         self._versions: dict[int, tuple[int, Members]] = {}
-        """By version: the lowest index at which a node had them, and the members."""
+        """For each membership version: the lowest log index at which a node had it, and its members."""
 
     def note(self, index: int, members: Members) -> None:
-        """A node has `members` at `index`. The first node that has a version defines it."""
+        """Record that a node has `members` at log `index`. The first report of a version defines that version."""
         first_index, known = self._versions.get(members.version, (index, members))
         self._versions[members.version] = (min(first_index, index), known)
 
     def find_difference(self, index: int, members: Members) -> str:
-        """Return why `members` cannot be those at `index`; empty if they can."""
+        """Describe why `members` cannot be the membership at log `index`, or return "" if it can."""
         for version, (first_index, known) in self._versions.items():
             if version == members.version and known != members:
                 return f"it has {members}, and another node had {known}"
@@ -35,19 +35,22 @@ class MembersHistory:
 
 
 def find_wrong_state(index: int, place: int, history: History) -> str:
-    """Return why a state machine with `place` requests is not that of `index`; empty if it is."""
+    """Describe the mismatch if `place` is not the number of requests up to log `index`. Otherwise return ""."""
     expected = sum(one.index <= index for one in history.applied)
     return "" if place == expected else f"its state machine has {place} requests, and the log has {expected}"
 
 
 def find_wrong_owner(saved: bytes, directory: int, group: str) -> str:
-    """Return why a durable state does not name this data directory and group as its owner; empty if it does."""
+    """Describe the mismatch if a durable state's owner is not this data directory and group. Otherwise return ""."""
     owner, expected = owner_of(saved), f"{directory:x}/{group_number(group):x}"
     return "" if owner == expected else f"its state has the owner {owner!r}, not {expected!r}"
 
 
 def find_unnoticed_members(host: Host, group: Group, heard: Members) -> str:
-    """Return which part of a node does not know the group's members; empty if all do. `heard`: by the listener."""
+    """Describe a part of the node that has missed the group's current membership, or return "" if none has.
+
+    `heard` is the membership last reported to the listener.
+    """
     members = group.members
     if heard != members:
         return f"its listener has last heard of {heard}, and the group has {members}"

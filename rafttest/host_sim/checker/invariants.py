@@ -1,6 +1,6 @@
-"""The names of the laws of simulated hosts, and what each demands.
+"""The invariants of the host simulator, by name.
 
-The S laws are those of the core (`rafttest.sim`).
+Names that start with S are shared with the core simulator (`rafttest.sim`).
 """
 
 from __future__ import annotations

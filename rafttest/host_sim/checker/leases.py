@@ -1,7 +1,7 @@
-"""Leases: when a leader may answer a read without asking a quorum.
+"""Checks that a leader serves a lease read only while its lease is valid.
 
-A stale read needs a wrong lease, an election, a write and a read within a moment. The wrong lease alone is much more
-frequent, so every read by lease is checked for it.
+A stale read requires an invalid lease, an election, a write and a read in quick succession. An invalid lease alone is
+far more common, so every lease read is checked for that directly.
 """
 
 from __future__ import annotations
@@ -12,24 +12,26 @@ from rafttest.host_sim.checker.history import Report
 
 
 class Leases:
-    """What the nodes have promised and which terms have had a leader, as the simulation knows it."""
+    """Tracks each node's lease promise and each group's latest term with a leader, to validate lease reads."""
 
     def __init__(self, report: Report) -> None:
         self._report = report
         self._promised: dict[int, float] = {}
-        """The longest promise of any process of each node. A leader may not have heard of its latest process yet."""
+        """Each node's longest promise in seconds, over all its restarts: a leader may not know of the latest one
+        yet.
+        """
         self._last_terms: dict[str, int] = {}
 
     def note_process(self, node: int, settings: Settings) -> None:
-        """Node `node` starts with these options."""
+        """Record the lease promise of a process of `node` that starts with `settings`."""
         self._promised[node] = max(self._promised.get(node, 0.0), _promise_seconds(settings))
 
     def note_leader(self, group: str, term: int) -> None:
-        """Some node leads `term`."""
+        """Record that `term` has a leader in `group`."""
         self._last_terms[group] = max(self._last_terms.get(group, 0), term)
 
     def check_read(self, group: str, leader: int, term: int, members: Members, settings: Settings) -> None:
-        """The leader of `term`, which has these members and options, answers a read by its lease."""
+        """Check a lease read on `leader`: no later term has a leader, and every voter's promise is long enough."""
         what = f"node {leader} answers a read of group {group} by its lease of term {term}"
         last_term = self._last_terms.get(group, 0)
         if last_term > term:
@@ -42,7 +44,7 @@ class Leases:
 
 
 def _promise_seconds(settings: Settings) -> float:
-    """Return how long a process with these options gives no vote after a message of its leader, at least."""
+    """Return the minimum time for which a process with `settings` refuses to vote after hearing from its leader."""
     options = settings.group
     if not options.lease_reads and not options.promise_lease:
         return 0.0

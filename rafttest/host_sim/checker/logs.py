@@ -1,4 +1,4 @@
-"""Logs: the entries of each group on all disks together, and which of them are committed."""
+"""Checks log matching and the durability of committed entries, across the disks of all nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rafttest.host_sim.checker.history import Report
 
 
 class _Mirror:
-    """The terms of the entries on one disk, by index."""
+    """The checker's copy of one group's log on one disk: each entry's term by index, and the commit and last index."""
 
     def __init__(self) -> None:
         self.terms: dict[int, int] = {}
@@ -25,17 +25,17 @@ class Logs:
         self.committed: dict[tuple[int, int], int] = {}
         """The term of each committed entry, by group and index."""
         self._entries: dict[tuple[int, int, int], tuple[Entry, int | None]] = {}
-        """Each entry that was ever written, by group, index and term, with the term of the one before it."""
+        """Every entry ever written, keyed by (group, index, term), with the term of the preceding entry."""
         self._mirrors: dict[tuple[int, int], _Mirror] = {}
         self._report = report
 
     def forget(self, node: int) -> None:
-        """The disk of `node` holds nothing any more."""
+        """Record that the disk of `node` has been wiped."""
         for key in [key for key in self._mirrors if key[0] == node]:
             del self._mirrors[key]
 
     def write(self, node: int, records: Sequence[Record]) -> None:
-        """Node `node` has written `records`."""
+        """Check the log `records` that `node` has written, and add them to the copy of its log."""
         for record in records:
             if isinstance(record, Write):
                 mirror = self._mirrors.setdefault((node, record.group), _Mirror())
