@@ -1,7 +1,7 @@
-"""Scope: the tasks and thread jobs of one owner, so that it can cancel them and wait for their end.
+"""Scope: tracks the tasks and thread jobs of one owner, so that the owner can cancel them and wait for them.
 
-A task can be cancelled; a job that runs in a thread cannot. So a job stays in the scope until its thread is done with
-it, even if nobody waits for the result any more. A job that has not started by then is dropped.
+A task can be cancelled, but a job that runs in a thread cannot. So a job stays in the scope until its thread finishes,
+even if its caller was cancelled. A job that has not started when its caller is cancelled is dropped.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ class Scope:
     def __init__(self, workers: Workers, fail: Callable[[BaseException], None]) -> None:
         """Run jobs in `workers`. `fail` is called with the exception of a task from `spawn`."""
         self.workers = workers
-        """For work that may go on after the owner has closed."""
+        """The thread pool. Use it directly for work that may continue after the owner has closed."""
         self.fail = fail
         self._is_cancelled = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._jobs: dict[asyncio.Future[Any], tuple[str, threading.Lock]] = {}
-        """Each job's purpose, and a lock that is taken by whoever comes first: its thread, or `_drop`."""
+        """For each job, its purpose and a lock that decides the race between its thread starting and `_drop`."""
 
     @property
     def jobs(self) -> list[str]:
-        """The purposes of the jobs that have not ended."""
+        """The descriptions (`purpose`) of the unfinished jobs."""
         return [purpose for purpose, _ in self._jobs.values()]
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run `work` as a task. Its result or exception is the caller's to take."""
+        """Run `work` as a task. The caller must retrieve its result or exception."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._forget_task)
@@ -60,10 +60,11 @@ class Scope:
         ended: Callable[[], None] = lambda: None,
         discard: Callable[[T], None] = lambda _: None,
     ) -> T:
-        """Run `work` in a thread; return or raise what it does. `purpose` names it in reports.
+        """Run `work` in a thread, and return its result or raise its exception. `purpose` describes it in messages.
 
-        `is_long`: see `Workers.run`. `workers`: other threads than the scope's. `ended` is called once no thread runs
-        `work` or ever will. `discard` gets the result if the caller was cancelled.
+        `is_long` selects the threads for long jobs (`Workers.run`), and `workers` overrides the scope's thread pool.
+        `ended` is called once `work` has finished or was dropped. `discard` gets the result if the caller was
+        cancelled.
         """
         claim = threading.Lock()
 
@@ -92,20 +93,20 @@ class Scope:
         workers: Workers | None = None,
         ended: Callable[[], None] = lambda: None,
     ) -> C:
-        """As `run`, for a result that has to be closed: it is closed here if the caller was cancelled."""
+        """Like `run`, for a result that must be closed. If the caller is cancelled, this method closes the result."""
         return await self.run(
             purpose, work, is_long=is_long, workers=workers, ended=ended, discard=lambda result: result.close()
         )
 
     async def run_to_end(self, purpose: str, work: Coroutine[Any, Any, T]) -> T:
-        """Run `work` as a job on the event loop. Like one in a thread, it goes on if the caller is cancelled."""
+        """Run `work` as a job on the event loop. Like a thread job, it continues if the caller is cancelled."""
         job = asyncio.get_running_loop().create_task(work)
         self._jobs[job] = (purpose, threading.Lock())
         job.add_done_callback(self._jobs.pop)
         return await outlive(job)
 
     def cancel(self) -> None:
-        """Cancel all tasks, also those that are started later, and with them their jobs that have not started."""
+        """Cancel all current and future tasks, and thereby their jobs that have not started."""
         self._is_cancelled = True
         for task in list(self._tasks):
             task.cancel()
@@ -122,7 +123,7 @@ class Scope:
     def _forget_task(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         if not task.cancelled():
-            task.exception()  # whoever wanted it may have been cancelled
+            task.exception()  # mark the exception as retrieved; its waiter may have been cancelled
 
     def _check_task(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:

@@ -1,16 +1,16 @@
-"""Sessions: who has asked for what, and the replies, so that each request is applied once.
+"""Sessions: remembers applied requests and their replies, so that each request is applied only once.
 
-A request can reach the log several times: a node that waits in vain proposes it again, and a client whose node died
-asks another. So each asker registers with the group first, by an entry of the log; its session gets a number that is
-never given again. It numbers its requests. What was applied is remembered with its reply, until the asker says that it
-does not wait for it any more (`low`).
+A request can reach the log several times: a node proposes it again if it gets no answer, and a client whose node died
+retries on another. So each sender first registers a session through the log, and gets a session number that is never
+reused. The sender numbers its requests. The group keeps each reply until the sender says that it no longer needs it
+(`low`).
 
 Invariants:
-    - Everything here is part of the replicated state: changed by the log alone, the same on every member, saved in
+    - Sessions are part of the replicated state: changed only by the log, the same on every member, and saved in
       snapshots.
-    - A request of an unknown session is never applied: it was forgotten, and the request may be a late copy.
+    - A request of an unknown session is never applied: the session has expired, and the request may be a duplicate.
 
-There are two tables of the same kind: sessions of processes, which the host makes for itself, and sessions of clients
+There are two tables of the same kind: process sessions, which the host opens for itself, and client sessions
 (`Group.register_client`).
 
 Source: thesis §6.3.
@@ -27,10 +27,12 @@ MAX_REPLIES: Final = 1024
 """Replies kept for one client session; the oldest are forgotten first, and a retry of such a request is refused."""
 
 MAX_REPLY_BYTES: Final = 64 << 20
-"""Bytes of replies kept for all client sessions; beyond that, the most silent sessions are forgotten."""
+"""The limit in bytes for the replies of all client sessions; beyond it, the least recently used sessions are
+evicted.
+"""
 
 _LOOSE: Final = 64
-"""After so many sessions a thread that decodes them lets the event loop work: compiled code would keep it waiting."""
+"""A decoding thread releases the GIL after this many sessions, since compiled code would block the event loop."""
 
 _COUNT: Final = struct.Struct(">I")
 _SESSION: Final = struct.Struct(">QQI")
@@ -41,11 +43,11 @@ class Refusal(IntEnum):
     """The reason why a committed request was not applied; the same on every member."""
 
     TERM_CHANGED = 1
-    """Its entry has another term than it asked for."""
+    """The request's entry has a different term than the request required."""
     SESSION_EXPIRED = 2
     """The client's session is not known."""
     REPLY_FORGOTTEN = 3
-    """No reply to it is kept any more: it was applied before, or comes after too many later ones."""
+    """The request's reply is no longer kept: it was applied earlier, or arrived after too many later requests."""
 
 
 Outcome = bytes | Refusal
@@ -53,7 +55,7 @@ Outcome = bytes | Refusal
 
 
 class Session:
-    """One asker: the outcome of each of its requests from `low` on that was decided."""
+    """The session of one client or process: the outcomes of its requests, from number `low` on."""
 
     __slots__ = ("encoded", "low", "outcomes")
 
@@ -61,10 +63,10 @@ class Session:
         self.low = low
         self.outcomes: dict[int, Outcome] = outcomes if outcomes is not None else {}
         self.encoded = b""
-        """The last result of `encode`; empty if the session may have changed since (`Sessions.use`)."""
+        """The cached result of `encode`; empty if the session may have changed since (`Sessions.use`)."""
 
     def forget_below(self, low: int) -> None:
-        """Forget what the asker does not wait for any more."""
+        """Drop the outcomes of requests below number `low`, which the sender no longer needs."""
         if low <= self.low:
             return
         if low - self.low > len(self.outcomes):
@@ -81,14 +83,14 @@ class Session:
             self.forget_below(sorted(self.outcomes)[-count])
 
     def size(self) -> int:
-        """Return the bytes that its outcomes have when they are encoded."""
+        """Return the encoded size of the session's outcomes, in bytes."""
         if self.encoded:
             return len(self.encoded) - _SESSION.size
         replies = [len(outcome) for outcome in self.outcomes.values() if isinstance(outcome, bytes)]
         return _REPLY.size * len(self.outcomes) + sum(replies)
 
     def encode(self, number: int) -> bytes:
-        """Return it as bytes, as session `number`. Most sessions are silent, and are not encoded again."""
+        """Serialize the session under its `number`. The result is cached, since most sessions are idle."""
         if not self.encoded:
             outcomes, pack = self.outcomes, _REPLY.pack
             parts = [_SESSION.pack(number, self.low, len(outcomes))]
@@ -103,26 +105,27 @@ class Session:
 
 
 class Sessions:
-    """Sessions by number, the one that was silent longest first."""
+    """Sessions by number, least recently used first."""
 
     def __init__(self) -> None:
         self._sessions: dict[int, Session] = {}
         self._last: tuple[int, Session] | None = None
-        """The session that has asked last, and its number."""
+        """The number and the object of the most recently used session, as a cache for `use`."""
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     def register(self, number: int, keep: int) -> None:
-        """Begin session `number`, and forget the most silent ones beyond `keep`."""
+        """Open session `number`, and evict the least recently used sessions beyond `keep`."""
         self._sessions[number] = Session()
         self._last = None
         while len(self._sessions) > max(1, keep):
             del self._sessions[next(iter(self._sessions))]
 
     def limit_bytes(self, limit: int) -> None:
-        """Forget the most silent sessions until the outcomes of the others have about `limit` bytes at most. The one
-        that has asked last stays, with its latest outcomes.
+        """Evict the least recently used sessions until the remaining outcomes take at most about `limit` bytes.
+
+        The most recently used session always stays, with its latest outcomes.
         """
         sizes = {number: session.size() for number, session in self._sessions.items()}
         total = sum(sizes.values())
@@ -138,7 +141,7 @@ class Sessions:
             total -= size
 
     def use(self, number: int) -> Session | None:
-        """Return a session that has just asked for something; None if it is not known."""
+        """Return session `number` and mark it as most recently used; return None if it is unknown."""
         if self._last is None or self._last[0] != number:
             session = self._sessions.pop(number, None)
             if session is None:
@@ -154,12 +157,12 @@ class Sessions:
         return self._sessions.get(number)
 
     def encode(self) -> bytes:
-        """Return all of it as bytes, the same on every member."""
+        """Serialize all sessions; the result is the same on every member."""
         parts = [session.encode(number) for number, session in self._sessions.items()]
         return _COUNT.pack(len(parts)) + b"".join(parts)
 
     def summary(self) -> bytes:
-        """Return bytes that are the same on every member, and differ if the sessions do, but for the replies."""
+        """Return a fingerprint of the sessions, without their replies, that is the same on every member."""
         pack = _SESSION.pack
         return b"".join(
             [pack(number, session.low, len(session.outcomes)) for number, session in self._sessions.items()]
@@ -167,7 +170,7 @@ class Sessions:
 
     @staticmethod
     def decode(data: bytes, position: int = 0) -> tuple[Sessions, int]:
-        """Read what `encode` wrote from `position` on; return it and where it ends. Raises ValueError."""
+        """Parse the output of `encode` at `position`; return the sessions and the end offset. Raises ValueError."""
         sessions = Sessions()
         try:
             (count,) = _COUNT.unpack_from(data, position)

@@ -1,6 +1,6 @@
-"""System: what a host asks of its machine, besides an event loop and a log store: chance, and sockets.
+"""System: the host's source of random numbers and sockets.
 
-A simulation brings another one, so that real hosts run in virtual time over a virtual network, the same each time.
+A simulation replaces it, so that real hosts run deterministically, in virtual time and on a virtual network.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pyraft.host.base import forks
 
 
 class _Socket(socket.socket):
-    """A TCP socket that forked children do not keep; so are those that it accepts."""
+    """A TCP socket that forked children do not keep open. The same holds for the sockets that it accepts."""
 
     _is_listening = False
 
@@ -30,14 +30,14 @@ class _Socket(socket.socket):
         self._is_listening = True
 
     def accept(self) -> tuple[socket.socket, Any]:
-        with forks.NO_FORK:  # the host's sockets do not block
+        with forks.NO_FORK:  # safe to hold here, since the host's sockets are non-blocking
             end, place = super().accept()
             return _Socket(self.family, end.detach()), place
 
     def close(self) -> None:
         with forks.NO_FORK:
             if self._is_listening:
-                with suppress(OSError):  # a child that was forked just now may still have a copy
+                with suppress(OSError):  # shut down explicitly: a new child may share the socket
                     self.shutdown(socket.SHUT_RDWR)
             forks.release(self)
             super().close()
@@ -45,9 +45,9 @@ class _Socket(socket.socket):
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """The real one, unless something is given."""
+    """The host's source of random numbers and sockets. The defaults use the real operating system."""
 
     random: Random = field(default_factory=SystemRandom)
-    """The source of numbers that nobody else may have, and of times that should differ."""
+    """The random generator for unique numbers and for jitter."""
     make_socket: Callable[[socket.AddressFamily], socket.socket] = _Socket
-    """Returns a new socket for a stream."""
+    """Creates a stream socket for an address family."""

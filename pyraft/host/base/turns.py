@@ -1,10 +1,10 @@
-"""Turns: one turn of the event loop serves all groups that have something to do.
+"""Turns: the host's scheduler. A turn is one event loop callback that serves all groups with pending work.
 
     messages, ticks, requests, finished writes ─> turn: propose, Readys, messages, writes, applying, answers
 
-Whatever happens marks its group and asks for a turn; many things that happen together share one. So no group has a
-task, a group at rest costs nothing, and what a turn sends to a node or writes to the log leaves together. An exception
-ends all groups of the host: nothing is sent or answered after it. Only an ApplyError may be confined to its group.
+Each event marks its group and schedules a turn, and simultaneous events share one turn. So groups need no tasks, a
+quiesced group costs nothing, and a turn's messages to a node and its log writes are batched. An exception stops all
+groups of the host: nothing is sent or answered after it. Only an ApplyError may be confined to its group.
 
 Source: pyraft.ReadyLoop.
 """
@@ -22,41 +22,43 @@ from pyraft.host.base.apply_queue import ApplyQueue
 from pyraft.host.errors import ApplyError
 
 _READYS: int = 256
-"""Readys that a turn takes at most; then those who were answered, and the network, come first."""
+"""The maximum number of Readys per turn, after which answered callers and network I/O get to run."""
 _ANSWERS: int = 512
-"""A turn also ends once it has answered so many tasks, whose next requests then go to the disks while more is applied.
-Otherwise all callers would move in step, and the CPU would be idle during each write."""
+"""A turn also ends after answering this many callers, so that their next requests are written while more is applied.
+Otherwise all callers would move in lockstep, and the CPU would be idle during each write.
+"""
 _TURN_SECONDS: Final = 0.005
-"""After so long they come first as well: a node that catches up has much to apply."""
+"""A turn also ends after this many seconds, since a node that is catching up has much to apply."""
 _LONG_SECONDS: Final = 0.04
 _PAUSE_STEPS: Final = 8
-"""After a turn that took so long, the loop takes so many steps before the next. A tick, or a message, needs several to
-get through, and would wait for a slow state machine at each."""
+"""After a turn of _LONG_SECONDS or more, let the event loop iterate _PAUSE_STEPS times. A tick or a message needs
+several iterations, and would otherwise wait for a slow state machine at each.
+"""
 
 
 class Group(Protocol):
-    """A group that is served in turns."""
+    """The interface of a group that the `Turns` scheduler serves."""
 
     def prepare(self) -> None:
-        """Give the node what waits for it; called once in a turn if something happened."""
+        """Pass pending input to the Raft node. Called once per turn if the group was marked."""
         ...
 
 
 class Turns:
-    """The groups of a host that have something to do."""
+    """Schedules the groups of a host: each turn is one event loop callback that serves those with pending work."""
 
     def __init__(
         self, fail: Callable[[BaseException], None], apply_failed: Callable[[ApplyError], None] | None = None
     ) -> None:
-        """Give `fail` the exception that ends the host. `apply_failed` stops a group or the host; without it, an error
-        of a state machine is like any other.
+        """`fail` receives the exception that stops the host. `apply_failed` handles a state machine's error by stopping
+        its group or the host; by default, such an error also goes to `fail`.
         """
         self._fail = fail
         self._apply_failed = apply_failed or (lambda failure: self.fail(failure.error))
         self._loop = ReadyLoop()
-        self._event_loop = asyncio.get_running_loop()  # up to Python 3.11 each question for it is a system call
+        self._event_loop = asyncio.get_running_loop()  # cached: up to Python 3.11, each lookup is a system call
         self._context = copy_context()
-        """That of all turns: `apply` must not see the context variables of whoever has asked for one."""
+        """The context in which all turns run, so that `apply` cannot see a caller's context variables."""
         self._context.run(decimal.setcontext, decimal.getcontext().copy())
         self._marked: dict[Group, None] = {}
         self._watcher: Callable[[Iterable[Group]], None] | None = None
@@ -73,11 +75,11 @@ class Turns:
         return self._is_due
 
     def add(self, node: RawNode | NodeProxy, storage: WritableStorage, duties: Duties) -> DrivenNode:
-        """Serve a node from now on."""
+        """Start processing the Readys of a Raft node."""
         return self._loop.add(node, storage, duties)
 
     def remove(self, driven: DrivenNode) -> None:
-        """Serve a node no more."""
+        """Stop processing the Readys of a Raft node."""
         self._loop.remove(driven)
 
     def watch(self, watcher: Callable[[Iterable[Group]], None]) -> None:
@@ -85,13 +87,13 @@ class Turns:
         self._watcher = watcher
 
     def mark(self, group: Group) -> None:
-        """Give `group` a turn soon: something has happened to it."""
+        """Mark `group` as having pending work, and schedule a turn."""
         self._marked[group] = None
         if not self._is_due:
             self.ask()
 
     def ask(self) -> None:
-        """Take a turn soon."""
+        """Schedule a turn, unless one is already scheduled."""
         if not self._is_due and not self._has_ended:
             self._event_loop.call_soon(self._turn, context=self._context)
             self._is_due = True
@@ -105,13 +107,13 @@ class Turns:
         self._has_ended = True
 
     def fail(self, error: BaseException) -> None:
-        """End all groups."""
+        """Stop scheduling turns, and fail the host with `error`."""
         if not self._has_ended:
             self._has_ended = True
             self._fail(error)
 
     def fail_applying(self, failure: ApplyError) -> None:
-        """Do what follows an exception of a state machine, outside a turn."""
+        """Handle a state machine's exception that was raised outside a turn."""
         self._apply_failed(failure)
 
     def _turn(self) -> None:
@@ -143,7 +145,7 @@ class Turns:
             if has_more or self.applying.waiting:
                 self.ask()
         except ApplyError as failure:
-            self.ask()  # for the other groups
+            self.ask()  # the other groups still need their turn
             self._apply_failed(failure)
         except BaseException as error:
             self.fail(error)

@@ -1,8 +1,9 @@
-"""Verdict: the entry that says what becomes of a request which has failed (`pyraft.host.replica.skipping.rules`).
+"""Verdict: the log entry that decides whether a failed request is skipped or run
+(`pyraft.host.replica.skipping.rules`).
 
     version | 2 | key | 1 to skip, 0 to run
 
-A key names a request on every member alike: its entry's index, and its position among the entry's commands.
+A key identifies a request on all members: it combines the entry's index and the position among the entry's commands.
 """
 
 from __future__ import annotations
@@ -18,24 +19,24 @@ _POSITION_BITS: Final = 16
 
 
 class Verdict(NamedTuple):
-    """Skip the request `key`, or run it."""
+    """The logged decision to skip, or to run, the failed request `key`."""
 
     key: int
     skips: bool
 
     def encode(self) -> bytes:
-        """Return it as the data of an entry."""
+        """Serialize the verdict as the data of a log entry."""
         return _HEAD + _BODY.pack(*self)
 
 
 def decode_verdict(data: bytes) -> Verdict | None:
-    """Read the data of an entry; None if it is no verdict."""
+    """Parse the data of a log entry; return None if it is not a verdict."""
     is_verdict = len(data) == len(_HEAD) + _BODY.size and data.startswith(_HEAD)
     return Verdict(*_BODY.unpack_from(data, len(_HEAD))) if is_verdict else None
 
 
 def key_of(index: int, position: int = 0) -> int:
-    """Return the key of a request. Keys are in the order of the log."""
+    """Return the key of the request at `position` in entry `index`. Keys sort in log order."""
     return index << _POSITION_BITS | position
 
 

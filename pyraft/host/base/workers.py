@@ -1,7 +1,7 @@
-"""Workers: threads for work that would hold up the event loop, a bounded number for each kind of it.
+"""Workers: bounded thread pools for work that would block the event loop.
 
-What one kind waits for must not stop another: a snapshot that takes long does not keep a log from its disk. Name
-look-ups have threads of their own in `pyraft.host.net`, the log store has one (`pyraft.host.log.writer`).
+Each kind of work has its own threads, so that a slow snapshot, for example, cannot delay log writes. DNS lookups have
+their threads in `pyraft.host.net`, and the log store has one in `pyraft.host.log.writer`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class Closable(Protocol):
     """Something that has to be closed."""
 
     def close(self) -> None:
-        """Let go of it."""
+        """Release the resource."""
         ...
 
 
@@ -33,7 +33,7 @@ class Workers:
         self._threads = threads
         self._jobs: dict[asyncio.Future[Any], None] = {}
 
-    # Each group has workers, and most never use them. Two idle executors would be a fifth of a group's objects.
+    # The executors are lazy: most groups never use them, and two idle ones would be a fifth of a group's objects.
 
     @cached_property
     def _executor(self) -> ThreadPoolExecutor:
@@ -44,15 +44,15 @@ class Workers:
         return ThreadPoolExecutor(max_workers=self._threads, thread_name_prefix="making snapshots")
 
     async def run(self, work: Callable[[], T], *, is_long: bool = False) -> T:
-        """Do `work` in a thread, and return or raise what it does. `is_long`: it may take hours, and has threads that
-        nothing else waits for. If the caller is cancelled, work that has not begun is dropped.
+        """Run `work` in a thread, and return its result or raise its exception.
 
-        Raises RuntimeError if the workers are closed before it begins.
+        `is_long` selects a separate pool for work that may take hours. If the caller is cancelled, work that has not
+        begun is dropped. Raises RuntimeError if the workers are closed before the work begins.
         """
         is_wanted = True
         job = self.start(lambda: work() if is_wanted else None, is_long=is_long)
         try:
-            await asyncio.wait([job])  # does not cancel it: `join` has to know when its thread is through
+            await asyncio.wait([job])  # never cancels the job: `join` must know when its thread finishes
         finally:
             is_wanted = False
         if job.cancelled():
@@ -60,7 +60,7 @@ class Workers:
         return cast(T, job.result())
 
     def start(self, work: Callable[[], T], *, is_long: bool = False) -> asyncio.Future[T]:
-        """As `run`, but return a future."""
+        """Start `work` in a thread, and return a future for its result."""
         job = in_thread(self._long if is_long else self._executor, work)
         self._jobs[job] = None
         job.add_done_callback(self._forget)
@@ -69,33 +69,35 @@ class Workers:
     def _forget(self, job: asyncio.Future[Any]) -> None:
         del self._jobs[job]
         if not job.cancelled():
-            job.exception()  # whoever wanted it may have been cancelled
+            job.exception()  # mark the exception as retrieved; its waiter may have been cancelled
 
     async def open(
         self, work: Callable[[], C], ended: Callable[[], None] = lambda: None, *, is_long: bool = False
     ) -> C:
-        """Do `work`, whose result has to be closed: here if nobody waits for it any more. `ended` is called on the
-        event loop when the thread is through, whoever still waits.
+        """Like `run`, for a result that must be closed; it is closed here if the caller is cancelled.
+
+        `ended` is called on the event loop when the thread finishes, even if the caller was cancelled.
         """
         opening = asyncio.ensure_future(self.run(work, is_long=is_long))
         opening.add_done_callback(lambda _: ended())
         return await or_close(opening)
 
     def close(self) -> None:
-        """Take no more work; what is under way ends by itself."""
+        """Refuse new work and cancel queued work. Running jobs continue."""
         for executor in (self._executor, self._long):
             executor.shutdown(wait=False, cancel_futures=True)
 
     async def join(self) -> None:
-        """As `close`, and wait for the end of what is under way."""
+        """Close the pools, and wait for the running jobs to finish."""
         self.close()
         if self._jobs:
             await asyncio.wait(self._jobs)
 
 
 def in_thread(executor: Executor | None, work: Callable[[], T]) -> asyncio.Future[T]:
-    """As the loop's `run_in_executor`. Once the main thread has ended, executors take no work, but a host may still be
-    used or closed, by `atexit` or another thread: then `work` runs here.
+    """Like the loop's `run_in_executor`, but run `work` inline during interpreter shutdown.
+
+    Executors refuse work once the main thread has ended, but `atexit` or another thread may still use or close a host.
     """
     loop, work = asyncio.get_running_loop(), partial(_run, work)
     try:
@@ -119,7 +121,7 @@ def _run(work: Callable[[], T]) -> T:
 
 
 def as_error(raised: BaseException) -> Exception:
-    """Return what the application's code has raised as an Exception. Its CancelledError is no cancellation of ours."""
+    """Wrap a BaseException from application code as an Exception, so that a CancelledError is not mistaken for ours."""
     if isinstance(raised, Exception):
         return raised
     error = RuntimeError(f"{type(raised).__name__} was raised")
@@ -128,7 +130,7 @@ def as_error(raised: BaseException) -> Exception:
 
 
 def _is_exiting() -> bool:
-    """Return True if not even a new executor takes work."""
+    """Return True if the interpreter is shutting down, so that even a new executor refuses work."""
     with ThreadPoolExecutor(1) as executor:
         try:
             executor.submit(int)
@@ -138,10 +140,10 @@ def _is_exiting() -> bool:
 
 
 async def outlive(work: Awaitable[T]) -> T:
-    """Return or raise what `work` does. If the caller is cancelled, the work goes on.
+    """Await `work`, and let it continue if the caller is cancelled.
 
-    As `asyncio.shield`. But from Python 3.14 on that gives an error which comes later to the loop's exception handler,
-    as if nobody had expected it.
+    This is like `asyncio.shield`, which from Python 3.14 on reports a later error to the loop's exception handler as
+    unexpected.
     """
     working = asyncio.ensure_future(work)
     if not working.done():
@@ -153,11 +155,11 @@ async def outlive(work: Awaitable[T]) -> T:
     try:
         return working.result()
     finally:
-        del work, working  # They have the error, whose traceback has this frame: that would be a cycle.
+        del work, working  # Break the reference cycle through an error's traceback.
 
 
 async def or_close(opening: asyncio.Future[C]) -> C:
-    """Wait for something that has to be closed: it goes on if the caller is cancelled, and is closed then."""
+    """Await a resource that is being opened. If the caller is cancelled, close the resource once it is open."""
     try:
         return await outlive(opening)
     except asyncio.CancelledError:

@@ -1,1 +1,1 @@
-"""Durable logs, in which the groups of a host keep what Raft must not forget."""
+"""Durable log stores, which hold the persistent Raft state of a host's groups."""

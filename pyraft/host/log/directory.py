@@ -1,23 +1,23 @@
-"""A data directory belongs to one running process, and remembers how far it has got.
+"""The data directory: its layout, its lock, and the mark that detects lost transactions.
 
-    raft.db, raft.db-wal   everything that must survive (`pyraft.host.log.sqlite`),
-    raft.segments/         or here, with the other kinds of log
+    raft.db, raft.db-wal   the log, with the SQLite backend (`pyraft.host.log.sqlite`)
+    raft.segments/         the log, with the other backends
     raft.rocksdb/
-    raft.kind              which of them counts; without this file it is raft.db
-    raft.any-kind          the first start may still choose another kind (`pyraft.host.log.first_start`)
-    raft.lock              locked while a process uses the directory; the number of that process
-    raft.mark              the number of the last transaction that is known to be durable
+    raft.kind              names the backend in use; without this file it is SQLite
+    raft.any-kind          the first start may still choose another backend (`pyraft.host.log.first_start`)
+    raft.lock              locked while a process uses the directory; holds its process id
+    raft.mark              the mark: the number of the last transaction that is known to be durable
 
-Why the mark: a log that was cut short, or that has a bad record at its end, looks like one whose writer crashed, and is
-used without the rest; an empty file is an empty database to SQLite. After a crash that is right. But what the mark
-counts was synced and acknowledged, so a log that has less of it has lost it, and must not be used: a Raft node that
-forgets what it promised can make its cluster lose data.
+A log that is truncated, or ends in a bad record, looks as if its writer had crashed, and is opened without its tail;
+SQLite treats an empty file as an empty database. After a crash that is correct. But transactions up to the mark were
+synced and acknowledged, so a log that ends before the mark has lost data and must not be used: a Raft node that forgets
+its promises can make its cluster lose data.
 
 A directory without a log is new only if nothing else in it shows that a node has used it (`refuse_traces`). While it is
-in use, its files must keep their names (`pyraft.host.log.watch`).
+in use, its files must not be renamed or replaced (`pyraft.host.log.watch`).
 
-Invariant: the mark never counts a transaction that may be missing after a power failure. It is itself not synced on
-every write, and may come back older: then it merely detects less.
+Invariant: the mark never includes a transaction that a power failure could lose. The mark itself is not synced on every
+write, so it may revert to an older value, and then merely detects less.
 """
 
 from __future__ import annotations
@@ -44,21 +44,22 @@ from raftpb.errors import reduce_error
 
 _SLOT: Final = struct.Struct(">QI")
 _SLOT_DISTANCE: Final = 512
-"""The two slots lie in sectors of their own: a torn write of one leaves the other."""
+"""The offset between the two slots of the mark file. They are in separate sectors, so a torn write spares one."""
 
 _MADE_BY_OTHERS: Final = frozenset({errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL})
-"""Errors of a sync of names which show that no process of this user has made one there. EINVAL: a file system that can
-only be read, as squashfs, in which that of the data directory is mounted."""
+"""Errors from syncing a directory which show that this user cannot have created an entry in it. EINVAL comes from a
+read-only file system, such as squashfs, in which the data directory's file system is mounted.
+"""
 
 _DISK_FAILURES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
 DATA: Final = {"sqlite": "raft.db", "segments": "raft.segments", "rocksdb": "raft.rocksdb"}
-"""The kinds of log, and the name of the file or the directory that has one of them."""
+"""The name of the log's file or directory, by log backend."""
 
 ANY_KIND: Final = "raft.any-kind"
 
 _TRACES: Final = ("snapshots", "raft.db-wal", *DATA.values())
-"""What a node leaves in its directory beside the mark."""
+"""Names, other than the mark file, which show that a node has used a directory."""
 
 MEMBER_IS_LOST: Final = (
     "If the original cannot be brought back complete, remove this member from its cluster and add it again under a new "
@@ -82,23 +83,23 @@ class DataDirectoryError(Exception):
 
     @property
     def is_disk_failure(self) -> bool:
-        """True if the disk is full or fails, with any kind of log: another start may succeed."""
+        """True if the cause is a full or failing disk, with any log backend, so that a restart may succeed."""
         return self.__cause__ is not None and errno_of(self.__cause__) in _DISK_FAILURES
 
 
 class DirectoryLockedError(DataDirectoryError):
-    """Another host has the directory open. It can be used once that one has ended."""
+    """Another host has the directory open. It can be used once that host has stopped."""
 
 
 def errno_of(error: BaseException) -> int:
-    """Return the system's error behind one of a log; 0 if there is none. RocksDB gives only its text."""
+    """Return the errno behind a log backend's error; 0 if there is none. For RocksDB, it is parsed from the text."""
     if isinstance(error, OSError):
         return error.errno or 0
     name = getattr(error, "sqlite_errorname", "")
     if name:
         return errno.ENOSPC if name == "SQLITE_FULL" else errno.EIO if name.startswith("SQLITE_IOERR") else 0
     text = str(error).rstrip(". ")
-    if of_rust := re.search(r"\(os error (\d+)\)$", text):  # the binding writes a file of its own
+    if of_rust := re.search(r"\(os error (\d+)\)$", text):  # Rust's format, from a file that rocksdict writes
         return int(of_rust[1])
     pieces = text.split(": ")[1:]  # as in "IO error: No space left on device: While appending to file: 4.log"
     numbers = {os.strerror(number): number for number in errno.errorcode}
@@ -111,7 +112,7 @@ def is_of_disk(error: BaseException) -> bool:
 
 
 def raise_as_system_error(error: Exception, path: Path | str) -> None:
-    """Raise OSError if `error` is one of SQLite, or of RocksDB's binding, which raises plain exceptions."""
+    """Re-raise `error` as OSError if it comes from SQLite, or from rocksdict, which raises plain Exception."""
     if isinstance(error, sqlite3.Error) or type(error) is Exception:
         name = getattr(error, "sqlite_errorname", "")
         raise OSError(errno_of(error) or errno.EIO, f"{error} ({name})" if name else str(error), str(path)) from error
@@ -119,7 +120,7 @@ def raise_as_system_error(error: Exception, path: Path | str) -> None:
 
 @contextlib.contextmanager
 def system_errors(path: Path | str) -> Iterator[None]:
-    """Let the errors of the library below a log leave the block as OSError."""
+    """Convert SQLite and RocksDB errors in the block to OSError."""
     try:
         yield
     except Exception as error:
@@ -128,19 +129,19 @@ def system_errors(path: Path | str) -> Iterator[None]:
 
 
 class LogPlace:
-    """The files of a log that this process has locked, and their mark. A subclass says where they lie."""
+    """A locked log, and its mark file, which records the last durable transaction. A subclass chooses the paths."""
 
     def __init__(self, database: Path, mark: Path) -> None:
-        """`database` is the log's file or directory; `mark` lies beside it."""
+        """`database` is the log's file or directory, and `mark` is the mark file next to it."""
         self.path = database.parent
         self.database = database
         self.watch = FileWatch(self.path, lost)
-        """The files that lie directly in the directory, and that a start needs."""
+        """Detects the deletion or replacement of the top-level files that a restart needs."""
         self._lock_fd = -1
         self._mark_path = mark
         self._mark_fd = -1
         self._marked = b""
-        """The slot of the mark that was written last."""
+        """The bytes that were last written to a slot of the mark file."""
         self._marked_at = 0
 
     def _open_mark(self) -> int:
@@ -149,17 +150,17 @@ class LogPlace:
         return self._read_mark()
 
     def check(self) -> None:
-        """Raise DataDirectoryError if the next start would not find what is written now; call it before each commit."""
+        """Raise DataDirectoryError if the log's files were deleted or replaced. Call this before each commit."""
         self.watch.check()
         try:
             found = os.pread(self._mark_fd, len(self._marked), self._marked_at)
         except OSError as error:
             raise _named(error, self._mark_path) from error
-        if found != self._marked:  # a copy over the directory keeps all names and inodes
+        if found != self._marked:  # copying over the directory keeps all names and inodes
             raise lost(self._mark_path, "was overwritten while it was in use")
 
     def set_mark(self, sequence: int) -> None:
-        """Remember that transaction `sequence`, and all before it, are durable."""
+        """Record in the mark file that all transactions up to `sequence` are durable."""
         number = struct.pack(">Q", sequence)
         self._marked, self._marked_at = number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE
         try:
@@ -168,14 +169,14 @@ class LogPlace:
             raise _named(error, self._mark_path) from error
 
     def sync(self) -> None:
-        """Make the mark itself durable, and the names of all files."""
+        """Fsync the mark file and the directory."""
         with _naming(self._mark_path):
             os.fsync(self._mark_fd)
         with _naming(self.path):
             sync_directory(self.path)
 
     def close(self) -> None:
-        """Let another process have the directory."""
+        """Close the mark file, and unlock the directory."""
         if self._mark_fd >= 0:
             os.close(self._mark_fd)
             self._mark_fd = -1
@@ -196,16 +197,16 @@ class LogPlace:
 
 
 class DataDirectory(LogPlace):
-    """A locked directory, and its mark."""
+    """A locked data directory, with its mark file, which records the last durable transaction."""
 
     def __init__(self, path: Path, kind: str, *, create: bool = True) -> None:
-        """Lock `path`, for a log of `kind`; make it first if it is not there and `create` allows it.
+        """Lock `path` for the log backend `kind`. If `create` is true, create a missing directory.
 
-        Raises DataDirectoryError, also for a directory with a log of another kind.
+        Raises DataDirectoryError, also if the directory has a log of another backend.
         """
         super().__init__(path / DATA[kind], path / "raft.mark")
         self._new_kind = ""
-        """The kind that the directory gets once it is accepted, if it has another."""
+        """The backend to write to `raft.kind` once the directory passes its checks; empty if no change is needed."""
         self._is_for_command = not create
         try:
             _refuse_format_1(path)
@@ -226,13 +227,13 @@ class DataDirectory(LogPlace):
             ) from error
 
     def close(self) -> None:
-        """Let another process have the directory. After a command that root has run, its owner gets the new files."""
+        """Unlock the directory. After an offline command run by root, give the new files to the directory's owner."""
         if self._is_for_command and self._lock_fd >= 0:
             give_to_owner(self.path, like=self.path)
         super().close()
 
     def _take_kind(self, kind: str) -> None:
-        """Make sure that the directory is one for `kind`; a new one becomes that in `open_mark`."""
+        """Check that the directory uses the backend `kind`. For a new directory, `open_mark` records the backend."""
         found = kind_of(self.path)
         if found == kind or (not found and kind == "sqlite"):
             return
@@ -290,7 +291,7 @@ def _refuse_format_1(path: Path) -> None:
 
 
 def kind_of(path: Path) -> str:
-    """Return the kind of log that `path` is for; empty if it was never used. Raises DataDirectoryError."""
+    """Return the name of the log backend in `path`; empty if it was never used. Raises DataDirectoryError."""
     file = path / "raft.kind"
     try:
         kind = file.read_text("ascii").strip()
@@ -306,7 +307,9 @@ def kind_of(path: Path) -> str:
 
 
 def write_all(fd: int, data: bytes, at: int) -> None:
-    """Write all of `data` at an offset, or raise OSError. A disk that fills up takes a part without an error."""
+    """Write all of `data` at offset `at`, or raise OSError. A nearly full disk may do a short write without an
+    error.
+    """
     view = memoryview(data)
     while view:
         written = os.pwrite(fd, view, at)
@@ -317,7 +320,7 @@ def write_all(fd: int, data: bytes, at: int) -> None:
 
 
 def set_kind(path: Path, kind: str) -> None:
-    """Decide which log in `path` counts: the old one until this is durable, `kind` from then on."""
+    """Atomically and durably record `kind` as the log backend of the directory `path`."""
     unfinished = path / "raft.kind.new"
     fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
@@ -330,7 +333,7 @@ def set_kind(path: Path, kind: str) -> None:
 
 
 def decode_mark(data: bytes) -> int | None:
-    """Return what the mark with these bytes counts; None if both of its slots are damaged."""
+    """Return the transaction number in the contents of a mark file; None if both of its slots are damaged."""
     found = []
     for start in (0, _SLOT_DISTANCE):
         slot = data[start : start + _SLOT.size]
@@ -340,12 +343,12 @@ def decode_mark(data: bytes) -> int | None:
 
 
 def reset_mark(path: Path) -> None:
-    """Give the directory `path` a mark that counts nothing."""
+    """Reset the mark file in the directory `path` to transaction 0."""
     write_empty_mark(path / "raft.mark", path / "raft.new", 0o600)
 
 
 def write_empty_mark(mark: Path, unfinished: Path, mode: int) -> None:
-    """Write a mark that counts nothing as `unfinished`, and rename it: a crash leaves the one before, or this one."""
+    """Atomically replace the file `mark` with one for transaction 0, using `unfinished` as the temporary file."""
     number = struct.pack(">Q", 0)
     slot = number + struct.pack(">I", zlib.crc32(number))
     fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
@@ -360,7 +363,7 @@ def write_empty_mark(mark: Path, unfinished: Path, mode: int) -> None:
 
 
 def holds_data(data: Path) -> bool:
-    """Return whether anything was ever written to a log."""
+    """Return whether `data` is a non-empty file, or a directory with a non-empty entry."""
     if data.is_dir():
         return any(file.stat().st_size > 0 for file in data.iterdir())
     return data.exists() and data.stat().st_size > 0
@@ -380,14 +383,14 @@ def refuse_traces(path: Path, names: Iterable[str]) -> None:
 
 
 def has_log(path: Path) -> bool:
-    """Return whether anything was ever written to a log of any kind in `path`."""
+    """Return whether `path` has a non-empty log of any backend."""
     return any(holds_data(path / name) for name in DATA.values())
 
 
 def make_directory(path: Path, mode: int = 0o777) -> None:
-    """Make a directory, and those above it, unless they are there, and make the names durable.
+    """Create a directory and its missing parents, and fsync the new directory entries.
 
-    The names of those that are there, too: a process may have been killed between making one and syncing it.
+    An existing directory's entry is synced too, since a process may have been killed between creating and syncing it.
     """
     is_new = not path.exists()
     if is_new:
@@ -401,7 +404,7 @@ def make_directory(path: Path, mode: int = 0o777) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable, or a file; also where the drive has a cache."""
+    """Fsync a directory or a file, including the drive's cache on macOS."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         if sys.platform == "darwin":
@@ -414,7 +417,7 @@ def sync_directory(path: Path) -> None:
 
 @contextlib.contextmanager
 def _naming(path: Path) -> Iterator[None]:
-    """A failing call on a file descriptor does not say which file it was."""
+    """Add `path` to an OSError in the block, since a call on a file descriptor does not name the file."""
     try:
         yield
     except OSError as error:
@@ -426,7 +429,7 @@ def _named(error: OSError, path: Path) -> OSError:
 
 
 def lock_file(path: Path, mode: int = 0o600) -> int:
-    """Lock a file for this process alone, for as long as the file descriptor lives."""
+    """Lock a file exclusively, write this process's id into it, and return the descriptor that holds the lock."""
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, mode)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -448,7 +451,7 @@ def lock_file(path: Path, mode: int = 0o600) -> int:
 
 @contextlib.contextmanager
 def locked(data: Path) -> Iterator[None]:
-    """Lock a directory with a log, should somebody delete `raft.lock`. Raises DataDirectoryError."""
+    """Lock the log's own directory too, in case `raft.lock` is deleted. Raises DataDirectoryError."""
     fd = os.open(data, os.O_RDONLY | os.O_CLOEXEC)
     holder = forks.Handle()
     forks.hold(holder, fd)
@@ -463,7 +466,7 @@ def locked(data: Path) -> Iterator[None]:
 
 def _unlock(holder: object, fd: int) -> None:
     with contextlib.suppress(OSError):
-        fcntl.flock(fd, fcntl.LOCK_UN)  # a child that was forked just now may still have a copy
+        fcntl.flock(fd, fcntl.LOCK_UN)  # unlock explicitly: a new child may share the descriptor
     forks.release(holder)
     os.close(fd)
 
@@ -478,18 +481,18 @@ def refuse_inherited(path: Path) -> None:
 
 
 def unusable(path: Path, error: Exception) -> DataDirectoryError:
-    """Return the error for a log that the system does not let us open or read."""
+    """Return the error for a log that cannot be opened or read."""
     way_out = f"Check the disk, its space and the permissions; if the file is damaged: {MEMBER_IS_LOST}"
     return DataDirectoryError(path, f"cannot be opened: {error}", way_out)
 
 
 def damaged(path: Path, problem: str) -> DataDirectoryError:
-    """Return the error for a log that is not what was written."""
+    """Return the error for a corrupted log."""
     return DataDirectoryError(path, f"is damaged: {problem}", MEMBER_IS_LOST)
 
 
 def lost(path: Path, problem: str) -> DataDirectoryError:
-    """Return the error for a file of a log that is not the one in use any more."""
+    """Return the error for a log file that was deleted or replaced while in use."""
     way_out = f"Stop the node, and put the original back before it starts again. {MEMBER_IS_LOST}"
     return DataDirectoryError(path, problem, way_out)
 

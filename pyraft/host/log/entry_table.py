@@ -1,11 +1,11 @@
-"""The table `entries` of a SQLite log, in each format: how the row of an entry is found by its group and its index.
+"""The `entries` table of a SQLite log: how each format maps a group and an index to a row.
 
-Format 2 has both as the key of a table WITHOUT ROWID, where a row above 1,000 bytes takes a page of its own.
+Format 2 uses both as the key of a WITHOUT ROWID table, in which a row above 1,000 bytes takes a page of its own.
 
-Format 3 computes a rowid from them, so that a commit needs no second b-tree for an index. Both numbers have 63 bits.
-Therefore a log is divided into spans of 2**32 indexes, and `entry_spans` numbers the spans that were ever written to.
-The rowid is the number of the span, followed by the low 32 bits of the index. An entry's checksum covers its group and
-its index, and thereby the rowid.
+Format 3 computes a rowid from them, so that a commit need not update a second b-tree. Both numbers have 63 bits, so a
+log is divided into spans of 2**32 indexes, and `entry_spans` numbers the spans that were ever written to. The rowid is
+the span's number, followed by the low 32 bits of the index. An entry's checksum covers its group and index, and thereby
+the rowid.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftpb import Entry
 
 
 class EntriesByKey:
-    """The entries of format 2."""
+    """Access to the `entries` table in format 2, which is keyed by group and index."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
@@ -31,12 +31,12 @@ class EntriesByKey:
         return None if row is None else int(row[0])
 
     def delete(self, group: int, first: int, last: int) -> None:
-        """Delete the entries of [first, last] that are there."""
+        """Delete the group's entries with indexes in [first, last]."""
         query = "DELETE FROM entries WHERE group_id = ? AND idx BETWEEN ? AND ?"
         self._connection.execute(query, (group, first, last))
 
     def add(self, group: int, entries: list[Entry]) -> None:
-        """Add entries that are not there."""
+        """Insert entries, whose indexes must not be in the table yet."""
         rows = []
         for entry in entries:
             numbers = (group, entry.index, entry.term, int(entry.type))
@@ -45,12 +45,12 @@ class EntriesByKey:
 
 
 class EntriesByRowid:
-    """The entries of format 3."""
+    """Access to the `entries` table in format 3, which is keyed by a computed rowid."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
         self._spans: dict[int, dict[int, int]] = {}
-        """The first rowid of each span, by its group and its first index."""
+        """The first rowid of each span of 2**32 indexes, by group and by the span's first index."""
         self._next_span = 0
         for group, start, number in connection.execute("SELECT group_id, start, number FROM entry_spans"):
             self._note_span(group, start, number)
@@ -63,11 +63,11 @@ class EntriesByRowid:
         return None
 
     def delete(self, group: int, first: int, last: int) -> None:
-        """Delete the entries of [first, last] that are there."""
+        """Delete the group's entries with indexes in [first, last]."""
         self._connection.executemany("DELETE FROM entries WHERE id BETWEEN ? AND ?", self._rowids(group, first, last))
 
     def add(self, group: int, entries: list[Entry]) -> None:
-        """Add entries that are not there."""
+        """Insert entries, whose indexes must not be in the table yet."""
         spans = self._spans.setdefault(group, {})
         rows = []
         for entry in entries:
@@ -100,4 +100,4 @@ class EntriesByRowid:
 
 
 ENTRY_TABLES: Final[dict[int, type[EntriesByKey | EntriesByRowid]]] = {2: EntriesByKey, 3: EntriesByRowid}
-"""By format."""
+"""The class that accesses the `entries` table, by format version."""

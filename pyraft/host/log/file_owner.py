@@ -1,4 +1,4 @@
-"""A command that root runs on the directory of a stopped node must leave files that the node's user can read."""
+"""Restores file ownership after root runs a command on a stopped node's directory, so that the node can read it."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ logger = logging.getLogger("pyraft.host")
 
 
 def first_missing(path: Path) -> Path | None:
-    """Return the highest directory that has to be made for `path`; None if `path` exists."""
+    """Return the topmost missing directory of `path`; None if `path` exists."""
     missing = [one for one in (path, *path.parents) if not os.path.exists(one)]
     return missing[-1] if missing else None
 
 
 def give_to_owner(directory: Path, *, like: Path) -> None:
-    """As root: give `directory`, and all that root owns in it, to the owner of `like`. Otherwise do nothing."""
+    """If running as root, chown `directory` and the root-owned files in it to the owner of `like`."""
     if os.geteuid() != 0:
         return
     try:
@@ -33,7 +33,7 @@ def give_to_owner(directory: Path, *, like: Path) -> None:
 
 def _give(name: str, folder: int, owner: os.stat_result) -> None:
     found = os.stat(name, dir_fd=folder, follow_symlinks=False)
-    # A file with a second name may be one of root's from elsewhere.
+    # Skip files with several hard links: they may be root's own files from elsewhere.
     is_only_here = stat.S_ISDIR(found.st_mode) or found.st_nlink == 1
     if found.st_uid == 0 and is_only_here:
         os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)

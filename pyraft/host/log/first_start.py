@@ -1,8 +1,8 @@
-"""A directory that was made for a node without a choice of its log takes the kind that its first start asks for.
+"""Lets a node's first start choose the log backend of a directory that a tool has created.
 
-`restore` and the conversions have to write some kind, and cannot know the options of the program that will start. They
-leave the file `raft.any-kind`, which goes once a node has opened the log. Should a power failure bring it back, a later
-start may convert the log where it would have refused it; that loses nothing.
+`restore` and the conversions must write some backend, but cannot know the options of the program that will start. They
+leave the file `raft.any-kind`, which is deleted once a node has opened the log. If a power failure brings the file
+back, a later start may convert the log instead of refusing it, which loses no data.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ logger = logging.getLogger("pyraft.host")
 
 
 def leave_kind_open(directory: Path) -> None:
-    """Let the first start choose the kind of log. Raises OSError."""
+    """Let the first start choose the log backend. Raises OSError."""
     (directory / ANY_KIND).touch(0o600)
     sync_directory(directory)
 
 
 def take_kind(directory: Path, asked: str) -> None:
-    """Convert the log to the kind that is `asked` for, if the choice is still open. After a crash, call it again.
-    Raises as `migrate`.
+    """Convert the log to the backend `asked`, if that choice is still open. After a crash, call it again. Raises like
+    `migrate`.
     """
     if not (os.path.exists(directory / ANY_KIND) and (directory / "raft.mark").exists()):
-        return  # without the mark, a restore has not ended
+        return  # a missing mark file means that a restore is unfinished
     remove_leftovers(directory)
     if asked and asked != (found := kind_of(directory)):
         logger.info("%s is new, and its log is converted from %s to %s", directory, found, asked)
@@ -37,6 +37,6 @@ def take_kind(directory: Path, asked: str) -> None:
 
 
 def keep_kind(directory: Path) -> None:
-    """End the choice: a node has opened the log."""
-    with suppress(OSError):  # usually there is no such file, and one that stays does no harm
+    """Make the directory's log backend final, once a node has opened the log."""
+    with suppress(OSError):  # the file is usually missing, and a leftover one is harmless
         (directory / ANY_KIND).unlink()

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Final
 
 CONVERTED: Final = "converted"
-"""The data directory that `raftexample convert` makes inside one of format 1."""
+"""The name of the data directory that `raftexample convert` creates inside a format 1 directory."""
 CONVERSION_FILE: Final = "conversion.json"
-"""The file in it that says what it was made from."""
+"""The file in a converted directory that describes its source."""
 
 WAY_OUT: Final = (
     "If it is raftexample's, stop all nodes and run `raftexample convert DIRECTORY ...` with the data directories of "
@@ -24,9 +24,9 @@ def is_converted(directory: Path) -> bool:
 
 
 def has_format_1(directory: Path) -> bool:
-    """Return True if the database in `directory` has format 1; False also if that cannot be told.
+    """Return True if the database in `directory` has format 1; False if it has not, or is unreadable.
 
-    It is opened as immutable: otherwise SQLite would move the write-ahead log of a killed node into it.
+    It is opened as immutable: otherwise SQLite would checkpoint a killed node's write-ahead log into it.
     """
     database = directory / "raft.db"
     if not database.is_file():
@@ -35,6 +35,6 @@ def has_format_1(directory: Path) -> bool:
         with closing(sqlite3.connect(f"{database.absolute().as_uri()}?immutable=1", uri=True)) as connection:
             cursor = connection.execute("SELECT * FROM identity")
             columns = [column[0] for column in cursor.description]
-    except (sqlite3.Error, UnicodeDecodeError, MemoryError):  # a damaged file; whoever opens it says so
+    except (sqlite3.Error, UnicodeDecodeError, MemoryError):  # a damaged file, which opening the log reports
         return False
     return columns == ["id", "format", "cluster", "node", "sequence", "crc"]

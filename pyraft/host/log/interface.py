@@ -1,11 +1,11 @@
-"""LogStore: what a host asks of the place where it keeps its logs.
+"""LogStore: the interface between a host and its log backend.
 
-One store holds the logs of all groups of a node, and who the node is. It works in one thread and may block; the host
-gives it a thread of its own (`pyraft.host.log.writer`).
+One store holds the logs of all of a node's groups, and the node's identity. It is single-threaded and may block, so the
+host runs it in a dedicated thread (`pyraft.host.log.writer`).
 
 Invariants that hold after every `commit`, for each group:
 
-    offset <= snapshot index <= commit <= last;  entries offset+1 .. last are there, their terms do not fall
+    offset <= snapshot index <= commit <= last;  entries offset+1 .. last exist, and their terms never decrease
 """
 
 from __future__ import annotations
@@ -21,13 +21,17 @@ from raftpb import Entry, HardState, Snapshot
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """The changes that one Ready asks for, or one snapshot with the compaction that follows: all of it or nothing.
+    """An atomic change to one group's log: the changes of one Ready, or a snapshot and its compaction.
 
-    In this order: `snapshot` (if the log does not contain its index and term, it replaces the whole log), `entries`
-    (from the first one's index on they replace what is there), `hard_state`, and then the entries up to and with
-    `compact_to` are forgotten. A snapshot alone removes nothing that it covers; one of the same index as the last takes
-    its place, because that was damaged. `sync`: Ready.must_sync; without it a power failure, though not the end of the
-    process, may undo the write.
+    The fields take effect in this order:
+
+    1. `snapshot` replaces the whole log if the log lacks its index and term, and otherwise removes no entries. A
+       snapshot with the same index as the last one replaces that one, which was damaged.
+    2. `entries` replace the log from their first index on.
+    3. `hard_state` is stored.
+    4. The entries up to and including `compact_to` are deleted.
+
+    `sync` is `Ready.must_sync`. Without it, the write survives a process crash, but perhaps not a power failure.
     """
 
     group: int
@@ -40,28 +44,28 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class GroupRecord:
-    """A group that this node takes part in, or did: to be written before anything else of it. Always synced."""
+    """Registers a current or former group of this node. It must precede the group's other records. Always synced."""
 
     group: int
-    """The number that stands for the group in messages and in the log."""
+    """The number that identifies the group in messages and in the log."""
     name: str
     founding: int
-    """A number made from the founding members; 0 for a joiner that has heard of no member yet."""
+    """The id of the group's history, from its initial members; 0 until a joining node has heard from a member."""
     is_destroyed: bool = False
-    """Nothing of its log is left, and it is never made again under this id."""
+    """True if the group's log was deleted; a group with this id can never be created here again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """A member has let this node into its cluster. Always synced."""
+    """Records that a member has admitted this node to its cluster. Always synced."""
 
     cluster_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class NodesRecord:
-    """The addresses of the cluster's nodes, as `net.nodes` encodes them; replaces the last one. Never synced: a
-    power failure may bring an older one back.
+    """The addresses of the cluster's nodes, as `net.nodes` encodes them. It replaces the previous NodesRecord, and is
+    never synced, so a power failure may restore an older one.
     """
 
     text: str

@@ -1,4 +1,4 @@
-"""The kinds of log that a data directory may have, by the names in `HostOptions.log`."""
+"""The log backends (kinds of log), by their names in `HostOptions.log`."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from pyraft.host.log.transaction import CheckedStore, View
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """The functions that work with data directories of one kind. Everything raises DataDirectoryError."""
+    """The functions that open the data directories of one log backend. All may raise DataDirectoryError."""
 
     open: Callable[..., CheckedStore]
-    """As `open_sqlite`."""
+    """Open or create a log store for a running node; takes the same arguments as `open_sqlite`."""
     open_offline: Callable[[Path], CheckedStore]
-    """Open an existing directory, whoever it belongs to, to change it while its node is stopped."""
+    """Open an existing directory, without checking its identity, to change it while its node is stopped."""
     look: Callable[[DataDirectory], AbstractContextManager[View]]
-    """Open a log without a write to it."""
+    """Open a log read-only."""
 
 
 def find_kind(name: str) -> Kind:
-    """Return the kind of that name. Raises ValueError if it needs a package that is not installed."""
+    """Return the log backend called `name`. Raises ValueError if it needs a package that is not installed."""
     if name == "sqlite":
         return Kind(sqlite.open_sqlite, sqlite.open_offline, sqlite.look)
     if name == "segments":
@@ -41,10 +41,10 @@ def find_kind(name: str) -> Kind:
 
 
 def choose_kind(directory: Path | None, asked: str = "") -> str:
-    """Return the name of the kind of log for `directory`: the one that is `asked` for, or else its own; `segments` if
-    it is new, as None is. Raises DataDirectoryError.
+    """Return the name of the log backend to use: `asked` if given, else the directory's own, else `segments` for a new
+    directory or None. Raises DataDirectoryError.
 
-    A directory that has lost files gets the kind that it had, whose checks then say what is missing.
+    A directory that has lost files keeps its former backend, whose checks then report what is missing.
     """
     if asked or directory is None:
         return asked or "segments"
@@ -55,9 +55,9 @@ def choose_kind(directory: Path | None, asked: str = "") -> str:
     for kind, name in DATA.items():
         if os.path.exists(directory / name):
             return kind
-    return "sqlite" if os.path.exists(directory / "raft.mark") else "segments"  # only SQLite goes without raft.kind
+    return "sqlite" if os.path.exists(directory / "raft.mark") else "segments"  # only SQLite needs no raft.kind
 
 
 def kind_in(directory: Path) -> Kind:
-    """Return the kind of log that `directory` has. Raises as `find_kind`, and DataDirectoryError."""
+    """Return the log backend of `directory`. Raises DataDirectoryError, or ValueError like `find_kind`."""
     return find_kind(choose_kind(directory))
