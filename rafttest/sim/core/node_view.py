@@ -42,5 +42,5 @@ class NodeView(Protocol):
         ...
 
     def settle(self) -> None:
-        """After a call to the core, show the new state to the checker and handle any resulting Ready."""
+        """After a call to the core, show the new state to the checker and schedule the handling of any Ready."""
         ...

@@ -1,10 +1,11 @@
-"""Safety: the laws that always hold. They are checked at once on the node that did something.
+"""The safety invariants, checked on a node immediately after each of its actions.
 
-Each hook gets what a node did or showed, and raises Violation if this is impossible in a correct cluster. It does not
-call the core, so a test can invent a history that breaks a law.
+Each hook receives an action or the status of a node, and raises Violation if that is impossible in a correct cluster.
+The checker never calls the core, so a test can construct a history that violates an invariant.
 
-It checks S1 to S17, S19, S21, S23, S24, S25 and L7. `laws` describes each law. `clients` checks S18 and S20, which are
-about the results that clients see. `determinism` compares two runs for S22. `liveness` checks L1 to L11.
+This module checks S1 to S17, S19, S21, S23, S24, S25 and L7. `invariants` defines each of them. `clients` checks S18
+and S20, which are about the results that clients see. `determinism` compares two runs for S22. `liveness` checks L1 to
+L11.
 
 Source: thesis fig. 3.2 and §3.6. The names are this project's own.
 """
@@ -27,13 +28,13 @@ from rafttest.sim.core.checker.messages import MessageLaws
 from rafttest.sim.core.cluster.disk import term_on
 
 _ALL_EVERY: Final = 64
-"""Number of observations between two checks of all nodes together."""
+"""The number of status observations between two cluster-wide checks of S11."""
 
 _CAMPAIGNING: Final = (Role.StatePreCandidate, Role.StateCandidate, Role.StateLeader)
 
 
 class Checker(History):
-    """Judge of the whole history, at each step. `start` is the snapshot that every founding member begins with."""
+    """Checks each step against the history so far. `start` is the snapshot that every initial member starts from."""
 
     def __init__(self, start: Snapshot, limits: Limits, reads_by_lease: bool = False) -> None:
         super().__init__(start, limits)
@@ -44,10 +45,10 @@ class Checker(History):
         self._commit_of_leader: dict[int, int] = {}
         """Highest index that the leader of each term has committed."""
 
-    # -- beginnings
+    # -- node starts
 
     def booted(self, n: int, boot: int, durable: MemoryStorage, storage: MemoryStorage, conf: ConfState) -> None:
-        """Begin a life of node `n` with what `storage` holds; `durable` shows from now on what its disk would keep."""
+        """Record that node `n` has started from `storage`. `durable` is a live view of what would survive a crash."""
         offset = storage.first_index() - 1
         mirror = Mirror(offset, storage.term(offset), [])
         mirror.terms = [storage.term(index) for index in range(offset + 1, storage.last_index() + 1)]
@@ -65,10 +66,12 @@ class Checker(History):
         content = self.contents.get((index, term))
         return content is not None and content.type is not ENTRY_NORMAL
 
-    # -- what a node shows after each call
+    # -- a node's status after each call
 
     def observed(self, n: int, status: BasicStatus) -> bool:
-        """Check what node `n` shows now; True if it has just become leader, and `elected` is to follow."""
+        """Check the status of node `n`. Return True if it has just become leader; the caller must then call
+        `elected`.
+        """
         life, role, term = self.lives[n], status.soft_state.role, status.term
         if term < life.term or term < self.last_promise.get(n, (0, 0, 0))[0]:
             raise Violation("S4", f"node {n} fell from term {life.term} to {term}, or below what its disk holds")
@@ -79,7 +82,7 @@ class Checker(History):
                 f"last {status.last_index}",
             )
         if term != life.term:
-            life.invitable.clear()  # a leader that stepped down has sent what it still had to send in its term
+            life.invitable.clear()  # By now, a former leader has sent all messages of its old term.
         if role is not life.role or term != life.term:
             life.matches.clear()
             life.had_applied_all = status.applied == status.last_index - 1
@@ -107,11 +110,11 @@ class Checker(History):
         return elected
 
     def ticked(self, n: int, count: int) -> None:
-        """Count ticks of node `n`; `observed` follows."""
+        """Count ticks of node `n`. The caller must call `observed` after the ticks."""
         self.lives[n].ticks += count
 
     def _watch_transfer(self, n: int, life: Life, status: BasicStatus) -> None:
-        """Check L7 while faults go on: by the leader's own clock, a transfer is done or given up within its time."""
+        """Check L7 during faults: a transfer completes or is aborted in time, measured in the leader's own ticks."""
         target = status.lead_transferee
         if target != life.transferee:
             life.transferee, life.transfer_began = target, life.ticks
@@ -123,41 +126,43 @@ class Checker(History):
             )
 
     def check_quorums_hold_commits(self) -> None:
-        """Check S11 on all nodes: without those that hold what a node knows to be committed there is no quorum.
+        """Check S11 on all nodes: the members that lack a node's committed entry must not form a quorum.
 
-        A membership change between the commit and now may have changed the configuration; such nodes are left out.
+        A node is skipped if a membership change up to its commit index may not have taken effect yet.
         """
         for n, life in self.lives.items():
             commit = life.commit
             if commit <= self.base or (life.conf_entries and life.conf_entries[0] <= commit):
                 continue
             if life.app_applied < life.mirror.offset or commit in life.snapshots_arrived:
-                continue  # a snapshot came, whose configuration is not in force yet, or was not even handed out
+                continue  # A snapshot has arrived, but its configuration is not in effect yet.
             if life.mirror.term(commit) is None:
-                continue  # nor were entries up to there, among which may be a membership change
+                continue  # Some committed entries, perhaps a membership change, have not been in a Ready yet.
             term = self.truth[commit].term
             others = [m for m in oracle.members_of(life.conf) if not self._holds(m, commit, term)]
             if oracle.is_quorum(life.conf, others) and not self.lost & {*others}:
                 raise Violation("S11", f"{commit}, committed by node {n}, is missing on the quorum {others}")
 
     def index_to_show(self, term: int) -> int:
-        """Highest index that was committed before `term`, which the leader of `term` must have."""
+        """Return the highest index committed before `term`. The leader of `term` must have that entry."""
         index = self.highest
         while index > self.base and self.truth[index].committed_in >= term:
             index -= 1
         return index
 
     def elected(self, n: int, term: int, last: int, index: int, term_there: int | None) -> None:
-        """Check the log with which node `n` leads `term`. It ends at `last`, and has `term_there` (0: compacted) at
-        `index_to_show`.
+        """Check that node `n`, the new leader of `term`, has all committed entries (S8).
+
+        Its log ends at `last`. `index` comes from `index_to_show`, and `term_there` is its term (0 if compacted).
         """
         right = self.truth[index].term if index > self.base else term_there
         if last < index or term_there not in {0, right}:
             raise Violation("S8", f"leader {n} of term {term} has term {term_there} at {index}, committed was {right}")
 
     def _check_term_of_commit(self, n: int, term: int, commit: int) -> None:
-        """Check S10 for a commit that a running node hears of. In an earlier term than that of the commit, it would
-        acknowledge the entry to a leader that may hold another.
+        """Check S10 for a follower: it must not learn a commit index that only leaders of later terms have reached.
+
+        Otherwise it would acknowledge the entry to a leader that may hold a different one.
         """
         if commit <= max(self.base, self._commit_of_leader.get(term, 0)):
             return
@@ -208,10 +213,10 @@ class Checker(History):
                 "S23", f"node {n}: {status.uncommitted_size} bytes uncommitted, {status.pending_reads} reads wait"
             )
 
-    # -- what a node hands out
+    # -- a node's Readies and messages
 
     def handed_out(self, n: int, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
-        """Check the log of node `n`, which now ends with `entries`, after `snapshot` if there is one."""
+        """Check the `snapshot` and `entries` in a Ready of node `n`, and update the checker's copy of its log."""
         life = self.lives[n]
         mirror = life.mirror
         if snapshot is not None:
@@ -256,12 +261,12 @@ class Checker(History):
         self.messages.left(n, self.lives[n], m)
 
     def offered(self, n: int, data: bytes) -> None:
-        """Count a proposal that node `n` is given, by its application or in a message."""
+        """Count a proposal that node `n` receives, from its application or in a message, if the node is a leader."""
         if self.lives[n].role is Role.StateLeader:
             self.once.offered(data)
 
     def arrives(self, n: int, m: Message) -> None:
-        """Note a message that node `n` is about to get; proposals in it may be copies."""
+        """Record a message that node `n` is about to receive. Any proposals in it may be duplicates."""
         if m.type is MSG_PROP:
             for entry in m.entries:
                 self.offered(n, entry.data)
@@ -269,9 +274,7 @@ class Checker(History):
             self.lives[n].snapshots_arrived.add(m.snapshot.metadata.index)
 
     def refused(self, n: int, before: CoreState, after: CoreState, what: object) -> None:
-        """Check that node `n` has not changed, since it refused `what`. Only the counts of refusals, and suspicions,
-        may be new.
-        """
+        """Check that rejecting `what` left node `n` unchanged, apart from its anomaly counters and flags (S24)."""
         noted = replace(
             before.anomalies,
             refused_messages=after.anomalies.refused_messages,
@@ -315,9 +318,9 @@ class Checker(History):
         life.conf_entries = [index for index in life.conf_entries if index > entry.index]
 
     def configured(self, n: int, index: int, conf: ConfState) -> None:
-        """Check the configuration `conf` that node `n` is in after the membership change at `index`."""
+        """Check `conf`, the configuration of node `n` after applying the membership change at `index`."""
         life = self.lives[n]
-        life.matches.clear()  # who was removed and comes back is a stranger
+        life.matches.clear()  # A node that is removed and added again starts with a new match index.
         life.former_conf, life.conf = life.conf, conf
         if conf != self.confs[index]:
             raise Violation("S14", f"node {n} is in {conf} after {index}; by the log it is {self.confs[index]}")
@@ -333,7 +336,7 @@ class Checker(History):
         life.app_applied, life.conf = index, expected
 
     def compacted(self, n: int, storage: MemoryStorage) -> None:
-        """Forget, for node `n`, the entries that its `storage` no longer has."""
+        """Drop the entries that `storage` has compacted from the checker's copy of node `n`'s log."""
         mirror, offset = self.lives[n].mirror, storage.first_index() - 1
         if offset > mirror.offset:
             mirror.terms = mirror.terms[offset - mirror.offset :]
@@ -342,11 +345,11 @@ class Checker(History):
     # -- reads
 
     def read_invoked(self, n: int, context: bytes) -> None:
-        """Note that node `n` is asked for a read now."""
+        """Record a read request at node `n`, with the highest index that is committed at this moment."""
         self.read_floors[context] = (self.highest, n, self.lives[n].boot)
 
     def read_answered(self, n: int, context: bytes, index: int) -> None:
-        """Check the index that node `n` answers a read with."""
+        """Check that node `n` answers its own pending read, and that `index` is not stale."""
         floor, asked, boot = self.read_floors.pop(context, (0, 0, 0))
         if (asked, boot) != (n, self.lives[n].boot):
             raise Violation("S16", f"node {n} answers read {context!r} of node {asked}, life {boot}, or does it again")
@@ -359,7 +362,7 @@ class Checker(History):
     # -- the leader's view of the others
 
     def progress_seen(self, n: int, status: Status) -> None:
-        """Check what a leader believes of its followers."""
+        """Check the progress that leader `n` tracks for its followers against their actual logs."""
         life = self.lives[n]
         members = oracle.members_of(life.conf)
         if list(status.progress) != members:
@@ -396,7 +399,7 @@ class Checker(History):
 
 
 def check_succession(index: int, before: ConfState, after: ConfState) -> None:
-    """Check S14: the change at `index` leads to a sound configuration whose quorums meet those of the one before."""
+    """Check S14: the change at `index` gives a valid configuration whose quorums overlap the previous one's."""
     demand(oracle.is_sound(after), "S14", f"the configuration after {index} is {after}")
     if not after.voters_outgoing and not before.voters_outgoing:
         demand(len({*before.voters} ^ {*after.voters}) <= 1, "S14", f"{index} leads from {before} to {after}")

@@ -1,13 +1,13 @@
-"""Crash recovery: the part of the unsynced writes that a node finds when it starts after a crash.
+"""Crash recovery: three models of which unsynced writes a node finds when it restarts after a crash.
 
-    ordered    the first few records
-    bytes      one file, cut at any byte or in pieces that were flushed in any order, with old bytes or zeros at the
-               end; a start reads it as `log_file` says
+    ordered    a prefix of the records
+    bytes      one file, cut at any byte or with its pages flushed in any order, and ending in stale bytes or zeros;
+               `log_file` defines how it is read
     files      hard state, log and snapshots in separate files, each flushed up to a different point
 
-With separate files, a start uses only the parts that fit together. If a log continues a snapshot that is missing, it is
-ignored from there on. A commit index is used only if the log still contains the last entry that it had when the commit
-index was written. Term and vote need no such check.
+With separate files, a restart uses only the parts that are consistent. If the log continues a snapshot that is missing,
+it is ignored from there on. A commit index is used only if the log still contains the last entry that it had when the
+commit index was written. Term and vote need no such check.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _PAGE_BYTES: Final = 32
 
 
 def torn(records: list[bytes], salt: int, old: bytes, random: Random) -> bytes:
-    """Make the file as a crash leaves it: a synced beginning, and whatever of `records` reached the disk.
+    """Return a log file as a crash leaves it: a synced prefix, and whatever part of `records` reached the disk.
 
-    `old`: bytes that the same space held before.
+    `old` is the previous content of the same disk space.
     """
     data = bytearray()
     log_file.add(data, salt, _BEGINNING, 0)
@@ -56,18 +56,16 @@ def torn(records: list[bytes], salt: int, old: bytes, random: Random) -> bytes:
 
 
 def readable(file: bytes, salt: int) -> tuple[list[bytes], int]:
-    """Read the records after the synced beginning, as a start does, and the number of bytes that it cuts off. Raises
-    DamagedError.
-    """
+    """Return the intact records after the synced prefix, and the number of bytes discarded. Raises DamagedError."""
     records, left_over = log_file.read(file, salt)
     return records[1:], left_over
 
 
 class Files:
-    """Three files that are flushed independently; a start uses what fits together."""
+    """Models a crash with three independently flushed files. `log` is the consistent state that a restart finds."""
 
     def __init__(self, durable: MemoryStorage, known: MemoryStorage, records: list[DiskRecord], random: Random) -> None:
-        """Play `records` on `known`, a copy of the synced state `durable`, and see where the log ended."""
+        """Keep a random prefix of each file's `records`. `known`, a copy of `durable`, tracks where the log ended."""
         self.log = durable
         self._known = known
         self._believed = True
@@ -131,6 +129,6 @@ class Files:
 
 
 def _next(kept: list[int], file: int) -> bool:
-    """True if the next record of a file was flushed."""
+    """Consume the next record of `file`, and return True if it was flushed before the crash."""
     kept[file] -= 1
     return kept[file] >= 0

@@ -1,14 +1,14 @@
-"""Disk: the writes of a node, and the part of them that remains after a crash.
+"""A simulated disk: the writes of a node, and the part of them that survives a crash.
 
     cache      everything written; what the core reads
-    durable    what a crash leaves: everything up to the last sync, and perhaps some of what came after
+    durable    what a crash leaves: everything up to the last sync, and perhaps some later writes
 
-A write is a list of records: the snapshot, the entries, the hard state. A crash may keep the first few unsynced
-records, down to single entries, or a part of them in another order (`crash_recovery`). A received snapshot and its hard
-state are one record.
+A write is a list of records: the snapshot, the entries, the hard state. A crash may keep a prefix of the unsynced
+records, down to single entries, or a subset that was flushed out of order (`crash_recovery`). A received snapshot and
+its hard state are one record.
 
-A disk may fail at a write (a part of it may be done), at a sync (no more data is durable), or at a read. After that it
-does nothing until the next start.
+A disk may fail at a write (which may be partly done), at a sync (which makes nothing more durable), or at a read. After
+that, every access fails until the node restarts.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ READ: Final = "read"
 
 
 class SimDiskError(StorageError):
-    """Failure of the disk of node `id`, at `access`."""
+    """The disk of node `id` failed during `access`: a write, a sync or a read."""
 
     def __init__(self, id: int, access: str) -> None:
         super().__init__(f"the disk of node {id} fails at a {access}")
@@ -51,19 +51,19 @@ class SimDiskError(StorageError):
 
 
 class SimDisk:
-    """Disk of node `id`. `flush`: the order in which unsynced writes reach the disk, see `crash_recovery`."""
+    """The disk of node `id`. `flush` is the order in which unsynced writes persist (see `crash_recovery`)."""
 
     def __init__(self, snapshot: Snapshot | None = None, id: int = 0, flush: str = ORDERED, fail_at: int = 0) -> None:
         self.id = id
         self.flush = flush
         self.fail_at = fail_at
-        """Number of the access at which it fails; 0: none."""
+        """The number of the access at which the disk fails, or 0 for never."""
         self.accesses = 0
         self.broken = ""
-        """Kind of access (`WRITE`, `SYNC`, `READ`) that fails next; empty: none."""
+        """The kind of access (`WRITE`, `SYNC` or `READ`) that will fail next, or empty for none."""
         self.has_failed = False
         self.is_repaired = False
-        """True if the last crash left a tail that had to be cut off."""
+        """True if the last crash left a torn tail that had to be truncated."""
         self._old = b""
         self._salt = 0
         self.durable = MemoryStorage()
@@ -74,7 +74,7 @@ class SimDisk:
         self._unsynced: list[DiskRecord] = []
 
     def write(self, snapshot: Snapshot | None, entries: list[Entry], hard_state: HardState | None) -> None:
-        """Write the parts of a Ready, without syncing. Raises SimDiskError; then half of them may be written."""
+        """Write the parts of a Ready, without syncing. On SimDiskError, half of the records may have been written."""
         records = self._records(snapshot, entries, hard_state)
         if self.fails(WRITE):
             self.has_failed = True
@@ -99,7 +99,7 @@ class SimDisk:
         return records
 
     def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, compact_to: int) -> None:
-        """Write a snapshot of the application, and compact the log up to `compact_to` if that is there. Raises
+        """Write an application snapshot, and compact the log to `compact_to` unless done already. Raises
         SimDiskError.
         """
         if self.fails(WRITE):
@@ -110,7 +110,7 @@ class SimDisk:
             self._put(DiskRecord(compact_to=compact_to))
 
     def sync(self) -> None:
-        """Make durable all that was written. Raises SimDiskError; then nobody knows how much of it is."""
+        """Make all writes durable. After SimDiskError, it is unknown how many of them are durable."""
         if self.fails(SYNC):
             self.has_failed = True
             raise SimDiskError(self.id, SYNC)
@@ -119,7 +119,7 @@ class SimDisk:
         self._unsynced = []
 
     def fails(self, access: str) -> bool:
-        """Count an access; True if it fails, as does every later one."""
+        """Count an access, and return True if it fails. Once `has_failed` is set, every access fails."""
         self.accesses += 1
         if self.broken == access or self.accesses == self.fail_at:
             self.broken = ""
@@ -127,7 +127,7 @@ class SimDisk:
         return self.has_failed
 
     def crash(self, kept: str, random: Random) -> int:
-        """Lose the unsynced writes but for those that `kept` and `flush` leave; the number of records lost."""
+        """Discard the unsynced writes, except those that `kept` and `flush` preserve. Return how many were lost."""
         count, self.has_failed, self.is_repaired = len(self._unsynced), False, False
         if kept != SOME or self.flush == ORDERED:
             keep = {NOTHING: 0, EVERYTHING: count}.get(kept, random.randrange(count + 1))
@@ -153,9 +153,9 @@ class SimDisk:
         self.cache = copy_of(self.durable)
 
     def rot(self, random: Random) -> None:
-        """Change bits in the middle of what is durable, and read it as the next start does. Raises DamagedError.
+        """Flip bits in the middle of the durable log, and read it as a restart would. Raises DamagedError.
 
-        The last record is spared: damage there looks like the work of a crash.
+        The last record is not damaged, because that would look like a torn write.
         """
         self._unsynced = []
         file = bytearray()
@@ -168,7 +168,7 @@ class SimDisk:
         log_file.read(flip(bytes(file[:end]), random) + bytes(file[end:]), 0)
 
     def replace(self, durable: MemoryStorage) -> None:
-        """Put other contents in place of everything."""
+        """Replace the disk's entire contents with `durable`."""
         self._unsynced = []
         self.durable = durable
         self.cache = copy_of(durable)
@@ -179,7 +179,7 @@ class SimDisk:
 
 
 class CheckedReads:
-    """Storage whose reads may fail. It reads whatever `disk` holds at that moment."""
+    """A Storage that reads the current contents of `disk`, and raises SimDiskError when the disk fails."""
 
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
@@ -191,32 +191,26 @@ class CheckedReads:
         return self._disk.cache
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Read as a Storage. Raises SimDiskError."""
         return self._checked().initial_state()
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """Read as a Storage. Raises SimDiskError."""
         return self._checked().entries(lo, hi, max_size)
 
     def term(self, index: int, /) -> int:
-        """Read as a Storage. Raises SimDiskError."""
         return self._checked().term(index)
 
     def first_index(self) -> int:
-        """Read as a Storage. Raises SimDiskError."""
         return self._checked().first_index()
 
     def last_index(self) -> int:
-        """Read as a Storage. Raises SimDiskError."""
         return self._checked().last_index()
 
     def snapshot(self) -> Snapshot:
-        """Read as a Storage. Raises SimDiskError."""
         return self._checked().snapshot()
 
 
 def term_on(image: MemoryStorage, index: int) -> int | None:
-    """Term of the entry at `index`; 0 if it is compacted, None if it is not there."""
+    """Return the term of the entry at `index`: 0 if it is compacted, or None if it is past the end of the log."""
     try:
         return image.term(index)
     except CompactedError:
@@ -226,7 +220,7 @@ def term_on(image: MemoryStorage, index: int) -> int | None:
 
 
 def copy_of(image: MemoryStorage) -> MemoryStorage:
-    """Copy a storage, as a new process reads it: the same values in a storage of its own."""
+    """Return an independent copy of `image`, as a new process would load it."""
     copy = MemoryStorage()
     first, last, snapshot = image.first_index(), image.last_index(), image.snapshot()
     entries = image.entries(first, last + 1, NO_LIMIT) if last >= first else []

@@ -19,7 +19,7 @@ _CRC_BYTES: Final = 4
 
 
 class DamagedError(Exception):
-    """Damage: the bytes are not those that were sent, or written."""
+    """A checksum shows that the bytes differ from those that were sent or written."""
 
 
 def encode_frame(m: Message) -> bytes:
@@ -37,7 +37,7 @@ def decode_frame(frame: bytes) -> Message:
 
 
 def flip(data: bytes, random: Random, most: int = 3) -> bytes:
-    """Change one to `most` different bits."""
+    """Return `data` with between one and `most` distinct random bits flipped."""
     damaged = bytearray(data)
     for bit in random.sample(range(8 * len(data)), min(8 * len(data), random.randrange(1, most + 1))):
         damaged[bit // 8] ^= 1 << bit % 8

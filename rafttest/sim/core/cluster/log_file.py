@@ -1,11 +1,11 @@
-"""Log file: a log as the bytes of a file, and how a start reads them.
+"""A simulated log file: its byte format, and how it is read after a crash.
 
-    header: length (4 bytes) | CRC-32 (4) | how much of the file was synced when this was written (8) | the record
+    length (4 bytes) | CRC-32 (4) | bytes of the file that were synced when this was written (8) | the record
 
-The checksum also covers the position of the record and the `salt` of the file. Every start chooses a new salt, so old
-bytes from an earlier file are never read as a record. Bytes after the last complete record were cut by a crash, and are
-removed. But if there is damage before a position that a later record knows to be synced, a crash cannot be the cause.
-Then the node does not start.
+The checksum also covers the record's offset and the file's `salt`. Every start chooses a new salt, so stale bytes from
+an earlier file are never read as a record. Bytes after the last complete record are a torn write, and are discarded.
+But damage before an offset that a later record reports as synced cannot come from a crash. Then the node refuses to
+start.
 """
 
 from __future__ import annotations
@@ -21,14 +21,12 @@ HEADER_BYTES: Final = _HEADER.size
 
 
 def add(image: bytearray, salt: int, record: bytes, synced: int) -> None:
-    """Write a record at the end of `image`, of which `synced` bytes are durable."""
+    """Append `record` to `image`, whose first `synced` bytes are durable."""
     image += _HEADER.pack(len(record), _checksum(salt, len(image), synced, record), synced) + record
 
 
 def read(image: bytes, salt: int) -> tuple[list[bytes], int]:
-    """Read the records up to where a crash may have cut the file, and the number of bytes left over. Raises
-    DamagedError.
-    """
+    """Return the intact records, and the size in bytes of the torn tail. Raise DamagedError for other damage."""
     records: list[bytes] = []
     place = 0
     while (found := _at(image, salt, place)) is not None:
@@ -42,7 +40,7 @@ def read(image: bytes, salt: int) -> tuple[list[bytes], int]:
 
 
 def _at(image: bytes, salt: int, place: int) -> tuple[bytes, int] | None:
-    """Record at `place`, and how much was synced when it was written; None if there is none."""
+    """Return the record at offset `place` and the synced size stored with it, or None if no intact one is there."""
     start = place + HEADER_BYTES
     if start > len(image):
         return None

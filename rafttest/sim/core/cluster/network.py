@@ -1,7 +1,8 @@
-"""Network: loses, copies, delays, reorders, blocks, damages and misdirects messages, as the seed says.
+"""A simulated network that drops, duplicates, delays, reorders, blocks, corrupts and misdirects messages.
 
-A link is a pair (sender, receiver). A cut link loses everything. A clogged link keeps its messages until they are
-released in a burst. In some seeds messages travel as bytes (`frame`), and snapshots in pieces (`snapshot_stream`).
+A link is a pair (sender, receiver). A cut link drops everything. A congested (`clogged`) link holds its messages until
+they are released in a burst. In some seeds, messages travel as bytes (`frame`), and snapshots in chunks
+(`snapshot_stream`).
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from rafttest.sim.core.schedule import TICK, Schedule
 Link = tuple[int, int]
 
 _REMEMBERED: Final = 64
-"""Number of past messages that may arrive once more."""
+"""The number of recent messages that are kept so that they can be delivered again."""
 
 
 class Envelope:
-    """Message on its way to node `at`, which is not always its receiver.
+    """A message in flight to node `at`, which differs from `message.to` if the message is misdirected.
 
-    `sent`: the moment when it left. `frame`: its bytes, perhaps damaged, where there is a wire.
+    `sent` is the time of sending. `frame` is the serialized message, perhaps corrupted, or None without `has_wire`.
     """
 
     __slots__ = ("at", "frame", "message", "sent")
@@ -48,7 +49,7 @@ Packet = Envelope | Piece
 
 
 class SimNetwork:
-    """Network of all links. `arrive` gets what reaches its node, `lost` what does not."""
+    """The links between all nodes. It calls `arrive` for each delivered packet, and `lost` for each lost message."""
 
     def __init__(
         self,
@@ -68,9 +69,9 @@ class SimNetwork:
         self.clogged: dict[Link, list[Packet]] = {}
         self.past: deque[Packet] = deque(maxlen=_REMEMBERED)
         self.slow: dict[int, int] = {}
-        """Factor by which a node is slower than it should be."""
+        """The slowdown factor of each node that is currently slowed down, by node ID."""
         self.ids: list[int] = []
-        """Nodes that may get a message for another one."""
+        """The IDs of the nodes to which a message can be misdirected."""
         self.copies = 0
         self._arrive = arrive
         self._lost = lost
@@ -109,7 +110,7 @@ class SimNetwork:
         self._arrive(Envelope(m, m.to, self.schedule.now))
 
     def repeat_one_of_old(self, about: int) -> bool:
-        """Let a past message from or to node `about` arrive once more; False if there is none."""
+        """Redeliver a random past message from or to node `about`. Return False if there is none."""
         known = [one for one in self.past if about in {one.from_, one.at}]
         if known:
             packet = known[self.random.randrange(len(known))]
@@ -117,13 +118,13 @@ class SimNetwork:
         return bool(known)
 
     def release(self, links: list[Link]) -> None:
-        """Let all that the clogged `links` held arrive at about the same time."""
+        """Deliver all messages held on the congested `links`, at about the same time."""
         for link in links:
             for packet in self.clogged.pop(link, []):
                 self._carry(packet, self.random.randrange(1, TICK))
 
     def release_first(self, link: Link) -> None:
-        """Let the first message that the clogged `link` holds arrive."""
+        """Deliver the first message held on the congested `link`."""
         if held := self.clogged.get(link):
             self._carry(held.pop(0), self.random.randrange(1, TICK))
 
@@ -137,8 +138,8 @@ class SimNetwork:
         self.release(list(self.clogged))
 
     def _carry(self, packet: Packet, moments: int) -> None:
-        """Deliver a packet after a while, on a link that keeps its order not before earlier ones. Copies delay no other
-        packet.
+        """Deliver `packet` after `moments`, keeping the order on a FIFO link. Duplicates bypass this and delay
+        nothing.
         """
         if self.options.is_fifo:
             link = (packet.from_, packet.at)
@@ -170,4 +171,4 @@ class SimNetwork:
 
 
 def _nothing(what: str) -> None:
-    """Count nothing."""
+    """Ignore a coverage point. This is the default `count` callback."""

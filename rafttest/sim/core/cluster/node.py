@@ -1,6 +1,6 @@
-"""Node: does the steps of `ready_driver`, with time between them, in which messages arrive.
+"""SimNode: runs the steps of `ready_driver` with delays between them, during which messages can arrive.
 
-It may crash between any two steps, stand still for a while, and give the core the answer of a storage thread twice.
+A node may crash between any two steps, pause for a while, or pass a storage thread's response to the core twice.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ _REFUSAL_EVERY = 8
 
 
 class SimNode(ReadyDriver):
-    """Node of a simulation. The seed decides its time, its faults and its random numbers."""
+    """A simulated node. The seed determines its timing, its faults and its random numbers."""
 
     def __init__(self, sim: Context, id: int, disk: SimDisk) -> None:
         super().__init__(id, disk, sim.checker)
         self.sim = sim
         self.is_lost = False
-        """True if it never runs again: its disk is gone, or it has been given up."""
+        """True if the node will never run again, because its disk is gone or it was decommissioned."""
         self.paused_until = 0
         self.missed_ticks = 0
         self.waiting: set[bytes] = set()
@@ -54,10 +54,10 @@ class SimNode(ReadyDriver):
         self.start()
         sim.schedule.after(self.random.randrange(1, TICK), self._tick)
 
-    # -- life and death
+    # -- starting and crashing
 
     def start(self) -> None:
-        """Read the disk and run."""
+        """Start the node from the contents of its disk."""
         sim = self.sim
         self.load_disk()
         self.is_work_due = False
@@ -85,15 +85,15 @@ class SimNode(ReadyDriver):
         return config_of(o, self.id, storage, Random(self.random.randrange(1 << 32)), knobs, sim.is_calm)
 
     def is_writing(self) -> bool:
-        """True if the append thread has work."""
+        """Return True if the append thread has pending writes."""
         return bool(self.append_work)
 
     def asking_for_read(self) -> None:
-        """Note for the coverage that a read is asked for next."""
+        """Tell the coverage tracker that a ReadIndex request is about to be made."""
         self.coverage.asking_for_read()
 
     def crash(self) -> None:
-        """Stop at once, in the middle of whatever it does."""
+        """Stop the node immediately, and schedule a restart after a random delay."""
         sim = self.sim
         self.coverage.crashing()
         self.is_up = False
@@ -109,7 +109,7 @@ class SimNode(ReadyDriver):
         sim.schedule.after(down, self.restart)
 
     def lose(self, why: str) -> None:
-        """Stop, and never run again."""
+        """Stop the node permanently."""
         self.sim.note(f"lose {self.id} {why}")
         self.sim.count(f"nodes lost: {why}")
         self.is_lost = True
@@ -117,7 +117,7 @@ class SimNode(ReadyDriver):
             self.crash()
 
     def fail(self, error: SimDiskError, has_core: bool = True) -> None:
-        """Stop because the disk has failed: nothing is sent or acknowledged until a restart finds what was synced."""
+        """Crash because the disk has failed. The node sends and acknowledges nothing until it restarts from disk."""
         self.sim.note(f"fail {self.id} {error.access}")
         self.sim.count(f"nodes whose disk failed at a {error.access}")
         if error.access == READ and has_core:
@@ -125,10 +125,10 @@ class SimNode(ReadyDriver):
         self.crash()
 
     def heal(self) -> None:
-        """End its faults.
+        """End this node's faults, and restart it if it is down.
 
-        A node that ran with settings of its own is restarted with those of the others. One whose disk has failed
-        unnoticed, at a call of `status`, which hides that, is restarted at once instead of some day.
+        A node that ran with different options is restarted with the common ones. A node whose disk failure went
+        unnoticed, because `status` hides the error, is restarted now instead of at some later time.
         """
         self.disk.broken, self.disk.fail_at = "", 0
         self.paused_until = min(self.paused_until, self.sim.schedule.now)
@@ -138,7 +138,7 @@ class SimNode(ReadyDriver):
         self.restart()
 
     def restart(self) -> None:
-        """Start, unless it runs or is lost."""
+        """Start the node, unless it is already running or permanently lost."""
         if not self.is_up and not self.is_lost:
             self.start()
 
@@ -152,7 +152,7 @@ class SimNode(ReadyDriver):
         return True
 
     def _demand_dead(self) -> None:
-        """Check D8: once the Storage has failed, the core does nothing any more."""
+        """Check D8: after a Storage failure, calls to the core must raise NodeFailedError."""
         for call in (self.raw.has_ready, self.raw.ready, self.raw.tick, self.raw.campaign, self.raw.export_state):
             try:
                 call()
@@ -163,7 +163,7 @@ class SimNode(ReadyDriver):
     # -- pauses and time
 
     def is_paused(self) -> bool:
-        """True if nothing happens here for now."""
+        """Return True if the node is currently paused."""
         return self.paused_until > self.sim.schedule.now
 
     def wait_for_end_of_pause(self, action: Action) -> None:
@@ -171,7 +171,7 @@ class SimNode(ReadyDriver):
         self.sim.schedule.after(self.paused_until - self.sim.schedule.now, action)
 
     def later(self, moments: int, action: Action) -> None:
-        """Do `action` after so many moments, or once a pause has ended; not if the node has crashed by then."""
+        """Run `action` after `moments`, or after any pause then in progress. Skip it if the node has crashed."""
         boot = self.boot
 
         def happen() -> None:
@@ -184,13 +184,14 @@ class SimNode(ReadyDriver):
         self.sim.schedule.after(moments, happen)
 
     def duration(self, most: int) -> int:
-        """Draw how many moments something takes now that takes up to `most`."""
+        """Return a random duration for a step that normally takes up to `most` moments. A slowed node takes longer."""
         if self.sim.is_calm:
             return self.random.randrange(1, 3)
         moments, slow = self.random.randrange(1, 1 + most), self.sim.network.slow
         if not slow:
             return moments
-        most = 4 * self.sim.options.election_tick * TICK  # so that what began before faults end ends soon after
+        # Cap the duration, so that work begun during the faults ends soon after them.
+        most = 4 * self.sim.options.election_tick * TICK
         return min(moments * slow.get(self.id, 1), max(moments, most))
 
     def _tick(self) -> None:
@@ -199,7 +200,7 @@ class SimNode(ReadyDriver):
         if not self.is_up or (sim.is_led and self.id not in sim.members()):
             return
         if sim.is_calm and not oracle.is_voter(self.conf, self.id) and self._leads():
-            return  # without step_down_on_removal it leads on, until the application stops it
+            return  # Without step_down_on_removal, a removed leader keeps leading until the application stops it.
         if self.is_paused():
             self.missed_ticks += 1
             return
@@ -217,7 +218,7 @@ class SimNode(ReadyDriver):
     # -- messages
 
     def receive(self, m: Message, sent: int = 0) -> None:
-        """Take a message from the network, which left its sender at the moment `sent`."""
+        """Receive a message from the network. `sent` is the time at which it was sent."""
         sim = self.sim
         sim.note(f"deliver {describe(m)}", m)
         if m.term and m.term < sim.checker.lives[self.id].term:
@@ -260,7 +261,7 @@ class SimNode(ReadyDriver):
         self.sim.send(m)
 
     def settle(self) -> None:
-        """Show the checker what came of a call, and see to the work that it brought."""
+        """After a call to the core, show the new state to the checker and schedule the handling of any Ready."""
         self.observe()
         if self.opened is None and not self.is_work_due and self.raw.has_ready():
             self.is_work_due = True
@@ -348,7 +349,7 @@ class SimNode(ReadyDriver):
     def _answer(self, response: Message) -> None:
         try:
             self.raw.step_storage(response)
-        except StepError:  # the own vote or acknowledgement of a node that is no member any more
+        except StepError:  # A removed node rejects its own vote or acknowledgement.
             self.sim.count("storage answers refused")
         self.observe()
 

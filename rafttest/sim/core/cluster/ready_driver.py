@@ -1,11 +1,11 @@
-"""Ready driver: a core with its disk and its application, and the steps of a node for each Ready. It has no clock.
+"""ReadyDriver: a core with its disk and its application, and the steps for handling each Ready. It has no clock.
 
     synchronous    open_ready: check, answer reads, write - sync_ready - send_ready - apply_ready: apply, advance
     asynchronous   open_ready: check, answer reads, send, queue the work of the two storage threads - append_next and
                    apply_next, each in order
 
-A node derives from it and decides when each step happens. It may stop at the crash points between two steps. The
-checker gets everything that the node shows, sends, writes and applies.
+A subclass decides when each step happens, and may crash at the crash points between steps. The checker sees the node's
+status and everything that it sends, writes and applies.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ from rafttest.sim.core.checker.safety import Checker
 from rafttest.sim.core.cluster.disk import SimDisk, term_on
 
 Judge = AbstractContextManager[None]
-"""Surrounds each check, and may forgive what it finds."""
+"""A context manager that wraps each check, and may suppress its Violation."""
 
 _FORGIVES_NOTHING: Final = nullcontext()
 
 
 class ReadyDriver:
-    """One node without time. Its disk alone survives a crash."""
+    """Handles the Readies of one node, step by step, without any timing. Only its disk survives a crash."""
 
     raw: RawNode
 
@@ -56,7 +56,7 @@ class ReadyDriver:
         self._checker = checker
         self._judge = judge
 
-    # -- what a node adds
+    # -- hooks for subclasses
 
     def transmit(self, m: Message) -> None:
         """Give a message to the network."""
@@ -67,28 +67,28 @@ class ReadyDriver:
         raise NotImplementedError
 
     def abort_read(self, read: AbortedRead) -> None:
-        """Give up a read of this node."""
+        """Abort a read that this node has requested."""
         raise NotImplementedError
 
     def hear(self, response: Message) -> None:
-        """Report to the core, now or later, the answer of one of its own storage threads."""
+        """Pass a storage thread's response to the core, now or later."""
         raise NotImplementedError
 
     def wake(self, thread: int) -> None:
-        """Let a storage thread do its oldest work, now or later. By default it waits for a call."""
+        """Have a storage thread run its oldest job, now or later. By default, the job waits for an explicit call."""
 
     def crashes_here(self, where: str) -> bool:
-        """Stop at this crash point, perhaps; True if the node did. By default it never does."""
+        """Optionally crash at the crash point `where`, and return True if so. By default, never crash."""
         return False
 
     def settle(self) -> None:
-        """Show the checker what came of a call, and see to the work that it brought."""
+        """After a call to the core, show the new state to the checker. A subclass may also schedule the next Ready."""
         self.observe()
 
     # -- start
 
     def load_disk(self) -> None:
-        """Start again with what the disk holds; `start_core` comes next."""
+        """Reload the node's state from its disk. Call `start_core` next."""
         snapshot = self.disk.cache.snapshot()
         self.boot += 1
         self.is_up = True
@@ -102,18 +102,18 @@ class ReadyDriver:
         self._checker.booted(self.id, self.boot, self.disk.durable, self.disk.cache, self.conf)
 
     def start_core(self, config: Config) -> None:
-        """Make the core. Raises what its Storage raises."""
+        """Create the RawNode. Errors from its Storage propagate."""
         self.is_asynchronous = config.async_storage_writes
         self.raw = RawNode(config)
 
-    # -- what the core shows
+    # -- reporting the core's state to the checker
 
     def observe(self) -> None:
-        """Show the checker what became of the core."""
+        """Read the core's current status, and pass it to `show`."""
         self.show(self.raw.basic_status())
 
     def show(self, status: BasicStatus) -> None:
-        """Show the checker the present state of the core."""
+        """Pass `status` to the checker. If the node has just become leader, also have its log checked."""
         with self._judge:
             if self._checker.observed(self.id, status):
                 self.show_election(status)
@@ -130,9 +130,9 @@ class ReadyDriver:
         self._checker.elected(self.id, status.term, status.last_index, index, there)
 
     def step(self, m: Message, compares: bool = True) -> StepError | None:
-        """Give the core a message from the network; why it was refused, or None.
+        """Pass a message from the network to the core. Return the error if the core rejects it, and otherwise None.
 
-        `compares`: check that a refused message has changed nothing.
+        With `compares`, also check that a rejected message has changed nothing.
         """
         before = self.raw.export_state() if compares else None
         self._checker.arrives(self.id, m)
@@ -167,7 +167,7 @@ class ReadyDriver:
             self.disk.write(ready.snapshot, ready.entries, ready.hard_state)
 
     def sync_ready(self, ready: Ready) -> None:
-        """Make durable what must be before the messages leave. Raises SimDiskError."""
+        """Sync the disk if the Ready requires it before its messages are sent. Raises SimDiskError."""
         if ready.must_sync:
             self.sync()
 
@@ -186,18 +186,19 @@ class ReadyDriver:
             self.settle()
 
     def sync(self) -> None:
-        """Make durable what was written. Raises SimDiskError."""
+        """Sync the disk, and have the checker verify the durable state. Raises SimDiskError."""
         self.disk.sync()
         with self._judge:
             self._checker.persisted(self.id)
 
     def send_message(self, m: Message) -> None:
-        """Send a message."""
+        """Have the checker verify a message, and then send it."""
         with self._judge:
             self._checker.left(self.id, m)
         self.transmit(m)
         if m.snapshot is not None and m.to not in oracle.members_of(m.snapshot.metadata.conf_state):
-            # It is from before the receiver joined, who will ignore it: the application owes the core a newer one.
+            # The snapshot predates the receiver's membership and will be ignored, so the application must make a new
+            # one.
             self.keep_snapshot(self.applied)
 
     # -- the two storage threads
@@ -219,7 +220,7 @@ class ReadyDriver:
             self.wake(m.to)
 
     def append_next(self) -> None:
-        """Do the oldest work of the append thread. Raises SimDiskError."""
+        """Run the append thread's oldest job. Raises SimDiskError."""
         m = self.append_work[0]
         state = HardState(m.term, m.vote, m.commit)
         self.disk.write(m.snapshot, m.entries, None if state.is_empty() else state)
@@ -234,7 +235,7 @@ class ReadyDriver:
             self._respond(m)
 
     def apply_next(self) -> None:
-        """Do the oldest work of the apply thread."""
+        """Run the apply thread's oldest job."""
         m = self.apply_work[0]
         if self._apply_all(m.entries):
             self._finish(self.apply_work)
@@ -256,7 +257,7 @@ class ReadyDriver:
     # -- the application
 
     def install_snapshot(self, snapshot: Snapshot) -> None:
-        """Put a snapshot in place of what was applied."""
+        """Replace the application's state with `snapshot`."""
         with self._judge:
             self._checker.restored(self.id, snapshot)
         self.applied = snapshot.metadata.index
@@ -264,7 +265,7 @@ class ReadyDriver:
         self.conf = snapshot.metadata.conf_state
 
     def _apply_all(self, entries: list[Entry]) -> bool:
-        """Apply committed entries, but for those that a snapshot has brought; False if the node crashed meanwhile."""
+        """Apply the committed entries that no snapshot has covered. Return False if the node crashed meanwhile."""
         for entry in entries:
             if entry.index > self.applied:
                 self.apply_entry(entry)
@@ -280,20 +281,21 @@ class ReadyDriver:
         self.state = digest_after(self.state, entry.index, entry.term, entry.type, entry.data)
         if entry.type is ENTRY_NORMAL:
             return
-        with suppress(ConfChangeError):  # from a leader that does not check: the configuration stays
+        with suppress(ConfChangeError):  # An invalid change that the leader let through has no effect.
             self.change_members(entry)
         with self._judge:
             self._checker.configured(self.id, entry.index, self.conf)
         self.settle()
 
     def change_members(self, entry: Entry) -> None:
-        """Let the core apply a membership change. Raises ConfChangeError if it is impossible."""
+        """Apply a membership change to the core. Raises ConfChangeError if the change is invalid."""
         self.conf = self.raw.apply_conf_change(decode_change(entry))
 
     def keep_snapshot(self, behind: int) -> bool:
-        """Make a snapshot of all that is applied, and compact the log but for the last `behind` entries of that.
+        """Take a snapshot at the applied index, and compact the log except for the last `behind` applied entries.
 
-        False, and nothing changes, if nothing new is applied that the core allows to be compacted. Raises SimDiskError.
+        Return False, and change nothing, if there is nothing new that the core allows to be compacted. Raises
+        SimDiskError.
         """
         cache = self.disk.cache
         known = min(self.raw.basic_status().applied, cache.initial_state()[0].commit)

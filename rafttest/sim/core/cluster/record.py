@@ -1,4 +1,4 @@
-"""Record: a piece of a simulated disk, which is there as a whole or not at all."""
+"""DiskRecord: the atomic unit of writing on a simulated disk."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetada
 
 
 class DiskRecord:
-    """Piece of the disk, which is there as a whole or not at all."""
+    """One atomic write: a received or local snapshot, an entry, a hard state, or a compaction."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class DiskRecord:
         self.compact_to = compact_to
 
     def put(self, image: MemoryStorage) -> None:
-        """Write it to `image`."""
+        """Apply this record to the storage `image`."""
         if self.snapshot is not None:
             image.apply_snapshot(self.snapshot)
         if self.entry is not None:
@@ -45,7 +45,7 @@ class DiskRecord:
             image.compact(self.compact_to)
 
     def encode(self) -> bytes:
-        """Encode it for a file."""
+        """Encode this record as bytes for a simulated log file."""
         if self.snapshot is not None:
             state = encode_hard_state(self.hard_state or HardState())
             return b"R" + bytes([len(state)]) + state + encode_snapshot(self.snapshot)

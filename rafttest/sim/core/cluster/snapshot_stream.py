@@ -1,13 +1,13 @@
-"""Snapshot stream: sends a snapshot in pieces. Some seeds use it. The receiver gets the whole snapshot, or nothing.
+"""Sends a snapshot in chunks, in the seeds that enable this. The receiver gets the complete snapshot or nothing.
 
-    sender     piece (stream, offset, bytes) ─────────> receiver   keeps it if it is the next one of its stream
-               goes on from there            <───────── receipt (stream, how much is there)
+    sender     chunk (stream, offset, bytes) ─────────> receiver   keeps it if it is the next chunk of its stream
+               continues from there          <───────── receipt (stream, bytes received so far)
 
-Pieces and receipts can be lost, copied, delayed, damaged and reordered, like messages. A receiver keeps the latest
-stream of each sender. It loses the stream in a crash, and then asks for all of it again. A sender without an answer
-repeats the piece. After a while it gives up and reports this to its node.
+Chunks and receipts can be dropped, duplicated, delayed, corrupted and reordered, like messages. A receiver keeps the
+latest stream of each sender. It loses the stream in a crash, and then asks for all of it again. A sender that gets no
+receipt resends the chunk. After a while it gives up and reports the failure to its node.
 
-Invariants: a piece of another stream, or of another position, is ignored; the receiver gets what was sent.
+Invariants: a chunk from another stream, or at the wrong offset, is ignored; the receiver gets what was sent.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MOST_REPEATS: Final = 12
 
 
 class Piece:
-    """Piece of a stream; with `data` None the receipt for one: `offset` bytes are there."""
+    """A chunk of a snapshot stream. If `data` is None, it is instead a receipt for the first `offset` bytes."""
 
     __slots__ = ("at", "checksum", "data", "from_", "offset", "stream", "total")
 
@@ -40,7 +40,7 @@ class Piece:
         self.checksum = 0 if data is None else crc32(data)
 
     def damaged(self, data: bytes) -> Piece:
-        """Copy the piece with other bytes and the old checksum."""
+        """Return a copy of this chunk with corrupted `data` and the original checksum."""
         copy = Piece(self.stream, self.from_, self.at, self.offset, self.total, data)
         copy.checksum = self.checksum
         return copy
@@ -61,10 +61,10 @@ class _Incoming:
 
 
 class Streams:
-    """All snapshots on their way.
+    """All snapshot transfers in progress.
 
-    `transmit` carries a piece, `arrived` takes a whole message, `failed` one that was given up; `count` counts coverage
-    points.
+    `transmit` sends a chunk, `arrived` receives a reassembled message, `failed` receives a message whose transfer was
+    abandoned, and `count` counts coverage points.
     """
 
     def __init__(
@@ -95,18 +95,18 @@ class Streams:
         self._send(self._number)
 
     def forget(self, id: int) -> None:
-        """Forget what node `id`, which has crashed, was sending and receiving."""
+        """Drop the incoming and outgoing transfers of node `id`, which has crashed."""
         for number in [number for number, one in self._outgoing.items() if one.message.from_ == id]:
             del self._outgoing[number]
         for link in [link for link in self._incoming if link[1] == id]:
             del self._incoming[link]
 
     def receivers(self) -> list[int]:
-        """Nodes that a snapshot is on its way to, ascending."""
+        """Return the sorted IDs of the nodes that are being sent a snapshot."""
         return sorted({one.message.to for one in self._outgoing.values()})
 
     def take(self, piece: Piece) -> None:
-        """Take a piece or a receipt that reaches its node, which runs."""
+        """Handle a chunk or a receipt that has reached a running node."""
         if piece.data is None:
             self._take_receipt(piece)
         elif crc32(piece.data) != piece.checksum:
@@ -144,7 +144,7 @@ class Streams:
             return
         if receipt.offset < one.offset:
             if receipt.offset:
-                return  # an old one
+                return  # a stale receipt
             one.repeats += 1
         one.offset = receipt.offset
         self._send(receipt.stream)
@@ -172,7 +172,7 @@ class Streams:
             self._finish(link, one)
 
     def _finish(self, link: tuple[int, int], one: _Incoming) -> None:
-        if one.stream in self._sent:  # else it was handed over before, and this is the last piece once more
+        if one.stream in self._sent:  # Otherwise this is a duplicate last chunk of a snapshot already delivered.
             sent = self._sent.pop(one.stream)
             try:
                 m = decode_frame(one.data)

@@ -18,7 +18,7 @@ _MARK = b"kv "
 
 @dataclass(frozen=True, slots=True)
 class KvRequest:
-    """Request of a client that `key` becomes `value`; `number` counts the client's requests."""
+    """A client's request to set `key` to `value`. `number` is the client's sequence number."""
 
     client: int
     number: int
@@ -26,12 +26,12 @@ class KvRequest:
     value: int
 
     def encode(self) -> bytes:
-        """Encode it as the data of an entry."""
+        """Encode this request as the data of a log entry."""
         return b"kv %d %d %d %d" % (self.client, self.number, self.key, self.value)
 
 
 def decode(data: bytes) -> KvRequest | None:
-    """Decode the request in an entry; None if there is none."""
+    """Decode the request in an entry's data. Return None if the data is not a key-value request."""
     if not data.startswith(_MARK):
         return None
     client, number, key, value = data[len(_MARK) :].split()
@@ -45,7 +45,7 @@ class Machine:
         self.values: dict[int, tuple[int, int]] = {}
         """Value of each key, and the index of the entry that put it there."""
         self.sessions: dict[int, int] = {}
-        """Highest request of each client that was applied."""
+        """The highest applied request number of each client."""
 
     def copy(self) -> Machine:
         """Copy the machine; the two change independently from then on."""
@@ -55,7 +55,7 @@ class Machine:
         return other
 
     def take(self, request: KvRequest, index: int) -> bool:
-        """Apply a request from the entry at `index`; False, and nothing changes, if it was taken before."""
+        """Apply a request from the entry at `index`. Return False, and change nothing, if it is a duplicate."""
         if request.number <= self.sessions.get(request.client, 0):
             return False
         self.sessions[request.client] = request.number
@@ -63,13 +63,13 @@ class Machine:
         return True
 
     def value(self, key: int) -> int | None:
-        """Value of `key`; None if nothing was put."""
+        """Return the value of `key`, or None if it was never set."""
         known = self.values.get(key)
         return known[0] if known is not None else None
 
 
 class Machines:
-    """Machines of a run, each kept by the hash that its snapshot carries."""
+    """The state machines behind a run's snapshots, keyed by the hash that each snapshot carries."""
 
     def __init__(self) -> None:
         self._kept: dict[bytes, Machine] = {}
@@ -79,8 +79,6 @@ class Machines:
         self._kept[state] = machine.copy()
 
     def at(self, state: bytes) -> Machine:
-        """Copy the machine of the snapshot with this hash; an empty one for a hash that nobody kept, which is that of
-        the beginning.
-        """
+        """Return a copy of the state machine with hash `state`. An unknown hash means the initial, empty state."""
         kept = self._kept.get(state)
         return kept.copy() if kept is not None else Machine()

@@ -1,8 +1,9 @@
-"""Clients: each does one thing at a time with a map of a few keys, and records the times and answers of its requests.
+"""Simulated clients of a small key-value map. Each runs one operation at a time, and records its times and result.
 
-A write goes to any node, and a few more times to other nodes under the same number, until it is acknowledged. A client
-that gives up does not know whether the write happened. A read goes to any node. The client asks for a read index, waits
-until this index is applied there, and reads the state machine of the node. A read without an answer is ignored.
+A write goes to any node, and is retried a few times on other nodes with the same sequence number until it is
+acknowledged. A client that gives up does not know whether the write happened. A read goes to any node. The client
+requests a read index, waits until that node has applied it, and reads the node's state machine. Unanswered reads are
+ignored.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _ATTEMPTS: Final = 4
 
 
 class _Client:
-    """Client, and the operation that it waits for."""
+    """One client, and its pending operation."""
 
     def __init__(self, id: int) -> None:
         self.id = id
@@ -38,17 +39,17 @@ class _Client:
         self.attempts = 0
         self.may_have_happened = False
         self.is_patient = False
-        """True if it does not give up."""
+        """True if this client's read never times out."""
 
     def is_idle(self) -> bool:
-        """True if nothing is under way."""
+        """Return True if the client has no pending operation."""
         return self.write is None and self.read is None
 
 
 class Clients:
     """All clients of a simulation, and the history of what they saw.
 
-    Times are counted in calls and answers, so that no two are equal.
+    The history's clock is a counter of calls and responses, so no two timestamps are equal.
     """
 
     def __init__(self, sim: Context) -> None:
@@ -57,7 +58,7 @@ class Clients:
         self.keys = sim.options.seed % _KEYS + 1
         self.history: list[KvOperation] = []
         self.acknowledged: dict[int, int] = {}
-        """Highest index, for each key, of a write that a client knows to have happened."""
+        """For each key, the highest log index of an acknowledged write."""
         self._moment = 0
         self._writes: dict[bytes, _Client] = {}
         self._reads: dict[bytes, _Client] = {}
@@ -66,21 +67,21 @@ class Clients:
     # -- what clients do
 
     def act(self, node: NodeView) -> None:
-        """Let some idle client do something, at `node` first."""
+        """Pick a random client and, if it is idle, start a random read or write at `node`."""
         random = self.sim.random
         client = random.choice(self.clients)
         if client.is_idle() and len(self.history) < _MOST:
             self._begin(client, node, random.randrange(self.keys), random.random() < 0.5)
 
     def read_key(self, node: NodeView, key: int) -> bytes | None:
-        """Read at `node` and wait for as long as it takes; None if the node cannot take the read."""
+        """Start a read without a timeout at `node`. Return its context, or None if the node drops the read."""
         client = _Client(0)
         client.is_patient = True
         self._begin(client, node, key, False)
         return client.read
 
     def waits_for(self, context: bytes) -> bool:
-        """True until this read is answered."""
+        """Return True if the read with this `context` is still pending."""
         return context in self._reads
 
     def busy(self) -> int:
@@ -108,7 +109,7 @@ class Clients:
         data = request.encode()
         client.attempts += 1
         sim.note(f"put {node.id} {request}")
-        self._later(client, lambda: self._retry_write(client, number))  # also if the node's disk fails at this moment
+        self._later(client, lambda: self._retry_write(client, number))  # Schedule first: the disk may fail below.
         if offer(sim, node, data):
             client.may_have_happened = True
             sim.count("client writes sent again", int(client.attempts > 1))
@@ -151,10 +152,10 @@ class Clients:
         ticks = self.sim.options.election_tick * (2 if client.attempts < 2 else 1)
         self.sim.schedule.after(ticks * TICK, action)
 
-    # -- answers of nodes
+    # -- responses from nodes
 
     def acknowledge(self, data: bytes) -> None:
-        """Note that a node that was given `data` has applied it."""
+        """Acknowledge a write: the node that received the proposal `data` has applied it."""
         client = self._writes.pop(data, None)
         if client is None or client.write is None:
             return
@@ -174,7 +175,7 @@ class Clients:
                 node.reads_waiting.append((index, context))
 
     def serve(self, node: NodeView) -> None:
-        """Answer the reads that waited for what `node` has now applied."""
+        """Answer the reads on `node` whose read index has now been applied."""
         still: list[tuple[int, bytes]] = []
         for index, context in node.reads_waiting:
             if node.applied >= index:
@@ -184,7 +185,7 @@ class Clients:
         node.reads_waiting = still
 
     def answer(self, node: NodeView, context: bytes) -> None:
-        """Read the machine of `node` for a client that still waits."""
+        """Answer a read from the state machine of `node`, if the client is still waiting."""
         client = self._reads.pop(context, None)
         if client is not None:
             value = node.machine.value(client.key)
@@ -196,10 +197,10 @@ class Clients:
         self._moment += 1
         return self._moment
 
-    # -- the end
+    # -- final check
 
     def check(self) -> None:
-        """Check S18, about everything so far. A write under way may have happened."""
+        """Check that the history so far is linearizable (S18). A pending write may or may not have taken effect."""
         under_way: list[KvOperation] = [
             Operation(Put(one.write.key, one.write.value), None, one.begin)
             for one in self.clients
@@ -210,7 +211,7 @@ class Clients:
 
 
 def offer(sim: Context, node: NodeView, data: bytes) -> bool:
-    """Propose `data` at `node`, which will acknowledge it; False if it was dropped. The node is yet to be settled."""
+    """Propose `data` at `node`. Return False if it was dropped. The caller must then call `node.settle()`."""
     checker = sim.checker
     checker.proposed.add(data)
     checker.offered(node.id, data)
@@ -225,7 +226,7 @@ def offer(sim: Context, node: NodeView, data: bytes) -> bool:
 
 
 def ask(sim: Context, node: NodeView, context: bytes) -> bool:
-    """Ask `node` for a read index; False if it cannot take the question. The node is yet to be settled."""
+    """Request a read index at `node`. Return False if it was dropped. The caller must then call `node.settle()`."""
     checker = sim.checker
     checker.read_invoked(node.id, context)
     try:

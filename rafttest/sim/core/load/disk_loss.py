@@ -1,14 +1,14 @@
-"""Disk loss: a node comes back under its old id with an empty disk, or with an old backup of it.
+"""Disk loss: a node restarts under its old ID with an empty disk, or with an old backup of it.
 
-Raft does not allow this. What the node had acknowledged and voted for is lost, and no algorithm can repair it. Some
-seeds do it to show the consequences. Such a run ends in one of these ways, and reports it:
+Raft does not allow this. The node's acknowledgements and votes are lost, and no algorithm can repair that. Some seeds
+do it to show the consequences. Such a run reports one of these outcomes:
 
-    noticed      some node suspects it (`log_loss_suspected`) before anything else is broken
-    harmless     all laws held to the end, and everything acknowledged is kept
-    unnoticed    a law of safety or liveness was broken and nobody could know: the node had promised what it lost
+    noticed      some node suspects the loss (`log_loss_suspected`) before anything else breaks
+    harmless     all invariants held to the end, and every acknowledged write is kept
+    unnoticed    a safety or liveness invariant was violated undetectably: the node lost data that it had promised
 
-A broken law is put down to the loss only if the same seed without it breaks none. Anything else is a violation, as is
-an unexpected exception.
+A violation is attributed to the loss only if the same seed passes without the loss. Anything else is a real violation,
+as is an unexpected exception.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ HARMLESS: Final = "nodes that lost their disk without harm"
 UNNOTICED: Final = "nodes that lost their disk and broke a law unnoticed"
 
 _LEAST_TICKS: Final = 80
-"""A shorter run has no time for it."""
+"""A run with fewer ticks is too short for a disk loss."""
 
 
 class DiskLoss:
-    """Disk loss of one node in a simulation, and the verdict at the end."""
+    """Injects the loss of one node's disk, and classifies the outcome at the end of the run."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
@@ -42,7 +42,7 @@ class DiskLoss:
         self._backups: dict[int, MemoryStorage] = {}
 
     def begin(self) -> None:
-        """Plan the loss, if this seed has one."""
+        """Schedule the backup and the loss, if this seed has a disk loss."""
         options, random = self.sim.options, self.random
         if options.disk_loss and options.ticks >= _LEAST_TICKS:
             early = random.randrange(20, options.ticks // 2)
@@ -55,9 +55,9 @@ class DiskLoss:
             self._backups = {id: copy_of(node.disk.durable) for id, node in self.sim.nodes.items()}
 
     def _strike(self) -> None:
-        """Restart a follower whose log a leader relies on, with the wrong disk.
+        """Restart a follower whose log a leader relies on, with an empty or outdated disk.
 
-        If there is none for long, or in some seeds, any voter is taken.
+        If no such follower appears in time, or occasionally at random, choose any voter.
         """
         sim, random = self.sim, self.random
         voters = list(sim.checker.conf.voters)
@@ -85,7 +85,7 @@ class DiskLoss:
             del checker.messages.votes[known]
 
     def _is_relied_on(self, id: int) -> bool:
-        """True if a leader knows that node `id` has more than it will have."""
+        """Return True if a leader's match index for node `id` is beyond the log that the node will restart with."""
         for leader in self.sim.up():
             if leader.id != id and self.sim.checker.lives[leader.id].role is Role.StateLeader:
                 one = leader.raw.status().progress.get(id)
@@ -97,7 +97,7 @@ class DiskLoss:
         return self._backups.get(id, MemoryStorage())
 
     def judge(self, violation: Violation | None) -> str:
-        """Name how a run with disk loss ended; empty if `violation` stands."""
+        """Return the outcome of a run with disk loss, or "" if the loss does not excuse `violation`."""
         if self.sim.has_suspicion and (violation is None or violation.law != "S24"):
             return NOTICED
         if violation is None:

@@ -1,11 +1,12 @@
-"""Liveness phase: all faults end, and the cluster must make progress within time limits: L1 to L11, one after the
-other. Then S18 and S20 are checked: the results that clients saw are linearizable, and all acknowledged writes are
-kept.
+"""The liveness phase: all faults end, and the cluster must make progress within time limits.
 
-While there is a leader, the clocks of nodes that are not members stand still. A removed node that does not know of its
-removal may campaign for ever. The reference does the same, and pre-vote and check-quorum protect the group. If all
-nodes have both, these clocks run for a while, and the leader must not change. They also run while there is no leader,
-because the only complete logs may be those of the nodes that a committed change removes.
+L1 to L11 are checked in turn. Then S18 and S20 are checked: the results that clients saw are linearizable, and all
+acknowledged writes are kept.
+
+While there is a leader, non-members are not ticked, because a removed node that does not know of its removal may
+campaign forever. etcd/raft behaves the same, and relies on pre-vote and check-quorum to protect the group. If all nodes
+have both, non-members are ticked for a while, and the leader must not change. They are also ticked while there is no
+leader, because the only complete logs may be on the nodes that a committed change removes.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ from rafttest.sim.core.simulation import Simulation
 
 _PROPOSALS: Final = 10
 _LONELY: Final = 10
-"""Factor by which an election may take longer if only one node can win it."""
+"""How many times longer an election may take if only one node can win it."""
 _QUIET: Final = (50, 5, 5, 5)
-"""Election timeouts during which nothing happens, by the seed: L8 and L9."""
+"""How many election timeouts the cluster stays idle for L8 and L9. The seed picks one value."""
 
 _ELECTION: Final = 2
-"""Ticks that an election takes where no message takes longer than half of one."""
+"""The ticks that an election takes if no message takes longer than half a tick."""
 
 _OWED: Final = ("L1", "L2", "L3", "L4", "L5", "L6")
 
@@ -41,17 +42,17 @@ Link = tuple[int, int]
 
 
 class LivenessPhase:
-    """Second phase of a run."""
+    """The second phase of a run: it ends all faults, and checks that the cluster recovers."""
 
     def __init__(self, sim: Simulation, workload: Workload) -> None:
         self.sim = sim
         self.workload = workload
         self.timeout = sim.options.election_tick
         self.watch: Watch | None = None
-        """Watch from the first leader on, until the phase itself asks for another one."""
+        """Checks leader stability from the first election until this phase changes the leader on purpose."""
 
     def run(self) -> None:
-        """End the faults and check the laws. Raises Violation."""
+        """End the faults, and check the liveness invariants. Raises Violation."""
         self._heal()
         try:
             self._recover()
@@ -67,7 +68,7 @@ class LivenessPhase:
         self._check_kept({node.id: node.machine.values for node in self._core()})
 
     def _recover(self) -> None:
-        """Check L1 to L6, then L8 and L9 of a cluster that is left alone."""
+        """Check L1 to L6, and then L8 and L9 while the cluster is idle."""
         timeout = self.timeout
         self._end_old_transfers()
         self.watch = Watch("L8", self._within("L1", self._patience(), liveness.no_leader), changes=1)
@@ -80,17 +81,16 @@ class LivenessPhase:
         self._be_idle(_QUIET[self.sim.options.seed % len(_QUIET)] * timeout)
 
     def _leave_while_idle(self, ticks: int) -> None:
-        """Check L3 before anything is written: a leader leaves a joint configuration by itself, if it was asked to."""
+        """Check L3 before any write: with `auto_leave`, the leader must leave a joint configuration by itself."""
         leader = self._leader()
         if leader is not None and leader.conf.auto_leave:
             self.sim.count("idle clusters in a joint configuration")
             self._within("L3", ticks + 3 * self._backlog(), liveness.joint_by_itself)
 
     def _end_old_transfers(self) -> None:
-        """Wait for old events that may change the leader once more.
+        """Wait out the events from the fault phase that may still change the leader.
 
-        These are a transfer that is under way, and an invitation that is still on its way though its transfer was given
-        up.
+        These are a transfer in progress, and a MsgTimeoutNow that is still in flight although its transfer was aborted.
         """
         self._within("L1", self._patience(), liveness.no_leader)
         if any(node.transferee for node in self.view().core()):
@@ -100,7 +100,7 @@ class LivenessPhase:
         self._pass(max(0, self.timeout + _ELECTION - passed))
 
     def _demand_proof(self, error: Violation) -> None:
-        """Check L11: what did not come was impossible, since no node can be elected any more. Raises Violation."""
+        """Check L11: a liveness `error` is acceptable only if no node can be elected any more. Raises Violation."""
         if error.law not in _OWED:
             raise error
         sim, view = self.sim, self.view()
@@ -121,10 +121,10 @@ class LivenessPhase:
     # -- time
 
     def _patience(self) -> int:
-        """Number of ticks that an election may take.
+        """Return the number of ticks that an election may take.
 
-        Without pre-vote every node raises the term, and where one node alone can win, chance decides whether it is the
-        first. That takes several times as many attempts.
+        Without pre-vote, every candidate raises the term. If only one node can win, it must happen to campaign first,
+        which takes several times as many attempts.
         """
         is_lonely = len(liveness.electable(self.view())) == 1 and not self.sim.options.pre_vote
         return (_LONELY if is_lonely else 1) * 20 * self.timeout
@@ -149,17 +149,17 @@ class LivenessPhase:
             pass
 
     def _pass(self, ticks: int, watch: Watch | None = None, all_clocks: bool = False) -> None:
-        """Let time pass and hold the cluster to `watch`. `all_clocks`: also those of nodes that are no members."""
+        """Run for `ticks` ticks, checking `watch` at each. With `all_clocks`, non-members are ticked too."""
         for _, view in zip(range(ticks + 1), self._views(), strict=False):
             if watch is not None:
                 watch.see(view)
             if all_clocks:
                 self.sim.is_led = False
 
-    # -- what is seen
+    # -- observing the cluster
 
     def view(self, with_flow: bool = False) -> View:
-        """View of the cluster as it is now. `with_flow`: also what its leader thinks of the others."""
+        """Return a view of the cluster. With `with_flow`, include the leader's replication state for each follower."""
         sim, checker = self.sim, self.sim.checker
         view = View(
             conf=checker.conf,
@@ -211,14 +211,14 @@ class LivenessPhase:
         return self.sim.nodes[leader.id] if leader is not None else None
 
     def _backlog(self) -> int:
-        """Largest number of entries that are still to be sent, committed or applied."""
+        """Return an upper bound on the number of entries that a member has yet to receive, commit or apply."""
         core = self._core()
         return max(node.raw.basic_status().last_index for node in core) - min(node.applied for node in core)
 
-    # -- what is asked for
+    # -- required progress
 
     def _write(self, ticks: int) -> None:
-        """Check L2: what is proposed now is applied everywhere; a backlog is granted the time for its messages."""
+        """Check L2: new proposals are applied on all members. The deadline is extended for any backlog."""
         acked = self.sim.checker.acked
         enough = len(acked) + _PROPOSALS
 
@@ -237,7 +237,7 @@ class LivenessPhase:
                 self.workload.change_at(leader, None)
 
     def _read(self, ticks: int) -> None:
-        """Check L6: every member answers reads, of every key in turn. The answers are part of the history of S18."""
+        """Check L6: every member answers a read, and every key is read. The results go into the history for S18."""
         clients, core = self.sim.clients, self._core()
         for number in range(max(len(core), clients.keys)):
             node = core[number % len(core)]
@@ -260,7 +260,7 @@ class LivenessPhase:
         )
 
     def _be_idle(self, ticks: int) -> None:
-        """Check L8 and L9: after the last answers there is nothing left to do."""
+        """Check L8 and L9: once all clients have their answers, the cluster stays idle."""
         busy = self.sim.clients.busy
         views = (replace(view, reads_waiting=busy()) for view in self._views())
         within("L6", 12 * self.timeout, views, liveness.waiting_reads)
@@ -270,7 +270,7 @@ class LivenessPhase:
         liveness.check_idle(before, self.view(), ticks)
 
     def _hand_over(self) -> None:
-        """Check L7: another node is asked to lead, and then there is a leader as before."""
+        """Check L7: a transfer of leadership to another voter finishes, and the cluster then has a leader."""
         sim, leader = self.sim, self._leader()
         voters = [node for node in self._core() if node is not leader and node.id in sim.checker.conf.voters]
         if leader is None or not voters:
@@ -282,7 +282,7 @@ class LivenessPhase:
         self._within("L7", self.timeout + 1, liveness.running_transfer)
         self._within("L1", self._patience(), liveness.no_leader)
 
-    # -- what must not disturb
+    # -- partitions that the cluster must tolerate
 
     def _is_guarded(self) -> bool:
         """True if all nodes have pre-vote and check-quorum, and the leader has at least one follower."""
@@ -290,9 +290,9 @@ class LivenessPhase:
         return options.pre_vote and options.check_quorum and len(self._core()) > 1
 
     def _disturb(self) -> None:
-        """Check L8: the leader stays while a node that is not needed is cut off, in one direction or both, and returns.
+        """Check L8: the leader stays while a node outside the needed quorum is disconnected and then reconnected.
 
-        Meanwhile the clocks of nodes that were removed go on.
+        The links are cut in one or both directions. Meanwhile, removed nodes are ticked too.
         """
         sim, leader = self.sim, self._leader()
         others = [node.id for node in self._core() if node is not leader and self._is_dispensable(node.id)]
@@ -314,9 +314,9 @@ class LivenessPhase:
         return oracle.is_quorum(self.sim.checker.conf, [node.id for node in self._core() if node.id != id])
 
     def _cut_links(self) -> None:
-        """Check L10: the leader reaches one other voter only, which reaches all nodes.
+        """Check L10: disconnect the leader from all nodes except one voter, which still reaches everyone.
 
-        A leader that reaches a majority is there, or is elected, and stays.
+        A leader that reaches a majority must exist or be elected, and must then stay.
         """
         sim, leader, conf = self.sim, self._leader(), self.sim.checker.conf
         voters = [node.id for node in self._core() if node is not leader and node.id in conf.voters]
@@ -342,10 +342,10 @@ class LivenessPhase:
         self.sim.network.cut.difference_update(links)
         self.sim.note("mend")
 
-    # -- the end
+    # -- final checks
 
     def _check_kept(self, machines: dict[int, dict[int, tuple[int, int]]]) -> None:
-        """Check S20 and S18."""
+        """Check that no acknowledged write was lost (S20), and that the client history is linearizable (S18)."""
         checker, clients = self.sim.checker, self.sim.clients
         kept = {truth.data for truth in checker.truth.values()}
         check_kept(clients.acknowledged, machines, checker.acked - kept)

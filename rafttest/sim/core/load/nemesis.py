@@ -1,7 +1,6 @@
-"""Nemesis: causes all faults except crashes, pauses and partitions. Each fault has its own rate, and happens at random
-times.
+"""Nemesis: injects all faults except plain crashes, pauses and partitions, at random times and each at its own rate.
 
-A node is lost for ever only if the others can continue without it: `Simulation.may_lose`.
+A node is lost permanently only if the others can continue without it (`Simulation.may_lose`).
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _MOST_NEW: Final = 2
 
 
 class Nemesis:
-    """Source of faults for a simulation, as its options say."""
+    """Injects the faults that a simulation's options enable."""
 
     def __init__(self, sim: Simulation, workload: Workload) -> None:
         self.sim = sim
@@ -38,7 +37,7 @@ class Nemesis:
         self.founded = len(sim.nodes)
 
     def begin(self) -> None:
-        """Plan every fault that this seed has."""
+        """Schedule every kind of fault that this seed enables."""
         for name, interval in self.sim.options.intervals.items():
             if name in NEMESIS:
                 self._arrange(NEMESIS[name], interval * TICK, Random(f"{self.sim.options.seed} {name}"))
@@ -66,7 +65,7 @@ class Nemesis:
     # -- clients and operators
 
     def retry(self) -> None:
-        """Let a client that has not heard of its write ask for it again, of any node."""
+        """Propose an unacknowledged write again, at a random node."""
         waiting = sorted(data for node in self.sim.up() for data in node.waiting)
         node = self._pick()
         if node is None or not waiting:
@@ -78,7 +77,7 @@ class Nemesis:
         node.settle()
 
     def oversized(self) -> None:
-        """Let a client ask for more than is allowed, and a moment later for just as much."""
+        """Propose an entry one byte over the size limit, and check that the node drops it (S23)."""
         if (node := self._pick()) is None:
             return
         self.sim.note(f"oversized {node.id}")
@@ -91,9 +90,10 @@ class Nemesis:
         raise Violation("S23", f"node {node.id} takes a proposal of {MAX_PROPOSAL_BYTES + 1} bytes")
 
     def hasty(self) -> None:
-        """Let an operator do two things at once.
+        """Simulate an impatient operator whose actions overlap.
 
-        These are a membership change and a transfer, or a campaign of a node that has not applied a committed change.
+        A node that has not applied a committed change campaigns, and the leader gets a membership change and a transfer
+        at once.
         """
         sim, lives = self.sim, self.sim.checker.lives
         late = [node for node in sim.up() if any(at <= lives[node.id].commit for at in lives[node.id].conf_entries)]
@@ -121,7 +121,7 @@ class Nemesis:
             sim.schedule.after(self.random.randrange(TICK), lambda: other.crash() if other.is_up else None)
 
     def evict(self) -> None:
-        """Cut a node off, remove it from the cluster, and let it come back without knowing that."""
+        """Disconnect a node, remove it from the cluster, and reconnect it while it is unaware of its removal."""
         sim, leader = self.sim, self._leader()
         others = [id for id in oracle.members_of(sim.checker.conf) if leader is not None and id != leader.id]
         if leader is None or leader.is_paused() or len(others) < 2:
@@ -132,9 +132,9 @@ class Nemesis:
         self.workload.change_at(leader, ConfChange(REMOVE_NODE, id))
 
     def strand(self) -> None:
-        """Cut off a leader that clients still write to.
+        """Disconnect a leader that clients still write to.
 
-        The others elect a new one, go on, and compact their logs before the old one returns.
+        The others elect a new leader, continue, and compact their logs before the old leader returns.
         """
         sim, leader = self.sim, self._leader()
         if leader is None or leader.is_paused() or len(sim.checker.conf.voters) < 3:
@@ -145,7 +145,7 @@ class Nemesis:
                 self.workload.propose_to(leader)
 
     def lag(self) -> None:
-        """Cut off and slow down a follower, and compact what it lacks; it needs a snapshot, and then more."""
+        """Disconnect and slow down a follower, and compact the entries it lacks, so that it needs a snapshot."""
         sim, leader = self.sim, self._leader()
         others = [node for node in sim.up() if node is not leader and not node.is_paused()]
         if leader is None or leader.is_paused() or not others:
@@ -162,10 +162,10 @@ class Nemesis:
                 self.workload.propose_to(leader)
 
     def _choke(self, leader: SimNode, node: SimNode) -> None:
-        """Slow down `node`, and compact what it lacks while its leader does not reach it.
+        """Slow down `node`, and compact the entries it lacks while the leader cannot reach it.
 
-        The leader hears that. So it sends a snapshot, and entries after that, before `node` has written what it had
-        before.
+        The leader is told that the node is unreachable. So it sends a snapshot and later entries while `node` is still
+        writing earlier ones.
         """
         sim, timeout = self.sim, self.sim.options.election_tick
         link = (leader.id, node.id)
@@ -189,7 +189,7 @@ class Nemesis:
             sim.schedule.after(at, forget)
 
     def _part(self, id: int, ticks: int, meanwhile: Callable[[], None]) -> None:
-        """Cut node `id` off for so long; `meanwhile` happens just before its return."""
+        """Disconnect node `id` for `ticks` ticks. Call `meanwhile` just before it is reconnected."""
         sim = self.sim
         links = [link for other in sim.nodes if other != id for link in ((id, other), (other, id))]
         sim.note(f"part {id} {ticks}")
@@ -204,7 +204,7 @@ class Nemesis:
                     node.keep_snapshot(0)
 
     def rejoin(self) -> None:
-        """Give up a machine; another one takes its place, under an id that was never used."""
+        """Permanently stop a voter, and replace it with a new node that has an unused ID."""
         sim, leader = self.sim, self._leader()
         voters = [id for id in sim.checker.conf.voters if not sim.nodes[id].is_lost and sim.may_lose(id)]
         voters = [id for id in voters if leader is not None and id != leader.id]
@@ -218,7 +218,7 @@ class Nemesis:
         sim.count("nodes that took a place under a new id")
 
     def _invite_absent(self) -> None:
-        """Make a node a member that never starts."""
+        """Propose adding a node that never starts as a member."""
         leader, random = self._leader(), self.random
         absent = [id for id in self.sim.absent if id in self.sim.candidates()]
         if leader is not None and not leader.is_paused() and absent:
@@ -227,7 +227,7 @@ class Nemesis:
     # -- machines
 
     def slow(self) -> None:
-        """Slow down all that a node sends and writes, for a while."""
+        """Temporarily slow down a random node's messages and disk writes."""
         if (node := self._pick()) is not None:
             ticks = self.random.randrange(5, 15 * self.sim.options.election_tick)
             self._slow_down(node.id, self.random.randrange(5, 101), ticks)
@@ -249,15 +249,15 @@ class Nemesis:
             node.disk.broken = access
 
     def sync_fails(self) -> None:
-        """Let the next sync of a node fail."""
+        """Make the next sync of a random node fail."""
         self._break(SYNC)
 
     def write_fails(self) -> None:
-        """Let the next write of a node fail: no space."""
+        """Make the next write of a random node fail, as on a full disk."""
         self._break(WRITE)
 
     def read_fails(self) -> None:
-        """Let the core's next read of a node's disk fail."""
+        """Make the core's next disk read fail on a random node."""
         self._break(READ)
 
     def interrupt(self) -> None:
@@ -268,7 +268,7 @@ class Nemesis:
             self.random.choice(receiving).crash()
 
     def rot(self) -> None:
-        """Change bits in the middle of a node's log. The node must not start with that, and is lost."""
+        """Corrupt the middle of a node's log, and check that it refuses to start (D5). The node is lost permanently."""
         node = self._pick()
         if node is None or not self.sim.may_lose(node.id):
             return
@@ -282,7 +282,7 @@ class Nemesis:
 
 
 def add_node(sim: Simulation, id: int) -> SimNode:
-    """Add a node with an empty disk, or with that of a founding member."""
+    """Add a node. An initial member starts from the bootstrap snapshot, and any other node with an empty disk."""
     options = sim.options
     start = sim.start if id <= options.voters else None
     fail_at = options.fail_io[1] if options.fail_io[0] == id else 0
