@@ -1,6 +1,7 @@
-"""Nodes in one process that pass messages to each other: what the other examples here stand on.
+"""An in-process cluster of nodes that exchange messages. Other examples build on it.
 
-Each node does its four duties; messages travel encoded, as they would over a network, and a link can be cut.
+Each node handles its Readys: persist, send, apply, advance. Messages are encoded as on a real network, and a node can
+be cut off.
 """
 
 from collections import deque
@@ -12,11 +13,11 @@ from raftpb import EntryType, decode_change, decode_message, encode_message
 from raftpb.message import Entry
 
 Apply = Callable[[int, Entry], None]
-"""Told the node's id and each committed entry of an application, in order."""
+"""A callback that receives the node ID and each committed application entry, in order."""
 
 
 class Cluster:
-    """Nodes 1..n over in-memory logs, and the wire between them."""
+    """Nodes 1..n with in-memory logs, and the queue of messages between them."""
 
     def __init__(self, size: int, apply: Apply) -> None:
         self.apply = apply
@@ -31,7 +32,7 @@ class Cluster:
             node.bootstrap([Peer(id) for id in self.nodes])
 
     def leader(self) -> int | None:
-        """The leader of the highest term among the nodes that are not cut off."""
+        """Return the leader with the highest term among the nodes that are not cut off, or None."""
         leaders = {}
         for id, node in self.nodes.items():
             status = node.basic_status()
@@ -40,13 +41,13 @@ class Cluster:
         return leaders[max(leaders)] if leaders else None
 
     def tick(self) -> None:
-        """Let one tick pass everywhere, and settle."""
+        """Tick every node once, then process all resulting work."""
         for node in self.nodes.values():
             node.tick()
         self.settle()
 
     def settle(self) -> None:
-        """Do every duty and deliver every message until nothing is left to do."""
+        """Handle every Ready and deliver every message until no work is left."""
         while self.wire or any(node.has_ready() for node in self.nodes.values()):
             for id, node in self.nodes.items():
                 if node.has_ready():
@@ -67,7 +68,7 @@ class Cluster:
             if entry.type is EntryType.EntryNormal:
                 self.apply(id, entry)
                 continue
-            with suppress(ConfChangeError):  # an impossible change, of the leader of an older version
+            with suppress(ConfChangeError):  # a leader of an older version may commit an invalid change
                 node.apply_conf_change(decode_change(entry))
         node.advance()
 

@@ -1,4 +1,4 @@
-"""ReadyLoop with a log on disk: a cluster of one node that still has its words after a restart.
+"""ReadyLoop with a log on disk: a single-node cluster whose list of words survives a restart.
 
 python -m examples.durable_loop words.log hello
 python -m examples.durable_loop words.log world
@@ -16,14 +16,14 @@ from raftpb.message import Entry
 
 
 class Words(Duties):
-    """A list of words, and the file with the log. Each line of it is one write."""
+    """The application's callbacks: keeps a list of words, and stores the Raft log in a file, one line per write."""
 
     def __init__(self, file: TextIO) -> None:
         self.words: list[str] = []
         self.file = file
 
     def persist(self, write: LogWrite) -> None:
-        """Write it to the file. Without snapshots, there are only entries and hard states."""
+        """Append `write` to the file. This example takes no snapshots, so it stores only entries and hard states."""
         entries = [encode_entry(entry).hex() for entry in write.entries]
         hard_state = encode_hard_state(write.hard_state).hex() if write.hard_state is not None else ""
         self.file.write(json.dumps([entries, hard_state]) + "\n")
@@ -33,16 +33,16 @@ class Words(Duties):
         write.finish()  # a program with other work would write in a thread, and call this later
 
     def apply(self, entries: list[Entry]) -> None:
-        """Add the words. A new leader begins with an empty entry."""
+        """Add each entry's word to the list, skipping the empty entry that a new leader appends."""
         self.words += [entry.data.decode(errors="replace") for entry in entries if entry.data]
 
 
 def read_log(path: Path) -> MemoryStorage:
-    """Return the log as it was written; an empty one if there is no file."""
+    """Load the log from `path`, or return an empty log if the file does not exist."""
     log = MemoryStorage()
     if path.exists():
         lines, _, torn = path.read_bytes().rpartition(b"\n")
-        if torn:  # the machine lost power while it wrote this line: nobody relied on it
+        if torn:  # a power failure tore this last line, so it was never acknowledged
             os.truncate(path, path.stat().st_size - len(torn))
         for line in lines.splitlines():
             entries, hard_state = json.loads(line)
@@ -53,12 +53,12 @@ def read_log(path: Path) -> MemoryStorage:
 
 
 def main() -> None:
-    """Add the words of the command line, and print all."""
+    """Add the words from the command line, and print all stored words."""
     path = Path(sys.argv[1])
     log = read_log(path)
     node = RawNode(Config(id=1, storage=log))
     if log.last_index() == 0:
-        node.bootstrap([Peer(1)])  # only once: later, the log says who the members are
+        node.bootstrap([Peer(1)])  # only on the first start; afterwards the log holds the membership
     with path.open("a") as file:
         words = Words(file)
         loop = ReadyLoop()

@@ -14,12 +14,12 @@ from pyraft.host.durable_rocksdb import Pairs, RocksStateMachine
 
 
 class Words(RocksStateMachine):
-    """Counts words. A request is a text."""
+    """A state machine that counts how often each word occurs. Each request is a text."""
 
     applied = 0
 
     def apply_request(self, pairs: Pairs, request: Request) -> bytes:
-        """Count the words of a text; reply with how many there are."""
+        """Add the request's words to the counts, and reply with their number."""
         self.applied += 1
         words = request.data.split()
         for word in words:
@@ -28,7 +28,7 @@ class Words(RocksStateMachine):
 
 
 async def live(directory: Path, text: bytes) -> str:
-    """Run a node for one request; return what came of it."""
+    """Start the node, propose `text`, stop the node, and return a summary of the result."""
     words = Words(directory / "words")
     options = HostOptions(
         cluster="words", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=directory / "data"
@@ -44,7 +44,7 @@ async def live(directory: Path, text: bytes) -> str:
 
 
 async def main() -> None:
-    """Count words in two lives of one node."""
+    """Count words in two consecutive runs of the same node."""
     with tempfile.TemporaryDirectory() as directory:
         print("first life: ", await live(Path(directory), b"to be or not to be"))
         print("second life:", await live(Path(directory), b"let it be but better"))

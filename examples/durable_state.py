@@ -1,4 +1,4 @@
-"""A state machine that keeps its state in SQLite: there is no replay at the start, and no limit but the disk.
+"""A state machine that keeps its state in SQLite: it needs no replay at startup, and only the disk limits its size.
 
 python -m examples.durable_state
 """
@@ -20,7 +20,7 @@ class Accounts(SqliteStateMachine):
     applied = 0
 
     def apply_request(self, connection: sqlite3.Connection, request: Request) -> bytes:
-        """Move an amount if it is there."""
+        """Transfer the amount if the source account has enough money."""
         self.applied += 1
         words = request.data.decode(errors="replace").split()
         if len(words) != 3 or not words[2].isdecimal() or len(words[2]) > 12:
@@ -36,13 +36,13 @@ class Accounts(SqliteStateMachine):
         return b"moved"
 
     def amount(self, name: str) -> int:
-        """Return what is on an account."""
+        """Return the balance of an account."""
         row = self.connection.execute("SELECT amount FROM accounts WHERE name = ?", (name,)).fetchone()
         return 0 if row is None else int(row[0])
 
 
 async def live(directory: Path, request: bytes) -> str:
-    """Run a node for one request; return what came of it."""
+    """Start the node, propose `request`, stop the node, and return a summary of the result."""
     accounts = Accounts(directory / "accounts")
     options = HostOptions(
         cluster="bank", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=directory / "data"
@@ -57,7 +57,7 @@ async def live(directory: Path, request: bytes) -> str:
 
 
 async def main() -> None:
-    """Move money in two lives of one node."""
+    """Transfer money in two consecutive runs of the same node."""
     with tempfile.TemporaryDirectory() as directory:
         print("first life: ", await live(Path(directory), b"bank anna 100"))
         print("second life:", await live(Path(directory), b"anna ben 30"))

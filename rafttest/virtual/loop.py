@@ -1,12 +1,12 @@
-"""VirtualLoop: an event loop for many processes. Its clock jumps, and its threads, sockets and servers are virtual.
+"""A deterministic event loop for many simulated processes, with a virtual clock, threads, sockets and servers.
 
-    ready ─> one step after the other, each in the process that it belongs to ─> nothing left: time passes
+    ready callbacks ─> run one at a time, each in its own process ─> none left: the clock jumps to the next timer
 
-Work for threads runs in the same thread after some virtual time, and its result arrives later still. Other events may
-happen in between. The same calls give the same order in every Python process.
+An executor job runs in the loop's thread after a virtual delay, and its result arrives after a further delay. Other
+events may happen in between. The same calls produce the same order of events in every Python process.
 
-Real threads run an application's blocking code: anyio's, and that of `asyncio.to_thread` where `thread_seconds`
-gives 0. No time passes while one of them works (`real_threads`).
+An application's blocking code runs in real threads: anyio's workers, and `asyncio.to_thread` when `thread_seconds`
+returns 0. Virtual time stands still while such a thread works (see `real_threads`).
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ T = TypeVar("T")
 
 if TYPE_CHECKING:
     _Loop = asyncio.SelectorEventLoop
-else:  # what a host does not use is not there
+else:  # at run time, only the loop methods that a host uses are implemented
     _Loop = asyncio.AbstractEventLoop
 
 _MANY_TASKS: Final = 4096
 _MOST_ENDINGS: Final = 8
-"""Times that a coroutine is closed again at the end, if it goes on instead."""
+"""The maximum number of attempts to close a coroutine at shutdown, since it may ignore GeneratorExit."""
 _LEAST_WAIT: Final = 1e-9
-"""Seconds that a timer of a clock with another rate comes later: rounded down, it could come too early for ever."""
+"""Seconds added to a timer on a drifting clock. Without them, rounding could make it fire too early forever."""
 
 
 class Network(Protocol):
-    """The network, as the loop needs it (`rafttest.virtual.network`). Sockets are its own."""
+    """The interface that the loop needs from `rafttest.virtual.network`. The network defines its own socket type."""
 
     def make_socket(self, family: socket.AddressFamily) -> Any:
         """Return a new socket."""
@@ -55,16 +55,16 @@ class Network(Protocol):
         ...
 
     def attach(self, sock: Any, make_protocol: Callable[[], Any], **more: Any) -> tuple[asyncio.Transport, Any]:
-        """Give a connected socket a protocol."""
+        """Attach a new protocol to a connected socket, and return (transport, protocol)."""
         ...
 
     def serve(self, make_protocol: Callable[[], Any], place: tuple[str, int], **more: Any) -> Any:
-        """Listen, and give each connection a protocol. Raises OSError."""
+        """Listen at `place`, and create a protocol for each connection. Raises OSError."""
         ...
 
 
 class Step:
-    """Something that the loop does next, or at a time; what asyncio calls a handle."""
+    """A callback scheduled to run soon or at a given time; the equivalent of an asyncio handle."""
 
     __slots__ = ("arguments", "call", "context", "process", "time")
 
@@ -77,28 +77,28 @@ class Step:
         time: float,
     ) -> None:
         self.call: Callable[..., object] | None = call
-        """None: it was cancelled."""
+        """The callback, or None if the step was cancelled."""
         self.arguments = arguments
         self.context = context
         self.process = process
         self.time = time
 
     def cancel(self) -> None:
-        """Do not do it."""
+        """Cancel the callback."""
         self.call = None
         self.arguments = ()
 
     def cancelled(self) -> bool:
-        """Return True if it will not be done."""
+        """Return True if the callback was cancelled."""
         return self.call is None
 
     def when(self) -> float:
-        """Return its time."""
+        """Return the time for which the callback is scheduled."""
         return self.time
 
 
 class _Future(asyncio.Future[Any]):
-    """A future that knows its process."""
+    """A future that remembers the simulated process that created it."""
 
     def __init__(self, **options: Any) -> None:
         self._process = PROCESS.get()
@@ -106,16 +106,16 @@ class _Future(asyncio.Future[Any]):
 
 
 class _Task(asyncio.Task[Any]):
-    """A task whose place in a set does not depend on its address."""
+    """A task that hashes by serial number instead of address, so that sets of tasks iterate deterministically."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], serial: int, **options: Any) -> None:
         self._serial = serial
         self._process = PROCESS.get()
         super().__init__(coroutine, **options)
-        self._log_destroy_pending = False  # whoever was killed ends nothing
+        self._log_destroy_pending = False  # killed processes leave pending tasks, so do not warn about them
 
     def has_unseen_exception(self) -> bool:
-        """Return True if it has failed, nobody has asked why, and its process lives."""
+        """Return True if the task raised an exception that was never retrieved, and its process is still alive."""
         is_unseen = bool(getattr(self, "_log_traceback", False))
         return is_unseen and (self._process is None or self._process.is_alive)
 
@@ -124,7 +124,7 @@ class _Task(asyncio.Task[Any]):
 
 
 class Job:
-    """Work for a thread. It has its effect at one moment, and keeps the thread for some time before and after."""
+    """An executor job. Its work happens at one instant, but it occupies a virtual thread before and after that."""
 
     def __init__(self, work: partial[Any], done: asyncio.Future[Any]) -> None:
         self.work = work
@@ -143,22 +143,25 @@ class _Threads:
 
 
 class VirtualLoop(_Loop):
-    """See the module. `thread_seconds` returns how long something takes in a thread, each time."""
+    """A deterministic asyncio loop that runs many simulated processes in virtual time.
+
+    `thread_seconds` is called for each delay before and after the work of an executor job.
+    """
 
     network: Network
     runs_jobs_in_parallel = False
-    """True: an executor has as many threads as it was made with, so its jobs may overtake each other."""
+    """If True, an executor runs up to `max_workers` jobs at once, so jobs may finish out of order."""
     job: Job | None = None
-    """The job whose work is being done."""
+    """The executor job that is running right now, or None."""
 
     def __init__(self, thread_seconds: Callable[[], float] = lambda: 0.0) -> None:
         self.steps = 0
         self.failures: list[dict[str, Any]] = []
-        """What reached the exception handler: bugs."""
+        """The contexts passed to the exception handler. Each indicates a bug."""
         self.late_until = 0.0
-        """Until then data, a write or a job that a fault has delayed may be in flight."""
+        """The virtual time until which data, writes or jobs delayed by a fault may still be in flight."""
         self.job_delay: Callable[[Executor | None], float] = lambda _: 0.0
-        """Returns how much longer a job waits for a free thread of this executor."""
+        """Returns the extra seconds that a job waits for a free thread of the given executor."""
         self._thread_seconds = thread_seconds
         self._real_threads: RealThreads[Step] = RealThreads(self)
         self._has_real_threads = False
@@ -182,11 +185,11 @@ class VirtualLoop(_Loop):
         return self._now
 
     def note_delay(self, seconds: float) -> None:
-        """Take note that a fault delays something by up to so long."""
+        """Record that a fault delays something by up to `seconds`."""
         self.late_until = max(self.late_until, self._now + seconds)
 
     def time(self) -> float:
-        """Return the virtual time in seconds, by the clock of the machine whose process asks."""
+        """Return the virtual time in seconds, as the clock of the calling process's machine shows it."""
         return self._time_of(PROCESS.get())
 
     def _time_of(self, process: Process | None) -> float:
@@ -195,7 +198,6 @@ class VirtualLoop(_Loop):
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """As asyncio."""
         if context is None:
             context = copy_context()
         step = Step(callback, args, context, context.get(PROCESS), self._now)
@@ -205,7 +207,7 @@ class VirtualLoop(_Loop):
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """As asyncio."""
+        """Schedule a callback from the loop's thread or a real thread. Raises RuntimeError in an executor job."""
         if self._has_ended:
             raise RuntimeError("Event loop is closed")
         if threading.current_thread() is self._own_thread:
@@ -222,7 +224,7 @@ class VirtualLoop(_Loop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """As asyncio."""
+        """Schedule a callback for the time `when` on its process's clock."""
         if context is None:
             context = copy_context()
         process = context.get(PROCESS)
@@ -236,7 +238,6 @@ class VirtualLoop(_Loop):
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """As asyncio."""
         if context is None:
             context = copy_context()
         return self.call_at(self._time_of(context.get(PROCESS)) + delay, callback, *args, context=context)
@@ -255,7 +256,7 @@ class VirtualLoop(_Loop):
             events._set_running_loop(None)
 
     def _run_until(self, is_done: Callable[[], bool]) -> None:
-        """Do one step after the other. Most of what a seed costs passes through here: hence the local names."""
+        """Run steps until `is_done()`. This is the simulator's hot loop, so attributes are cached in locals."""
         ready, take = self._ready, self._ready.popleft
         while not is_done():
             if not ready:
@@ -280,7 +281,7 @@ class VirtualLoop(_Loop):
                 self.call_exception_handler({"message": message, "exception": error, "process": process})
 
     def _pass_time(self) -> None:
-        """Let it be the time of the next timer, unless real threads have steps. Raises RuntimeError if none is left."""
+        """Collect steps from real threads, or else jump to the next timer. Raises RuntimeError if there is neither."""
         if self._has_real_threads or ANYIO in sys.modules:
             if steps := self._real_threads.collect():
                 self._ready.extend(steps)
@@ -295,7 +296,7 @@ class VirtualLoop(_Loop):
             self._ready.append(heappop(timers)[2])
 
     def resume(self, process: Process) -> None:
-        """End the pause of a process: all that it missed comes at once."""
+        """Resume a paused process. All steps that it missed become ready at once."""
         process.is_paused = False
         self._ready.extend(process.held)
         process.held.clear()
@@ -303,11 +304,9 @@ class VirtualLoop(_Loop):
     # -- futures and tasks
 
     def create_future(self) -> asyncio.Future[Any]:
-        """As asyncio."""
         return _Future(loop=self)
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        """As asyncio."""
         self._tasks_made += 1
         task = _Task(coro, self._tasks_made, loop=self, **options)
         self._tasks.append(task)
@@ -316,7 +315,7 @@ class VirtualLoop(_Loop):
         return task
 
     def find_failures(self) -> list[dict[str, Any]]:
-        """Return what reached the exception handler, and what will when the tasks that have failed are freed."""
+        """Return the failures seen by the exception handler, plus task exceptions that were never retrieved."""
         unseen = [
             {"message": "nobody has asked for the exception of a task", "exception": task.exception(), "task": task}
             for task in self._tasks
@@ -325,13 +324,13 @@ class VirtualLoop(_Loop):
         return self.failures + unseen
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Keep what went wrong, but for what a dead process has left. It may be freed while another one runs."""
+        """Record a failure, unless it stems from a dead process, whose futures may be freed while another one runs."""
         process = getattr(context.get("future"), "_process", PROCESS.get())
         if not self._has_ended and (process is None or process.is_alive):
             self.failures.append(context)
 
     def end(self) -> None:
-        """Let go of what still waits. Nothing that its `finally` blocks ask for is done."""
+        """Close all pending coroutines. Callbacks that their `finally` blocks schedule never run."""
         self._has_ended = True
         events._set_running_loop(self)
         try:
@@ -346,27 +345,26 @@ class VirtualLoop(_Loop):
             self._timers.clear()
 
     def is_running(self) -> bool:
-        """As asyncio."""
         return self._is_running
 
     def is_closed(self) -> bool:
-        """As asyncio."""
         return self._has_ended
 
     def get_debug(self) -> bool:
-        """As asyncio."""
         return False
 
     # -- threads
 
     def spend(self, seconds: float) -> None:
-        """Say, from within work for a thread, that it takes so much longer."""
+        """Add `seconds` to the virtual duration of the current executor job. Call this from inside the job."""
         self._spent += seconds
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Do it soon, in this thread, and give the result later; what one executor was given begins in order."""
+        """Run `func` in the loop's thread after a delay, and deliver its result later. Jobs start in order per
+        executor.
+        """
         if getattr(executor, "_shutdown", False):
             raise RuntimeError("cannot schedule new futures after shutdown")
         key = (PROCESS.get(), executor)
@@ -384,7 +382,7 @@ class VirtualLoop(_Loop):
         return job.done
 
     def _run_in_real_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """There it can wait for the loop, as with `asyncio.run_coroutine_threadsafe`."""
+        """Run `work` in a real thread, where it can block on the loop, e.g. with `asyncio.run_coroutine_threadsafe`."""
         done: Future[T] = Future()
         done.set_running_or_notify_cancel()
         result = asyncio.wrap_future(done, loop=self)
@@ -447,11 +445,11 @@ class VirtualLoop(_Loop):
     def add_reader(  # type: ignore[override]
         self, fd: Any, callback: Callable[..., object], *args: Any
     ) -> None:
-        """Call `callback` whenever somebody waits at a listening socket."""
+        """Call `callback` whenever a connection is pending on the listening socket `fd`."""
         fd.watch(lambda: callback(*args))
 
     def remove_reader(self, fd: Any) -> bool:
-        """Call nobody any more."""
+        """Stop watching the listening socket `fd`."""
         fd.watch(None)
         return True
 
@@ -462,7 +460,7 @@ class VirtualLoop(_Loop):
     async def create_connection(
         self, protocol_factory: Callable[[], Any], host: Any = None, port: Any = None, *, sock: Any = None, **more: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """As asyncio, without TLS; `host` is a number."""
+        """Open a virtual connection. TLS is not supported, and `host` must be a numeric address."""
         if sock is None:
             sock = self.network.make_socket(socket.AF_INET)
             await self.network.connect(sock, (host, port))
@@ -471,23 +469,23 @@ class VirtualLoop(_Loop):
     async def connect_accepted_socket(
         self, protocol_factory: Callable[[], Any], sock: Any, **more: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """As asyncio, without TLS."""
+        """Attach a protocol to an accepted virtual socket. TLS is not supported."""
         return self.network.attach(sock, protocol_factory, **more)
 
     async def create_server(
         self, protocol_factory: Callable[[], Any], host: Any = None, port: Any = None, **more: Any
     ) -> Any:
-        """As asyncio, without TLS; `host` is a number."""
+        """Start a virtual server. TLS is not supported, and `host` must be a numeric address."""
         return self.network.serve(protocol_factory, (host, port), **more)
 
 
 def _is_from_to_thread(work: object) -> bool:
-    """`asyncio.to_thread` wraps its work in `Context.run`."""
+    """Return True if `work` comes from `asyncio.to_thread`, which wraps its function in `Context.run`."""
     return isinstance(work, partial) and isinstance(getattr(work.func, "__self__", None), Context)
 
 
 def _close(coroutine: Coroutine[Any, Any, Any]) -> None:
-    """End a coroutine that waits, also one that goes on instead."""
+    """Close a suspended coroutine, retrying if it ignores GeneratorExit."""
     for _ in range(_MOST_ENDINGS):
         if getattr(coroutine, "cr_frame", None) is None:
             return

@@ -1,8 +1,8 @@
-"""VirtualMachine: one computer of a simulation, and all that can happen to it. It does not know what program it runs.
+"""One simulated computer and the faults that can affect it, independent of the program it runs.
 
-    start ─> a process runs ─> kill, or it dies as it was doomed ─> connections break, `on_death` ─> start ...
+    start ─> a process runs ─> kill, or a scheduled crash ─> connections break, `on_death` ─> start ...
 
-Its disk, its clock and its place in the network outlive its processes.
+The machine's disk, clock and network address outlive its processes.
 """
 
 from __future__ import annotations
@@ -18,36 +18,39 @@ T = TypeVar("T")
 
 
 class Disk(Protocol):
-    """A disk, as a machine needs it."""
+    """The interface that a `VirtualMachine` needs from its disk."""
 
     slow_seconds: float
-    """The longest time that a write takes."""
+    """The maximum duration of a write."""
 
     def lose_power(self) -> int:
-        """Lose some of what was not synced; return how many writes."""
+        """Drop a random part of the unsynced writes, and return the number lost."""
         ...
 
 
 class VirtualMachine:
-    """See the module. `number` names it in the network. A machine without a `disk` keeps nothing, or has real files."""
+    """One simulated computer, which runs one process at a time and is identified in the network by `number`.
+
+    A machine without a `disk` either stores nothing or uses real files.
+    """
 
     def __init__(self, network: VirtualNetwork, number: int, disk: Disk | None = None, clock_rate: float = 1.0) -> None:
         self.network = network
         self.number = number
         self.disk = disk
         self.clock_rate = clock_rate
-        """The seconds of its clock in a second, from its next start on."""
+        """The clock's seconds per simulated second. A change takes effect at the next start."""
         self.process = Process(number)
-        """The process that runs, or else the last one."""
+        """The running process, or the most recent one if none is running."""
         self.process.die()
         self.lost_writes = 0
-        """The writes that the disk has lost at the last death."""
+        """The number of writes that the disk lost in the most recent crash."""
         self.on_death: Callable[[], None] = lambda: None
-        """Is called when a process has died, and the network and the disk have had the consequences."""
+        """Called after a process has died and the effects on the network and the disk have been applied."""
 
     @property
     def is_up(self) -> bool:
-        """True while a process lives, also if it is paused."""
+        """True while the machine's process is alive, even if paused."""
         return self.process.is_alive
 
     @property
@@ -69,8 +72,10 @@ class VirtualMachine:
         return self.process.context.copy().run(self.network.loop.create_task, work)
 
     def kill(self, *, loses_power: bool = False) -> None:
-        """End the process at once, as SIGKILL does. `loses_power`: its connections fall silent instead of breaking, and
-        the disk loses what was not synced. The power can also fail when no process runs.
+        """Kill the process immediately, like SIGKILL.
+
+        With `loses_power`, its connections go silent instead of being reset, and the disk loses unsynced data. Power
+        can also fail while no process runs.
         """
         self.process.loses_power = loses_power
         if self.is_up:
@@ -88,24 +93,24 @@ class VirtualMachine:
         self.lost_writes = self.disk.lose_power() if loses_power and self.disk is not None else 0
 
     def pause(self) -> None:
-        """Hold the process up, as SIGSTOP or a long garbage collection does. Its clock goes on."""
+        """Suspend the process, as SIGSTOP or a long garbage collection would. Its clock keeps running."""
         self.process.is_paused = True
 
     def resume(self) -> None:
-        """End a `pause`."""
+        """Resume the paused process."""
         self.network.loop.resume(self.process)
 
     def slow_down_link(self, seconds: float) -> None:
-        """Let all that it sends or receives take so much longer; 0 ends that."""
+        """Delay everything that the machine sends or receives by an extra `seconds`; 0 removes the delay."""
         self.network.link_seconds[self.number] = seconds
 
     @property
     def link_seconds(self) -> float:
-        """What `slow_down_link` was given last."""
+        """The extra network delay in seconds set by `slow_down_link`; 0 if none."""
         return self.network.link_seconds.get(self.number, 0.0)
 
     def heal(self) -> None:
-        """End a pause, and let the link and the disk be fast again."""
+        """Resume the process if it is paused, and restore the normal speed of the link and the disk."""
         self.slow_down_link(0.0)
         if self.disk is not None:
             self.disk.slow_seconds = 0.0

@@ -1,8 +1,8 @@
 """VirtualNetwork: TCP between the machines of a simulation.
 
-Data arrives complete, in order and after a delay. If the connection breaks, data in flight is lost. If a direction is
-cut, everything waits: data, connection requests, and the notice that the other end is closed. A machine without power
-sends nothing until it runs again.
+Data arrives complete, in order and after a delay. If the connection breaks, data in flight is lost. While one direction
+is partitioned (cut), all its traffic is held back: data, connection requests, and the notice that the other end is
+closed. A machine without power sends nothing until it runs again.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from rafttest.virtual.process import PROCESS, Process
 Place = tuple[str, int]
 
 _OUTSIDE: Final = 0
-"""The machine of whoever belongs to no process."""
+"""The machine number for code that runs outside any simulated process."""
 _FIRST_PORT: Final = 40000
 _ACCEPT_AGAIN_SECONDS: Final = 1.0
 
 
 class VirtualSocket:
-    """A socket before it is a connection: one that listens, or is to be connected."""
+    """A simulated socket that listens or is about to connect. An established connection is an `End`."""
 
     def __init__(self, network: VirtualNetwork) -> None:
         self.process = PROCESS.get()
@@ -44,14 +44,14 @@ class VirtualSocket:
         """Do nothing."""
 
     def setblocking(self, _: bool) -> None:
-        """Do nothing: it never blocks."""
+        """Do nothing: a virtual socket never blocks."""
 
     def bind(self, place: Place) -> None:
-        """Take an address. Raises OSError if somebody has it."""
+        """Bind the socket to an address. Raises OSError if the address is in use."""
         self.place = self._network.bind(self, place)
 
     def listen(self, _: int = 0) -> None:
-        """Do nothing more."""
+        """Do nothing: a bound virtual socket is already listening."""
 
     def getsockname(self) -> Place:
         """Return the address."""
@@ -69,13 +69,13 @@ class VirtualSocket:
         return accepted, ("10.0.0.0", _FIRST_PORT)
 
     def watch(self, reader: Callable[[], object] | None) -> None:
-        """Call `reader` for each connection that waits."""
+        """Call `reader` for each pending connection; None stops the calls."""
         self._reader = reader
         self._context = copy_context()
         self._wake()
 
     def arrive(self, end: End) -> None:
-        """Let a connection wait."""
+        """Queue an incoming connection until it is accepted."""
         self.waiting.append(end)
         self._wake()
 
@@ -88,7 +88,7 @@ class VirtualSocket:
             self._reader()
 
     def close(self) -> None:
-        """Give the address back, or the connection up."""
+        """Release the address, and abort this socket's connections that have no protocol yet."""
         self._reader = None
         self._network.unbind(self)
         for end in [*self.waiting, *([self.end] if self.end is not None else [])]:
@@ -98,13 +98,13 @@ class VirtualSocket:
 
 
 class VirtualServer:
-    """What `create_server` returns."""
+    """The server object that `VirtualLoop.create_server` returns."""
 
     def __init__(self, listening: VirtualSocket) -> None:
         self.sockets = (listening,)
 
     def close(self) -> None:
-        """Take no more connections."""
+        """Stop accepting connections."""
         self.sockets[0].close()
 
     async def wait_closed(self) -> None:
@@ -112,7 +112,7 @@ class VirtualServer:
 
 
 class End(asyncio.Transport):
-    """One end of a connection."""
+    """One end of a simulated TCP connection, as an asyncio transport."""
 
     def __init__(self, network: VirtualNetwork, process: Process | None) -> None:
         super().__init__()
@@ -122,15 +122,15 @@ class End(asyncio.Transport):
         self.protocol: Any = None
         self.extra_info: dict[str, Any] = {}
         self.unsent = 0
-        """Bytes that have not arrived."""
+        """The number of bytes written that the other end has not yet read."""
         self.last_arrival = 0.0
         self.is_gone = False
-        """It sends and receives nothing any more."""
+        """True once this end can no longer send or receive."""
         self._network = network
         self._loop = network.loop
         self._context = Context()
         self._inbox: deque[bytes | None] = deque()
-        """What has come and was not read; None: nothing follows."""
+        """Received data that the protocol has not read yet. None marks the end of the stream."""
         self._is_reading = True
         self._has_finished = False
         self._is_closing = False
@@ -138,7 +138,7 @@ class End(asyncio.Transport):
         self._is_full = False
 
     def attach(self, protocol: Any) -> None:
-        """Give what comes to `protocol`, in the context of the caller."""
+        """Deliver incoming data to `protocol`, running its callbacks in the caller's context."""
         self.protocol = protocol
         self._context = copy_context()
         protocol.connection_made(self)
@@ -154,15 +154,14 @@ class End(asyncio.Transport):
         return self.extra_info.get(name, default)
 
     def is_closing(self) -> bool:
-        """As asyncio."""
         return self._is_closing
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """As asyncio; the network may make it less."""
+        """Set the high-water mark, capped by the network's `most_unsent`. `low` is ignored."""
         self._high = min(high or 1 << 16, self._network.most_unsent)
 
     def get_write_buffer_size(self) -> int:
-        """Return the bytes that have not arrived."""
+        """Return the number of bytes written that the other end has not yet read."""
         return self.unsent
 
     def can_write_eof(self) -> bool:
@@ -181,33 +180,32 @@ class End(asyncio.Transport):
             self.protocol.pause_writing()
 
     def write_eof(self) -> None:
-        """Say that nothing follows."""
+        """Send end-of-stream to the other end."""
         if not self._has_finished and self._may_act():
             self._has_finished = True
             self._network.carry(self, None)
 
     def pause_reading(self) -> None:
-        """Let what comes wait."""
+        """Buffer incoming data instead of delivering it to the protocol."""
         self._is_reading = False
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume delivering incoming data to the protocol."""
         self._is_reading = True
         if self._inbox:
             self._loop.call_soon(self._read, context=self._context)
 
     def is_reading(self) -> bool:
-        """As asyncio."""
         return self._is_reading and not self._is_closing
 
     def close(self) -> None:
-        """Hang up; what was written still arrives."""
+        """Close the connection. Data already written still arrives."""
         if not self._is_closing:
             self.write_eof()
             self._lose(None)
 
     def abort(self) -> None:
-        """Hang up; what was written may be lost."""
+        """Reset the connection. Data already written may be lost."""
         if not self._is_closing:
             if self._may_act():
                 self._network.reset(self)
@@ -219,7 +217,7 @@ class End(asyncio.Transport):
     # -- for the network
 
     def arrive(self, data: bytes | None) -> None:
-        """Take what has come over the network."""
+        """Receive `data` from the network; None means end of stream."""
         if self.is_gone or self._is_closing:
             return
         self._inbox.append(data)
@@ -227,7 +225,7 @@ class End(asyncio.Transport):
             self._loop.call_soon(self._read, context=self._context)
 
     def lose(self, error: Exception) -> None:
-        """The connection is broken."""
+        """Mark the connection as broken, and report `error` to the protocol."""
         self.is_gone = True
         if not self._is_closing and self.protocol is not None:
             self._loop.call_soon(self._lose, error, context=self._context)
@@ -251,7 +249,7 @@ class End(asyncio.Transport):
             self.protocol.data_received(data)
 
     def arrived(self, size: int) -> None:
-        """Take note that the other end has read so many bytes."""
+        """Record that the other end has read `size` bytes, and resume writing if the buffer has drained enough."""
         self.unsent -= size
         if self._is_full and self.unsent <= self._high // 4:
             self._is_full = False
@@ -264,7 +262,10 @@ class End(asyncio.Transport):
 
 
 class VirtualNetwork:
-    """All connections. `latency`: seconds from one machine to another, by pair; `note` counts what is special."""
+    """The simulated network with all its connections.
+
+    `latency` returns the one-way delay in seconds between two machines. `note` is called to count notable events.
+    """
 
     def __init__(
         self, loop: VirtualLoop, random: Random, latency: Callable[[int, int], float], note: Callable[[str], None]
@@ -272,36 +273,36 @@ class VirtualNetwork:
         self.loop = loop
         self.note = note
         self.cut: set[tuple[int, int]] = set()
-        """Directions in which nothing arrives: from, to."""
+        """The partitioned directions, as (from, to) pairs of machine numbers."""
         self.dark: set[int] = set()
         """Machines without power."""
         self.link_seconds: dict[int, float] = {}
-        """By machine, the seconds that its data takes besides the latency, each way."""
+        """Extra delay in seconds on each machine's traffic in both directions, by machine number."""
         self.most_unsent = 1 << 20
         self.split = 0.0
-        """The share of writes that arrive in two pieces."""
+        """The fraction of writes that arrive in two pieces."""
         self.bytes_per_second: dict[int, int] = {}
-        """How fast the link to a machine is, by machine; as fast as it likes if it is not here. All share it."""
+        """The inbound bandwidth of each machine, shared by all senders. Unlimited for machines not listed."""
         self.no_descriptors = 0.0
-        """The share of connections for which a process finds no descriptor, at first."""
+        """The probability that an `accept` fails for lack of a file descriptor. The connection stays pending."""
         self._random = random
         self._latency = latency
         self._link_free_at: dict[int, float] = {}
-        """When the link to a machine has carried all that it was given."""
+        """For each machine, the time at which its inbound link will have carried all queued data."""
         self._listening: dict[Place, VirtualSocket] = {}
         self._ends: list[End] = []
         self._waiting: list[tuple[int, int, Callable[[], None]]] = []
-        """What is to happen once a direction is open again."""
+        """Deliveries held back by a partition, as (from, to, callback)."""
         self._outside = Context()
 
     # -- sockets
 
     def make_socket(self, _: socket.AddressFamily) -> socket.socket:
-        """Return a new socket; what a host asks of it is all that it can do."""
+        """Return a new virtual socket. It supports only the methods that a host uses."""
         return cast(socket.socket, VirtualSocket(self))
 
     def bind(self, listening: VirtualSocket, place: Place) -> Place:
-        """Give a socket an address. Raises OSError."""
+        """Bind a socket to `place` and return the address, choosing a free port for port 0. Raises OSError."""
         host, port = place
         while port == 0 or (place[1] == 0 and (host, port) in self._listening):
             port = _FIRST_PORT + len(self._listening) + self._random.randrange(1000)
@@ -312,19 +313,19 @@ class VirtualNetwork:
         return host, port
 
     def unbind(self, listening: VirtualSocket) -> None:
-        """Take the address back."""
+        """Release the socket's address."""
         if self._listening.get(listening.place) is listening:
             del self._listening[listening.place]
 
     def refuses_descriptors(self) -> bool:
-        """Return True if the process that accepts a connection finds no descriptor."""
+        """Decide at random whether this `accept` fails for lack of a file descriptor."""
         if self.no_descriptors and self._random.random() < self.no_descriptors:
             self.note("connections without a descriptor")
             return True
         return False
 
     def serve(self, make_protocol: Callable[[], Any], place: Place, **_: Any) -> VirtualServer:
-        """Listen, and give each connection a protocol."""
+        """Listen at `place`, and create a protocol for each connection."""
         listening = cast(VirtualSocket, self.make_socket(socket.AF_INET))
         listening.bind(place)
 
@@ -343,7 +344,7 @@ class VirtualNetwork:
     def attach(
         self, sock: Any, make_protocol: Callable[[], Any], ssl: Any = None, **_: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """Give a connected socket a protocol."""
+        """Attach a new protocol to a connected socket, and return (transport, protocol)."""
         if ssl is not None:
             raise NotImplementedError("the virtual network has no TLS: leave it out of the options")
         protocol = make_protocol()
@@ -351,7 +352,7 @@ class VirtualNetwork:
         return sock.end, protocol
 
     async def connect(self, sock: VirtualSocket, place: Place) -> None:
-        """Connect `sock` to whoever listens at `place`. Raises OSError."""
+        """Connect `sock` to the listener at `place`. Raises OSError."""
         process = PROCESS.get()
         machine = process.machine if process is not None else _OUTSIDE
         listening = self._listening.get(place)
@@ -374,7 +375,7 @@ class VirtualNetwork:
             if not answer.done():
                 answer.set_result(end)
             elif end is not None:
-                self.reset(end)  # nobody waits for it any more
+                self.reset(end)  # the connection attempt was cancelled
 
         self._later(machine, target, reach)
         sock.end = await answer
@@ -387,10 +388,10 @@ class VirtualNetwork:
         ends = [end for end in self._ends if end.process is process and end.protocol is not None]
         return ports + [f"a connection to machine {end.other.machine}" for end in ends if not end.is_closing()]
 
-    # -- what is on its way
+    # -- data in flight
 
     def _later(self, sender: int, to: int, call: Callable[[], None], at: float = 0.0) -> float:
-        """Have `call` called when something from one machine has reached another; return when that is."""
+        """Schedule `call` after the network delay from `sender` to `to`, but not before `at`. Return its time."""
         moment = max(at, self.loop.now + self._seconds_between(sender, to))
         self.loop.call_at(moment, self._pass, sender, to, call, context=self._outside)
         return moment
@@ -411,7 +412,7 @@ class VirtualNetwork:
             call()
 
     def carry(self, end: End, data: bytes | None) -> None:
-        """Bring `data` to the other end, after all that was written before."""
+        """Deliver `data` to the other end of the connection, after all earlier writes."""
         if data is not None and len(data) > 1 and self.split and self._random.random() < self.split:
             middle = self._random.randrange(1, len(data))
             self.carry(end, data[:middle])
@@ -424,7 +425,7 @@ class VirtualNetwork:
         end.last_arrival = self._later(end.machine, end.other.machine, lambda: end.other.arrive(data), at)
 
     def reset(self, end: End) -> None:
-        """Tell the other end that the connection is gone; the news may overtake what was written."""
+        """Send a connection reset to the other end. It may overtake data in flight."""
         end.is_gone = True
         at = end.last_arrival + 1e-9 if self._random.random() < 0.5 else 0.0
         self._later(end.machine, end.other.machine, lambda: end.other.lose(_reset_by_peer()), at)
@@ -432,7 +433,7 @@ class VirtualNetwork:
     # -- faults
 
     def open(self, directions: set[tuple[int, int]]) -> None:
-        """Let these directions carry again: what waited arrives, in its order."""
+        """End the partition of these directions, and deliver their held-back traffic in order."""
         self.cut -= directions
         waiting, self._waiting = self._waiting, []
         for sender, to, call in waiting:
@@ -442,11 +443,11 @@ class VirtualNetwork:
                 self._waiting.append((sender, to, call))
 
     def heal(self) -> None:
-        """End all cuts."""
+        """End all partitions."""
         self.open(set(self.cut))
 
     def end_process(self, process: Process, is_dark: bool) -> None:
-        """Break the connections of a process that has died. `is_dark`: its machine has no power, and cannot say so."""
+        """Break the connections of a dead process. With `is_dark` (power failure), its peers get no reset."""
         if is_dark:
             self.dark.add(process.machine)
         for end in self._ends:
@@ -459,7 +460,7 @@ class VirtualNetwork:
             del self._listening[place]
 
     def light(self, machine: int) -> None:
-        """Give a machine power: whoever still believes in an old connection hears that it is gone."""
+        """Restore a machine's power, and reset the connections that its peers still consider open."""
         if machine in self.dark:
             self.dark.discard(machine)
             for end in self._ends:
@@ -468,7 +469,7 @@ class VirtualNetwork:
         self._ends = [end for end in self._ends if not (end.is_gone and end.other.is_gone)]
 
     def break_some(self, share: float) -> int:
-        """Break some of the connections; return how many."""
+        """Break connections at random, with probability `share` per end, and return the number broken."""
         broken = 0
         for end in self._ends:
             if not end.is_gone and not end.other.is_gone and self._random.random() < share:
@@ -478,7 +479,7 @@ class VirtualNetwork:
         return broken
 
     def silence_some(self, share: float) -> None:
-        """Let some of the connections carry nothing any more, and tell neither end, as a firewall that forgets them."""
+        """Silently drop all traffic on random connections, like a firewall that has forgotten them."""
         for end in self._ends:
             if not end.is_gone and not end.other.is_gone and self._random.random() < share:
                 self.note("connections silenced")

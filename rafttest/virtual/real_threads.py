@@ -1,7 +1,7 @@
-"""RealThreads: the threads in which an application under test runs its blocking code, beside a virtual loop.
+"""The real threads that run the blocking code of an application under test, alongside a virtual loop.
 
-They are those of anyio, which FastAPI uses for a plain `def`, and those that `start` makes. The loop takes what they
-have sent only when all of them wait, and in the order of the threads. So their speed does not change what it does.
+These are anyio's workers, which FastAPI uses for a plain `def`, and the threads created by `start`. The loop collects
+their callbacks only when all threads are blocked, and in a fixed thread order, so thread timing cannot affect a run.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 ANYIO: Final = "anyio._backends._asyncio"
-"""The module that has anyio's threads."""
+"""The name of the module that implements anyio's worker threads."""
 
 _MOST_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.0002
 
 
 class RealThreads(Generic[T]):
-    """The threads whose attribute `loop` is `loop`."""
+    """Tracks the real threads of one virtual loop, recognized by their `loop` attribute."""
 
     def __init__(self, loop: object) -> None:
         self._loop = loop
@@ -40,11 +40,13 @@ class RealThreads(Generic[T]):
         self._places[thread] = len(self._places)
 
     def send(self, step: T) -> None:
-        """Leave something for the loop, from any thread."""
+        """Queue `step` for the loop. Safe to call from any thread."""
         self._sent.append((threading.current_thread(), step))
 
     def collect(self) -> list[T]:
-        """Wait until no thread works; return what was sent. Raises RuntimeError after a minute of real time."""
+        """Wait until all threads block, then return the queued steps. Raises RuntimeError after a minute of real
+        time.
+        """
         if threads := self._threads():
             self._wait_for(threads)
         sent = [self._sent.popleft() for _ in range(len(self._sent))]
@@ -52,7 +54,9 @@ class RealThreads(Generic[T]):
         return [step for _, step in sent]
 
     def end(self) -> None:
-        """Let the threads end that wait for the loop: they would keep the process from ending."""
+        """Unblock and stop the threads that wait for the loop, since they would keep the Python process from
+        exiting.
+        """
         frames = sys._current_frames()
         for thread in self._threads():
             frame = frames.get(thread.ident or 0)
@@ -80,14 +84,14 @@ class RealThreads(Generic[T]):
 
 
 def _find_working(threads: list[threading.Thread]) -> FrameType | None:
-    """Return where one of the threads is at work."""
+    """Return the current frame of a thread that is not blocked, or None if all are."""
     living = [thread.ident or 0 for thread in threads if thread.is_alive()]
     found = map(sys._current_frames().get, living)
     return next((frame for frame in found if frame is not None and not _waits(frame)), None)
 
 
 def _waits(frame: FrameType) -> bool:
-    """Return True if a thread waits for a Condition that nobody has notified: within a Future, Event or Queue."""
+    """Return True if `frame` is blocked on an unnotified Condition, as inside a Future, Event or Queue."""
     if frame.f_code is not threading.Condition.wait.__code__:
         return False
     names = frame.f_locals

@@ -1,6 +1,6 @@
-"""Thresholds: small values for the sizes at which the host splits its work, so that a short run crosses them.
+"""Small test values for the size thresholds at which the host splits its work, so that a short run crosses them.
 
-These are constants of modules, which all nodes of a run share. `calls.settings` draws the sizes that are options.
+These are module constants, shared by all nodes of a run. `calls.settings` chooses the sizes that are options.
 A constant that compiled code reads must be declared as `int`, not as `Final`.
 """
 
@@ -17,14 +17,14 @@ from unittest.mock import patch
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """A constant, its small values, and the modules below `pyraft.host` in which it is set."""
+    """A constant's name, its small test values, and the modules under `pyraft.host` in which to patch it."""
 
     name: str
     values: tuple[int, ...]
     modules: tuple[str, ...]
 
     def at(self, value: int) -> dict[str, int]:
-        """Return what `lowered` needs to give the constant this value."""
+        """Return the argument for `lowered` that sets this constant to `value` in all its modules."""
         return {f"pyraft.host.{module}.{self.name}": value for module in self.modules}
 
 
@@ -37,7 +37,7 @@ DIGEST_INTERVAL: Final = Threshold(
 )
 
 THRESHOLDS: Final = (
-    # Snapshots. `net.transfer` only takes a timeout from the size of a block, and keeps the real one.
+    # Snapshots. `net.transfer` keeps the real block size, because it only derives a timeout from it.
     Threshold("BLOCK_BYTES", (64, 100, 256), _USERS_OF_BLOCKS),
     Threshold("SYNC_BLOCKS", (1, 2), ("snapshots.file_writer", "snapshots.partial")),
     Threshold("PIECE_BYTES", (16, 50), ("net.snapshot_frames", "net.transfer")),
@@ -74,22 +74,22 @@ THRESHOLDS: Final = (
     Threshold("_GROUPS_A_NOTE", (1, 3), ("base.announcements",)),
 )
 _SHARE: Final = 0.75
-"""The share of the thresholds that one run lowers. A small one may keep the work from reaching another."""
+"""The probability that a run lowers each threshold. Not all are lowered, since one can hide another's code path."""
 
 
 def is_small(seed: int) -> bool:
-    """Return True if the seed has small thresholds, and restarts after snapshots.
+    """Return True if the seed runs with small thresholds and restarts nodes after snapshots.
 
-    Every ninth one has. The corpus and the planted bugs rely on what the others do.
+    Only every ninth seed does, because the seed corpus and the planted bugs rely on the behaviour of the others.
     """
     return seed % 9 == 8
 
 
 def draw_thresholds(seed: int) -> dict[str, int]:
-    """Return the values of a seed, for `lowered`."""
+    """Return the seed's randomly chosen small thresholds, as the argument for `lowered`."""
     values: dict[str, int] = {}
     for one in THRESHOLDS:
-        random = Random(f"{seed} threshold {one.name}")  # A new row leaves the others as they are.
+        random = Random(f"{seed} threshold {one.name}")  # Separate streams, so that a new row affects no others.
         if random.random() < _SHARE:
             values |= one.at(random.choice(one.values))
     return values
@@ -103,7 +103,7 @@ def lowered(values: Mapping[str, int]) -> Iterator[None]:
     `Final` constant.
     """
     for name in values:
-        resolve_name(name)  # A module that was first imported after a change would keep the small value for ever.
+        resolve_name(name)  # Import first: a module imported after a patch would keep the small value forever.
     with ExitStack() as stack:
         for name, value in values.items():
             stack.enter_context(patch(name, value))
