@@ -1,8 +1,8 @@
-"""GroupLog: what one group gives to its log, and what has to wait for it.
+"""Passes one group's writes to the log, and decides which must be synced.
 
-    entries, term, vote     at once, synced
-    commit index            later: losing it costs time, not data
-    membership change       its commit at once, synced, and only heartbeats and their answers leave before
+    entries, term, vote     written at once, with fsync
+    commit index            deferred: losing it costs time, not data
+    membership change       commit index synced at once; until then only heartbeats and their responses are sent
 
 Source: thesis §3.8, §10.2.1; docs/ready.md.
 """
@@ -22,11 +22,11 @@ from pyraft.host.replica.snapshots import making
 from raftpb import HardState
 
 COMMIT_TICKS: Final = 10
-"""A commit index that nothing else had to be written with is written after so many ticks."""
+"""Ticks after which a deferred commit index is written on its own."""
 
 
 class Log(making.Log, Protocol):
-    """The place where a group writes (`pyraft.host.log.writer`)."""
+    """The log to which a group writes (`pyraft.host.log.writer`)."""
 
     def submit(self, records: tuple[Record, ...], done: Done) -> None:
         """Write `records`, and call `done` once they are durable, or with the error if they may not be."""
@@ -34,40 +34,43 @@ class Log(making.Log, Protocol):
 
 
 class GroupLog:
-    """The writes of one group."""
+    """Submits and tracks the log writes of one group."""
 
     def __init__(self, group: int, log: Log, turns: Turns, kept: HardState) -> None:
-        """Begin with `kept`, the hard state that the log holds."""
+        """Start from `kept`, the hard state stored in the log."""
         self.ticks_under_way = 0
-        """Ticks for which writes have been under way, since one of them ended."""
+        """Ticks for which writes have been in flight without any of them completing."""
         self.changes_under_way = 0
-        """Membership changes whose commit is not durable yet: until then only signs of life may be sent."""
+        """Number of membership changes whose commit is not yet durable. While nonzero, only heartbeat traffic is
+        sent.
+        """
         self._group = group
         self._log = log
         self._turns = turns
         self._promised = (kept.term, kept.vote)
-        """The term and the vote that were given to the log last."""
+        """The term and vote last submitted to the log."""
         self._commit = kept.commit
-        """The highest commit index that was given to the log."""
+        """The highest commit index submitted to the log."""
         self._deferred: HardState | None = None
-        """A hard state with another commit index than that, and nothing else that is new."""
+        """An unwritten hard state in which only the commit index is new; None if there is none."""
         self._deferred_ticks = 0
         self._writes = 0
-        """Writes that are under way."""
+        """Number of writes in flight."""
 
     @property
     def is_settled(self) -> bool:
-        """True if all that the node knows is in the log."""
+        """True if no write is in flight or deferred."""
         return not self.is_writing and self._deferred is None
 
     @property
     def is_writing(self) -> bool:
-        """True if a write is under way that the node waits for."""
+        """True while a write that the node waits for is in flight."""
         return bool(self._writes or self.changes_under_way)
 
     def persist(self, write: LogWrite) -> None:
-        """Write entries, a term or a vote; remember a commit index. What the node wants to hear of earlier entries with
-        it, its loop keeps until these are written.
+        """Write new entries, a term or a vote. Defer a write that has only a new commit index, and finish it at once.
+
+        If such a write acknowledges earlier entries, the Ready loop holds that back until they are durable.
         """
         state = write.hard_state
         promised = self._promised if state is None else (state.term, state.vote)
@@ -91,8 +94,9 @@ class GroupLog:
         self._turns.ask()
 
     def write_snapshot(self, write: LogWrite) -> Work:
-        """Write a snapshot of the leader, in its place among the other writes; return what is done once it is durable,
-        or has the LogError.
+        """Write a snapshot from the leader, in order with the other writes.
+
+        Returns a future that completes once the snapshot is durable, or fails with LogError.
         """
         written: Work = asyncio.get_running_loop().create_future()
         record = Write(self._group, write.entries, self._take_state(write.hard_state), write.snapshot)
@@ -100,10 +104,10 @@ class GroupLog:
         return written
 
     def write_change(self, index: int, changed: Done) -> None:
-        """Make durable that the membership change at `index` is committed; then call `changed`.
+        """Durably record that the membership change at `index` is committed, then call `changed`.
 
-        A leader that crashed before would start in the old configuration. If others had entries by then that its own
-        disk has lost, those who vote no more would refuse it their votes, and nobody else could be elected.
+        Otherwise a leader that crashed would restart in the old configuration. If it had also lost entries that others
+        have, the former voters would refuse to vote for it, and no other node could be elected.
         """
         self._commit = max(self._commit, index)
         self.changes_under_way += 1
@@ -118,21 +122,21 @@ class GroupLog:
         changed(None)
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: write a commit index that has waited long enough."""
+        """Advance by `ticks`, and write a deferred commit index that has waited long enough."""
         if self._writes:
-            self.ticks_under_way += min(ticks, 1)  # several at once: the event loop was slow, and not the disk
+            self.ticks_under_way += min(ticks, 1)  # several ticks at once mean a slow event loop, not a slow disk
         if self._deferred is not None:
             self._deferred_ticks += ticks
             if self._deferred_ticks >= COMMIT_TICKS:
                 self.write_commit()
 
     def write_commit(self) -> None:
-        """Write the commit index now, if that was put off."""
+        """Write the deferred commit index now, if there is one."""
         if self._deferred is not None:
             self._log.submit((self._commit_record(),), self._note_failure)
 
     async def close(self) -> None:
-        """Write what was put off. Raises LogError."""
+        """Write the deferred commit index, if any. Raises LogError."""
         if self._deferred is not None:
             await self._log.write(self._commit_record())
 
@@ -140,7 +144,7 @@ class GroupLog:
         return Write(self._group, hard_state=self._take_state(None), sync=False)
 
     def _take_state(self, state: HardState | None) -> HardState | None:
-        """Return the hard state to write now: `state`, or one that was put off."""
+        """Return the hard state to write now: `state`, or else the deferred one."""
         state, self._deferred = state or self._deferred, None
         if state is not None:
             self._promised = (state.term, state.vote)

@@ -1,4 +1,4 @@
-"""Leadership: who leads the group, as this node knows, and the events that a Listener hears of it."""
+"""Tracks the group's leader as this node knows it, and reports changes to the Listener."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ logger = logging.getLogger("pyraft.host.leadership")
 
 
 class Leadership:
-    """The leader and the term of one group. `leader`: 0 if none is known."""
+    """The leader and term of one group. `leader` is 0 if none is known."""
 
     def __init__(self, node: int, name: str, listener: Listener, term: int = 0) -> None:
         self.leader = 0
         self.has_had_leader = False
-        """Since the group was opened."""
+        """True if a leader has been known since the group was opened."""
         self.term = term
         self.changed = Flag()
-        """Set at each change, and at each tick; for waiting, clear it first."""
+        """Set on each leader change and on each tick. Clear it before waiting."""
         self.events: Counter[str] = Counter()
         """How often each method of the listener was called."""
         self._node = node
@@ -37,7 +37,7 @@ class Leadership:
         self._has_ended = False
 
     def note(self, term: int, soft_state: SoftState | None) -> bool:
-        """Take the state of a Ready; return True if there is a new leader, or the same in another term."""
+        """Update from a Ready's state. Return True if there is a new leader, or the same leader in a new term."""
         leader = self.leader
         if soft_state is not None:
             leader = soft_state.leader if soft_state.role is not Role.StateLeader else self._node
@@ -62,19 +62,19 @@ class Leadership:
         return True
 
     def applied(self, term: int) -> None:
-        """Take note that an entry of `term` was applied."""
+        """Record that an entry of `term` was applied."""
         if term != self._applied_term:
             self._applied_term = term
             self._start_leading()
 
     def _start_leading(self) -> None:
-        """Report the start of a leader once it has applied an entry of its term, and so all before."""
+        """Call `leader_started` once this leader has applied an entry of its own term, and thus all earlier entries."""
         if self.leader == self._node and self._applied_term == self.term and not self._leading:
             self._leading = self.term
             self.notify("leader_started", self.term)
 
     def notify(self, event: str, *arguments: object) -> None:
-        """Call the listener's method `event`; an exception is logged, and changes nothing."""
+        """Call the listener's method `event`. An exception is logged and otherwise ignored."""
         self.events[event] += 1
         try:
             getattr(self._listener, event)(*arguments)
@@ -82,13 +82,13 @@ class Leadership:
             logger.exception("group %s: the listener failed at %s%r", self._name, event, arguments)
 
     def end(self) -> None:
-        """Neither lead nor follow from now on: the group has stopped here."""
+        """Stop leading or following for good, because the group has stopped on this node."""
         self._has_ended = True
         self.leader = 0
         self._stop_role()
 
     def _stop_role(self) -> None:
-        """Tell the listener that what it was last told has started is over."""
+        """Tell the listener that this node has stopped leading or following."""
         leading, self._leading = self._leading, 0
         following, self._following = self._following, 0
         if leading:

@@ -1,5 +1,7 @@
-"""Membership: the changes of one group's members on this node. It applies them, tells the network, and on the leader
-proposes the next step towards the goal (`pyraft.host.replica.steps`). The members themselves are replicated state.
+"""Applies one group's membership changes on this node, and reports them to the network.
+
+On the leader, it also proposes the next step towards the target membership, or goal (`pyraft.host.replica.steps`). The
+membership itself is replicated state.
 """
 
 from __future__ import annotations
@@ -28,12 +30,12 @@ _REFUSED: Final = "group %s: a membership change was refused: %s"
 
 
 class Membership:
-    """See the module."""
+    """Applies a group's membership changes and, on the leader, drives them to completion."""
 
     def __init__(self, replica: Replica, requests: Requests, sender: Sender, transfers: Transfers) -> None:
         options = replica.options
         self.changed = Flag()
-        """Set at each change; for waiting, clear it first."""
+        """Set on each membership change. Clear it before waiting."""
         self._replica = replica
         self._requests = requests
         self._sender = sender
@@ -41,7 +43,7 @@ class Membership:
         self._steps = Steps(replica.id, options.learner_margin, options.election_ticks, replica.name, replica.is_behind)
 
     async def wait_for(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Return once `condition` on the members holds. Raises NotServedError after `seconds`."""
+        """Wait until `condition` holds for the membership. Raises NotServedError after `seconds`."""
         await self._replica.life.until(condition, self.changed, seconds, self._why_unfinished)
 
     def _why_unfinished(self) -> str:
@@ -51,14 +53,14 @@ class Membership:
     # -- from the log
 
     def allows(self, entry: Entry) -> bool:
-        """Return False for a committed change that was overtaken."""
+        """Return False for a committed membership change that is invalid, or obsolete because of another change."""
         refusal = self._replica.state.refuse_change(entry)
         if refusal is not None:
             logger.info(_REFUSED, self._replica.name, refusal)
         return refusal is None
 
     def apply(self, entry: Entry, conf_state: ConfState, error: ConfChangeError | None) -> bool:
-        """Take the members that follow a change; return False if the core has refused it."""
+        """Adopt the membership that results from a change. Return False if the core rejected the change."""
         replica = self._replica
         if error is not None:
             logger.info(_REFUSED, replica.name, error)
@@ -69,7 +71,7 @@ class Membership:
         return True
 
     def note_change(self, before: Members) -> None:
-        """Inform the network if the members have changed, and stop serving if this node is none of them."""
+        """Report membership changes since `before` to the network, and stop serving if this node was removed."""
         replica = self._replica
         now, known = replica.state.members, before.ids | before.addresses.keys()
         for id in sorted(now.ids | now.addresses.keys()):
@@ -81,10 +83,10 @@ class Membership:
                 self.note_removal()
         if now != before:
             self.changed.set()
-            replica.leadership.changed.set()  # a campaign waits for the founding
+            replica.leadership.changed.set()  # `Elections.elect` waits for the initial membership
 
     def note_removal(self) -> None:
-        """Serve nothing any more: the log says that this node was removed, or a member that has read it there does."""
+        """Stop serving, because the log or another member says that this node was removed."""
         if not self._replica.life.is_removed:
             logger.warning("group %s: %s; stop the node unless it has other groups", self._replica.name, REMOVED)
             self._replica.life.note_removal()
@@ -92,7 +94,7 @@ class Membership:
     # -- on the leader
 
     def on_ticks(self, ticks: int) -> None:
-        """Do the next step towards the members that the group shall have."""
+        """On the leader, take the next step towards the target membership."""
         replica = self._replica
         members = replica.state.members
         if members.goal is None:
@@ -109,6 +111,6 @@ class Membership:
         elif isinstance(step, Heir):
             self._transfers.want(Reason.LEAVING, step.id, step.ticks)
         elif isinstance(step, str):
-            with suppress(NotServedError):  # too many requests wait: later, then
+            with suppress(NotServedError):  # too many pending requests; retry later
                 self._requests.submit_and_forget(members.goal_number.to_bytes(8) + step.encode(), Kind.END_GOAL)
         replica.wake()

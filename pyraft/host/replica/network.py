@@ -1,4 +1,4 @@
-"""Network: what a group asks of the way to its other members."""
+"""The interface through which a group reaches its other members."""
 
 from __future__ import annotations
 
@@ -9,30 +9,30 @@ from raftpb import Message
 
 
 class Network(Protocol):
-    """The way of a group to its other members. No method waits, or raises for a peer's sake."""
+    """A group's view of the network. No method blocks, or raises because of a peer."""
 
     def send(self, group: int, message: Message, delay: float = 0.0) -> None:
-        """Send, or lose, a message. It may wait for `delay` seconds, to leave with others."""
+        """Send a message, best effort. It may be delayed by `delay` seconds to batch it with others."""
         ...
 
     def waits_for_better_voter(self, group: int) -> bool:
-        """Return True if this node is not to ask for pre-votes now."""
+        """Return True if this node should hold back its pre-votes, so that a preferred voter can win."""
         ...
 
     def set_peer(self, group: int, id: int, address: str) -> None:
-        """Take note of a member, which was at `address` when it joined."""
+        """Register a member, with the `address` that it had when it joined."""
         ...
 
     def forget_peer(self, group: int, id: int) -> None:
-        """Forget a node that is no member any more."""
+        """Forget a node that is no longer a member."""
         ...
 
     def wake_group(self, group: int) -> None:
-        """Let the time of a group that rests go on: something happens to it."""
+        """Resume the ticks of a quiesced group, because it has work to do."""
         ...
 
     def announce(self, group: int, levels: Levels) -> None:
-        """Tell the other members what this one supports and promises, before any later message."""
+        """Announce this member's capabilities and status to the others, ahead of any later message."""
         ...
 
     def announced(self, group: int, id: int) -> Levels:
@@ -40,5 +40,5 @@ class Network(Protocol):
         ...
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
-        """Send the digest of this node's state to `members`, or lose it."""
+        """Send this node's state digest to `members`, best effort."""
         ...

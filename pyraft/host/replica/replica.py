@@ -1,4 +1,4 @@
-"""Replica: one group on this node, as its parts see it. It owns nothing: it is what the driver has made for them."""
+"""The objects that all components of one group share on this node. The driver creates and owns them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from pyraft.host.replica.network import Network
 
 @dataclass(slots=True, kw_only=True)
 class Replica:
-    """`group`: its number; `id`: that of this node; `node`: the core. `wake` schedules the group's next turn."""
+    """The shared context of a group's components.
+
+    `group` is the group's number, `id` this node's id and `node` the Raft core. `wake` schedules the group's next turn.
+    """
 
     group: int
     name: str
@@ -53,6 +56,6 @@ class Replica:
 
 
 def end_lease(node: RawNode | NodeProxy) -> None:
-    """Call `RawNode.end_lease`. A proxy that was written before there was such a call does not pass it on."""
+    """Call `RawNode.end_lease`, bypassing a proxy that is too old to forward the call."""
     given: Any = node
     (given if hasattr(given, "end_lease") else given.raw).end_lease()

@@ -1,4 +1,4 @@
-"""GroupStatus: what a group says about itself."""
+"""The status that a group reports."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ class GroupStatus:
     members: Members
     is_removed: bool
     is_resting: bool
-    """Nothing happens, and no heartbeats are sent (`GroupOptions.idle_ticks`)."""
+    """True if the group is quiesced: it is idle and sends no heartbeats (`GroupOptions.idle_ticks`)."""
     digest_index: int
     """The index at which `digest` was computed."""
     digest: str
     """The digest of the state. If two members have different ones at the same index, their states differ."""
     differing: dict[int, int]
-    """Members whose state differs from this one's, and since which index."""
+    """Maps each member whose state differs from this node's to the log index where that was found."""
     waiting_requests: int
     waiting_reads: int
     dropped_proposals: int
     foreign_entries: int
     why_waiting: str
-    """The reason why requests or reads wait, or why this node takes none, for people; otherwise empty."""
+    """A readable reason why requests or reads are waiting or refused; empty if they are not."""
     core: Status
     events: Counter[str] = field(default_factory=Counter)
-    """How often each event has happened since the group was opened here, by the name of its method in `Listener`."""
+    """The count of each event since the group was opened on this node, by `Listener` method name."""
     snapshot_problem: str = ""
-    """Why the last snapshot was not made here, or how it differs from the state, for people; otherwise empty."""
+    """A readable reason why the last snapshot failed or differs from the state; empty if there is no problem."""

@@ -1,16 +1,16 @@
-"""Steps: how a leader brings its group to the members of a goal.
+"""The steps by which a leader moves its group to a target membership, the goal.
 
-    1. New members join as learners, which no quorum waits for.
-    2. Those who shall vote catch up.
-    3. One change, joint if several voters change, leads to the goal. A leader that is not among the voters of the goal
-       hands leadership over first, however long it takes: its log may be longer than that of the voters who stay, and
-       they could not elect one of them before they know of the change. If nobody of them votes yet, the new voters join
-       before the old ones leave.
+    1. New members join as learners, so that no quorum waits for them.
+    2. The future voters catch up.
+    3. One change, joint if several voters change, reaches the goal. A leader that is not a voter in the goal first
+       transfers leadership, however long that takes: its log may be longer than those of the remaining voters, which
+       could not elect a leader before they learn of the change. If no voter of the goal is a voter yet, the new voters
+       join before the old ones leave.
 
-Learners that are to leave wait neither for 2 nor for the hand-over, which may never end.
+Learners are removed without waiting for step 2 or the transfer, which may never finish.
 
-`next_step` is a function of the members and of what the leader sees of them; it decides nothing that the log does not
-check again.
+`next_step` is a pure function of the membership and the leader's view of it. Each change is checked again when it is
+applied.
 
 Source: thesis §4.2.1, §4.2.2, §4.3; braft change_peer.
 """
@@ -31,9 +31,9 @@ from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2
 logger = logging.getLogger("pyraft.host.steps")
 
 _LONG: Final = 60
-"""Election timeouts without a step; then the log says what the goal waits for."""
+"""Election timeouts without progress after which a warning says what the membership change waits for."""
 _CATCH_UP: Final = 4
-"""Election timeouts within which an heir has to get what was committed, before leadership is transferred to it."""
+"""Election timeouts within which a successor must receive the committed entries to be given the leadership."""
 _ADD = ConfChangeType.ConfChangeAddNode
 _ADD_LEARNER = ConfChangeType.ConfChangeAddLearnerNode
 _REMOVE = ConfChangeType.ConfChangeRemoveNode
@@ -43,22 +43,22 @@ Step = tuple[tuple[ConfChangeType, int], ...]
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """Leadership is to go to one of `heirs` first."""
+    """The next step is to transfer leadership to one of the voters in `heirs`."""
 
     heirs: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Nothing can be done before these learners have caught up."""
+    """The next step is to wait until `learners` have caught up."""
 
     learners: frozenset[int]
 
 
 def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step | Transfer | Wait | None:
-    """Return what `leader` does next for the goal of `members`; None if there is no goal, or a step is under way.
+    """Return `leader`'s next step towards the target membership; None if there is none, or during a joint change.
 
-    `caught_up`: the learners that may become voters.
+    `caught_up` holds the learners that may be promoted.
     """
     goal = members.goal
     if goal is None or members.is_joint:
@@ -82,7 +82,7 @@ def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step 
 
 
 def awaited(members: Members, leader: int) -> str:
-    """Return what the change in progress waits for, as far as any member can tell."""
+    """Describe what the membership change in progress waits for, as far as any member can tell."""
     goal = members.goal
     if goal is not None and (joining := goal.voters - members.voters):
         return f"node {list_ids(joining)} to catch up, or for a quorum. Removing a new node gives its change up"
@@ -93,24 +93,24 @@ def awaited(members: Members, leader: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Heir:
-    """The voter to hand the leadership to, and the ticks for which that is to be tried."""
+    """The voter to transfer leadership to, and the number of ticks to keep trying."""
 
     id: int
     ticks: int
 
 
 class _Heirs:
-    """Whom a leader that leaves can hand over to. No proposal is taken meanwhile, so the heir has to keep up."""
+    """Chooses a departing leader's successor. It must be caught up, since a transfer blocks proposals."""
 
     def __init__(self, margin: int, timeout: int) -> None:
         self._margin = margin
         self._timeout = timeout
         self._committed: int | None = None
-        """The index that an heir has to reach, since `_age` ticks."""
+        """The commit index that a successor must reach. It was sampled `_age` ticks ago."""
         self._age = 0
 
     def choose(self, heirs: frozenset[int], status: Status, ticks: int) -> Heir | None:
-        """Return one that has reached what was committed a while ago, if there is any."""
+        """Return a voter from `heirs` that has reached a recent commit index, or None."""
         self._age += ticks
         if self._committed is None or self._age > _CATCH_UP * self._timeout:
             self._committed, self._age = status.commit, 0
@@ -120,26 +120,28 @@ class _Heirs:
         if (heir := best_voter(near, status.progress)) is None:
             return None
         self._committed = None
-        return Heir(heir, 3 * self._age)  # for the rest of the log, its term, and the votes
+        return Heir(heir, 3 * self._age)  # time for the rest of the log, the new term and the votes
 
 
 class Steps:
-    """The leader's part in membership changes: to be asked at each tick."""
+    """Drives a membership change on the leader. Call `next` on each tick."""
 
     def __init__(
         self, node: int, margin: int, retry_ticks: int, name: str, is_behind: Callable[[int], bool] = lambda _: False
     ) -> None:
-        """Let a learner become a voter when it lags by `margin` entries or fewer. Take what was proposed for lost after
-        `retry_ticks`. `name`: of the group. `is_behind` tells whether a member says that it is.
+        """Set up the steps for the group `name`.
+
+        A learner is promoted once it lags by at most `margin` entries. A proposal counts as lost after `retry_ticks`.
+        `is_behind(id)` tells whether a member has announced that it lags.
         """
         self._is_behind = is_behind
         self._node = node
         self._margin = margin
         self._retry_ticks = retry_ticks
         self._proposed = 0
-        """The version of the members that the last proposed change follows."""
+        """The membership version on which the last proposed change was based."""
         self._since = 0
-        """Ticks since then."""
+        """Ticks since the last change was proposed."""
         self._committed_before: int | None = None
         self._goal = 0
         self._waited = 0
@@ -147,18 +149,18 @@ class Steps:
         self._name = name
         self._version = 0
         self._stood = 0
-        """Ticks since the members have changed to `_version`."""
+        """Ticks since the membership reached `_version`."""
 
     def stop(self) -> None:
-        """Forget what was begun: this node does not lead, or there is no goal."""
+        """Reset the progress, because this node is not the leader or no change is pending."""
         self._committed_before = None
         self._goal = 0
         self._proposed = 0
         self._version = 0
 
     def next(self, members: Members, status: Status, ticks: int) -> ConfChangeV2 | Heir | str | None:
-        """Return what is to be done now, `ticks` after the last call: a membership change to propose, the voter
-        to hand leadership to, or the reason why the goal is to be given up.
+        """Return the next action, `ticks` after the last call: a change to propose, a voter to transfer leadership to,
+        the reason for abandoning the membership change, or None to wait.
         """
         goal = members.goal
         if goal is None:
@@ -195,7 +197,7 @@ class Steps:
         return ConfChangeV2(changes, context=Context(members.version).encode())
 
     def _log_standstill(self, version: int, step: Step | Transfer | Wait | None, ticks: int) -> None:
-        """Log once why the members have not changed for long."""
+        """Warn once, with the reason, if a membership change has been stuck for a long time."""
         if version != self._version:
             self._version, self._stood = version, 0
         limit = _LONG * self._retry_ticks

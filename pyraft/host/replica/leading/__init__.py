@@ -1,1 +1,1 @@
-"""Who leads: elections, leases, and transfers of the leadership."""
+"""Elections, leases and leadership transfers."""

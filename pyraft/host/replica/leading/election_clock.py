@@ -1,13 +1,11 @@
-"""ElectionClock: an election gets the time that slow disks and long round trips need.
+"""Stretches the election timeout, up to eightfold, for slow disks and long round trips.
 
-A candidate writes its term before it asks, and a voter its vote before it answers. If that takes longer than the
-election timeout, each candidate begins again just before it has won. So while no leader is known, the core's clock
-stands still during this node's own writes, and runs more slowly if they were slow, or if terms pass without a winner.
-A slower clock can only delay a campaign: leases belong to leaders, whose clock is never changed.
+A candidate persists its term before it asks for votes, and a voter persists its vote before it answers. If that takes
+longer than the election timeout, every candidate restarts just before it would win. So while no leader is known, the
+core's clock stops during this node's writes, and slows down after slow writes or terms without a winner. This can only
+delay a campaign. It cannot affect a lease, because a leader's clock is never changed.
 
-The first answers to a new leader take as long as its votes did. It is not to step down for lack of a quorum before.
-
-The election timeout grows at most eightfold.
+A new leader's first responses take as long as its votes did. It must not step down for lack of a quorum before then.
 """
 
 from __future__ import annotations
@@ -17,50 +15,51 @@ from typing import Final
 from pyraft import NodeLike
 
 _MOST_STRETCH: Final = 8
-"""Terms without a winner make the timeout at most so many times as long."""
+"""Maximum factor by which the election timeout is stretched."""
 _LONGEST_PRE_VOTE: Final = 8
-"""A term without a winner lasts up to two timeouts of the slower clock, and then as long as a pre-vote. If that takes
-more than so many plain timeouts, a quorum is missing, and not slow."""
+"""Maximum duration of a pre-vote, in unstretched election timeouts. A term without a winner lasts up to two stretched
+timeouts plus a pre-vote. If it lasts longer, the quorum is missing rather than slow.
+"""
 
 
 class ElectionClock:
-    """The time of one group since it has had no leader."""
+    """Scales the ticks of one group while it has no leader."""
 
     def __init__(self, node: NodeLike, timeout: int) -> None:
-        """`timeout`: the election timeout in ticks."""
+        """Set up the clock. `timeout` is the election timeout in ticks."""
         self._node = node
         self._timeout = timeout
         self._term: int | None = None
         self._terms = 0
-        """Terms that have begun without a leader so far."""
+        """Number of terms that have begun since the leader was lost."""
         self._write_ticks = 0
-        """The longest write meanwhile."""
+        """Ticks taken by the longest write since the leader was lost."""
         self._given = 0
-        """Ticks that the core has got in this term."""
+        """Ticks passed to the core in this term."""
         self._kept = 0
         self._stretch = 1
         self._term_ticks = 0
-        """Ticks that have passed in this term."""
+        """Real ticks elapsed in this term."""
         self._grace = 0
 
     @property
     def is_slow(self) -> bool:
-        """True if writes are so slow that another campaign would only cut short the one under way."""
+        """True if writes are so slow that a new campaign would only abort the current one."""
         return self._term is not None and 4 * self._write_ticks > self._timeout
 
     def stop(self) -> None:
-        """Forget it all: there is a leader."""
+        """Stop scaling, because a leader is known. After a slow election, start a grace period."""
         is_slow = self._term == self._node.basic_status().term and self._term_ticks > self._timeout // 2
         self._grace = min(2 * self._term_ticks, _MOST_STRETCH * self._timeout) if is_slow else 0
         self._term = None
 
     def expects_answers(self, ticks: int) -> bool:
-        """On the leader: count ticks; return True while its first answers may still be on their way."""
+        """On a new leader, count `ticks` and return True while the first responses may still be in flight."""
         self._grace = max(0, self._grace - ticks)
         return self._grace > 0
 
     def pass_on(self, ticks: int, write_ticks: int) -> int:
-        """Return how many of `ticks` the core takes. `write_ticks`: for how long a write has been under way."""
+        """Return how many of `ticks` to pass to the core. `write_ticks` is how long a write has been in flight."""
         status = self._node.basic_status()
         if status.soft_state.leader:
             return ticks

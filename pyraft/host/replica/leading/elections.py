@@ -1,7 +1,7 @@
-"""Elections: when this node campaigns, and what keeps a leader in place. It owns the clock of the core.
+"""Decides when this node campaigns, keeps a working leader in place, and owns the core's clock.
 
-The core counts ticks, and knows nothing of slow disks and links or of a process that was held up. `election_clock`,
-`signs_of_life`, `lease_clock` and `promises` each correct for one of these.
+The core only counts ticks, and knows nothing of slow disks, slow links or a stalled process. `election_clock`,
+`signs_of_life`, `lease_clock` and `promises` correct for these.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ class Elections:
     """The campaigns and leases of one group on this node."""
 
     def __init__(self, replica: Replica, report: Callable[[SoftState], None]) -> None:
-        """`report` tells the group's parts who leads, as a Ready does."""
+        """Set up elections. `report` tells the group's components who leads, as a Ready would."""
         options = replica.options
         self.has_leases = options.lease_reads or options.promise_lease
         self.last_leader = 0
-        """The leader that was known last, also while there is none."""
+        """The id of the last known leader. It is kept while there is no leader."""
         self.was_told_to_campaign = False
-        """`campaign` was called since the last tick: pre-votes are not those of a timeout."""
+        """True if `campaign` was called since the last tick, so that pre-votes were not caused by a timeout."""
         self.lease_clock = LeaseClock(replica.tick_seconds, options)
         self._replica = replica
         self._report = report
@@ -45,17 +45,17 @@ class Elections:
         self._promises = Promises(replica.name, replica.node, replica.tick_seconds, options)
         self._signs = SignsOfLife(replica.id, options.election_ticks)
         self._silent_ticks = 0
-        """On a node without a vote: the ticks since it has heard its leader. A group at rest gets none."""
+        """On a non-voter, the ticks since the last message from the leader. A quiesced group gets no ticks."""
 
     @property
     def promise(self) -> int:
-        """The microseconds for which this node gives no vote after a message of its leader."""
+        """Microseconds for which this node refuses to vote after a message from its leader."""
         return self._promises.own
 
     # -- campaigns
 
     async def elect(self, seconds: float) -> int:
-        """As `Group.campaign`."""
+        """Campaign, wait up to `seconds` for a leader, and return its id. Implements `Group.campaign`."""
         replica, clock = self._replica, asyncio.get_running_loop().time
         leadership, state = replica.leadership, replica.state
         if replica.id not in state.members.voters and not replica.node.basic_status().is_member:
@@ -73,28 +73,28 @@ class Elections:
         return leadership.leader
 
     def campaign(self) -> CampaignRefusal | None:
-        """Begin an election, unless one may be going on with slow disks; return the core's refusal."""
+        """Start an election, unless it would abort one that slow disks delay. Return the core's refusal, if any."""
         self.was_told_to_campaign = True
         self._replica.wake()
         return None if self._clock.is_slow else self._replica.node.campaign()
 
     def forget_leader(self) -> None:
-        """Go on without the leader, whose process has ended."""
+        """Forget the leader, because its process has ended."""
         self._replica.node.forget_leader()
         self._replica.wake()
 
     def note_leader(self, leader: int) -> None:
-        """Take the leader that a Ready names; 0 for none."""
+        """Record the leader that a Ready reports; 0 for none."""
         self.last_leader = leader or self.last_leader
         if leader:
             self._silent_ticks = 0
 
     def end(self) -> None:
-        """Take note that an election has ended with a leader."""
+        """Record that an election has produced a leader."""
         self._clock.stop()
 
     def followers_in_step(self, absent: set[int]) -> set[int] | None:
-        """On the leader: return the other members but the `absent` ones, if they answer and have its whole log."""
+        """On the leader, return the followers not in `absent` if all are active and fully caught up; else None."""
         status, id = self._replica.node.status(), self._replica.id
         for one in status.progress.values():
             is_following = one.id == id or (one.recent_active and one.state is ProgressState.StateReplicate)
@@ -105,12 +105,12 @@ class Elections:
     # -- time and messages
 
     def begin_tick(self) -> None:
-        """Call it first in each tick, also in one that the core does not get."""
+        """Reset the per-tick state. Call this first on each tick, even one that the core does not get."""
         self.was_told_to_campaign = False
-        self._replica.leadership.changed.set()  # for `elect`: no Ready shows a campaign that the old leader has ended
+        self._replica.leadership.changed.set()  # wakes `elect`: no Ready shows a campaign that the old leader ended
 
     def on_ticks(self, missed: int, count: int, due: float, is_crowded: bool) -> list[Message]:
-        """Give the core its ticks; the arguments are those of `Driver.tick`. Return the reads that waited for them."""
+        """Tick the core, and return the read requests that were held for this tick. See `Driver.tick` for arguments."""
         replica = self._replica
         if replica.leads:
             self._promises.on_ticks(count)
@@ -123,7 +123,7 @@ class Elections:
         return self.lease_clock.tick(replica.node, missed, count, due) if count else []
 
     def _watch_leader(self, ticks: int) -> None:
-        """On a node that never campaigns, report no leader once it is silent. The core keeps it, as leases require."""
+        """On a non-voter, report no leader once the leader falls silent. The core still keeps it, as leases require."""
         replica = self._replica
         if replica.leads or not replica.leadership.leader or replica.id in replica.state.members.voters:
             return
@@ -132,7 +132,7 @@ class Elections:
             self._report(SoftState(0, Role.StateFollower))
 
     def _end_silence(self, leader: int) -> None:
-        """Take note that a leader was heard. If the last Ready has named it, no other will."""
+        """Handle a message from `leader`, and report it again if it was reported as lost, since no new Ready will."""
         if self._replica.leadership.leader:
             self._silent_ticks = 0
             return
@@ -141,7 +141,7 @@ class Elections:
             self._report(soft_state)
 
     def holds(self, message: Message) -> bool:
-        """Look at a message before the core does; return True, and keep it, if it has to wait for a tick."""
+        """Inspect a message before the core does. Return True if it is held back until the next tick."""
         if self.has_leases:
             if self.lease_clock.holds(message):
                 return True
@@ -153,8 +153,9 @@ class Elections:
         return False
 
     def note_congested(self, ticks: int, ids: Sequence[int]) -> bool:
-        """Take note that data of these nodes has been arriving for `ticks`, behind which heartbeats may wait. Return
-        True if the leader is among them.
+        """Record that data from the nodes `ids` has been arriving for `ticks`, possibly delaying their heartbeats.
+
+        Returns True if the leader is among them.
         """
         replica = self._replica
         leadership, members = replica.leadership, replica.state.members.ids
@@ -166,7 +167,7 @@ class Elections:
         return leadership.leader in congested
 
     def note_announcements(self) -> None:
-        """Take what the other voters promise."""
+        """Update the lease promises that the other voters have announced."""
         replica = self._replica
         voters = sorted(replica.state.members.voters - {replica.id})
         self._promises.note_promises({id: replica.announced(id).get(PROMISE, 0) for id in voters})

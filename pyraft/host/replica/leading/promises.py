@@ -1,13 +1,13 @@
-"""Promises: a leader relies on its lease only as far as the other voters have promised, in seconds.
+"""Keeps leases safe when members differ in how many seconds they promise not to vote.
 
-The core counts leases and promises in ticks, and takes them for equal on all members (`pyraft.core.lease`). But members
-may differ in `tick_seconds`, `election_ticks` and `promise_lease`, as they do during every rolling change of these. So:
+The core counts leases and promises in ticks, and assumes that these are equal on all members (`pyraft.core.lease`). But
+`tick_seconds`, `election_ticks` and `promise_lease` may differ, as in any rolling change of these options. So:
 
     a member    announces how long its promises last (`pyraft.host.base.announcements`)
-    a leader    has a lease only while every voter promises as long as it does itself; otherwise its reads ask a quorum
-    a restart   with a shorter promise first waits until the longer one has ended; its length is on the disk
+    a leader    has a lease only while every voter's promise is as long as its own; otherwise reads use a quorum
+    a restart   with a shorter promise first waits out the longer one, whose duration is stored on disk
 
-Every voter, and not only a quorum: a lease outlasts membership changes, and with them the quorum that granted it.
+A quorum of voters would not be enough, because a lease outlasts membership changes and thus the quorum that granted it.
 """
 
 from __future__ import annotations
@@ -33,18 +33,19 @@ logger = logging.getLogger("pyraft.host.promises")
 
 _MICROSECONDS: Final = 1_000_000
 _LONGEST: Final = 2**63 - 1
-"""The most microseconds that can be stored and announced."""
+"""The longest promise that can be stored and announced, in microseconds."""
 _COMPLAINT_SECONDS: Final = 10.0
 
 
 def promise_of(tick_seconds: float, options: GroupOptions) -> int:
-    """Return the microseconds that a promise of a member with these options lasts at least; 0 if it gives none."""
+    """Return the minimum microseconds for which a member with these options promises not to vote; 0 if it does not."""
     return min(round(promise_seconds(tick_seconds, options) * _MICROSECONDS), _LONGEST)
 
 
 async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWriter) -> None:
-    """Return once `group` may be opened with promises of `length` microseconds: a longer one of its last opening has
-    ended by the time that the first new one does, and the new length is durable.
+    """Wait until `group` can safely open with promises of `length` microseconds, and store that length durably.
+
+    If the group last ran with a longer promise, wait until that will expire no later than the first new promise.
     """
     before = nodes.promise(group)
     if length == before:
@@ -62,7 +63,7 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
     nodes.set_promise(group, length)
     try:
         await asyncio.sleep(0)  # groups that are opened together share one record, which has the promises of all
-    except asyncio.CancelledError:  # the next opening takes the length for written
+    except asyncio.CancelledError:  # the next open assumes that the length was written
         with suppress(LogError):
             log.submit((NodesRecord(nodes.encode()), log.store.groups[group]), lambda _: None)
         raise
@@ -71,7 +72,7 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
 
 
 class Promises:
-    """The promises of the voters of one group, as its leader needs them."""
+    """Tracks the voters' promises not to vote, and ends the leader's lease if any is too short."""
 
     def __init__(self, name: str, node: RawNode | NodeProxy, tick_seconds: float, options: GroupOptions) -> None:
         self.own = promise_of(tick_seconds, options)
@@ -81,11 +82,11 @@ class Promises:
         self._needed = self.own if options.lease_reads else 0
         self._node = node
         self._too_short: dict[int, int] = {}
-        """The voters that do not promise enough, with what they do."""
+        """The voters whose promise is too short, with its length in microseconds."""
         self._seconds_without = 0.0
 
     def note_promises(self, promises: Mapping[int, int]) -> None:
-        """Take the promises of the other voters, by id."""
+        """Update the other voters' promises, given in microseconds by id."""
         too_short = {id: length for id, length in promises.items() if length < self._needed}
         if too_short != self._too_short:
             self._too_short = too_short
@@ -98,7 +99,7 @@ class Promises:
             end_lease(self._node)
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed for a leader: say once why it has no lease, if that lasts."""
+        """Advance a leader by `ticks`, and warn once if it stays without a lease."""
         if not self._too_short or self._seconds_without >= _COMPLAINT_SECONDS:
             return
         self._seconds_without += ticks * self._tick_seconds

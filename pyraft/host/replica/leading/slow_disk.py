@@ -1,7 +1,7 @@
-"""SlowDisk: whether a leader's disk is so much slower than the others' that it should give way.
+"""Detects that a leader's disk is so much slower than its followers' that it should transfer leadership.
 
-That is so once a write has taken an election timeout, if the others commit without it in half that time. Where all
-disks are slow nothing is gained, and the election would need slow writes, too.
+That is the case once a write has taken an election timeout while the followers commit without it in half that time. If
+all disks are slow, a transfer gains nothing, and the election would need slow writes too.
 """
 
 from __future__ import annotations
@@ -20,17 +20,21 @@ class SlowDisk:
         self._timeout = timeout
         self._clock = 0
         self._appended: deque[tuple[int, int]] | None = None
-        """The end of the log and the clock, at ticks since the leader's disk has been busy; None while it is not."""
+        """(last index, clock) samples, taken on ticks since the leader's disk became busy; None while it is idle."""
         self._last_index = 0
         self._others_ticks: int | None = None
-        """The time that the last commit took; None if there was none. If this disk is slower, the others made it."""
+        """Ticks that the last commit took, which measures the followers if this disk is slower; None before any
+        commit.
+        """
 
     def stop(self) -> None:
-        """Forget the measures: this node does not lead, or no write is in flight."""
+        """Discard the samples, because this node is not the leader or no write is in flight."""
         self._appended = None
 
     def is_slower(self, ticks: int, write_ticks: int, status: BasicStatus) -> bool:
-        """Count ticks on a leader none of whose writes has ended for `write_ticks`; return True if it should go."""
+        """Advance by `ticks`. Return True if this leader, with no write completed for `write_ticks`, should hand
+        over.
+        """
         self._clock += ticks
         if self._appended is None:
             self._appended, self._last_index, self._others_ticks = deque(), 0, None

@@ -1,11 +1,11 @@
-"""Stall: whether a leader has stopped applying entries while another voter keeps up, so that it should give way.
+"""Detects a leader that has stopped applying entries while another voter keeps up, and so should transfer leadership.
 
 Clients are served only by the leader, and only from what it has applied. The cause does not matter here: an
 `async def apply` may wait for a database, or a thread may hold the state machine.
 
-A member that is as slow announces that within a request's timeout, or two election timeouts if that is longer
-(`pyraft.host.replica.fitness`). So an entry has to wait for one more election timeout, and the successor must not have
-been behind at any tick of that time. Where all members are slow, or all are stuck, the leader stays.
+An equally slow member announces its lag within the request timeout or two election timeouts, whichever is longer
+(`pyraft.host.replica.fitness`). So the leader waits one election timeout more than that, and picks a successor that was
+never behind in that period. Where all members are slow, or all are stuck, the leader stays.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ class Stall:
     def __init__(self, replica: Replica) -> None:
         timeout = replica.options.election_ticks
         self.limit_ticks = max(round(replica.options.request_seconds / replica.tick_seconds), 2 * timeout) + timeout
-        """How long a committed entry may wait."""
+        """Ticks for which a committed entry may stay unapplied before the leader counts as stalled."""
         self._replica = replica
         self._clock = 0
         self._waiting: deque[tuple[int, int]] | None = None
-        """The commit indexes that are not applied, each with the clock when it was reached; None if there are none."""
+        """(commit index, clock when it was reached) for each unapplied commit index; None if all are applied."""
         self._behind_at: dict[int, int] = {}
         """By voter, the clock when it was last seen to be behind."""
 
     def stop(self) -> None:
-        """Forget the measures: this node does not lead."""
+        """Discard the samples, because this node is not the leader."""
         self._waiting = None
 
     def successors(self, ticks: int) -> list[int]:
-        """Count ticks on a leader. If it should give way, return the voters that have kept up; otherwise none."""
+        """Advance a leader by `ticks`. If it has stalled, return the voters that kept up; otherwise an empty list."""
         replica = self._replica
         self._clock += ticks
-        # An entry that is not on this disk yet cannot be applied. That delay is for `SlowDisk` to judge.
+        # An entry that is not on this disk yet cannot be applied. `SlowDisk` handles that delay.
         commit = min(replica.node.basic_status().commit, replica.storage.last_index())
         applied = replica.state.applied
         if commit <= applied:

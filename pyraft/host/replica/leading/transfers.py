@@ -1,13 +1,11 @@
-"""Transfers: moving the leadership of one group. Nothing else in the host asks the core for a transfer.
+"""Leadership transfers of one group. No other module of the host asks the core for a transfer.
 
-Whoever wants it moved names a `Reason` and a target, at each tick for as long as that holds. The most urgent reason
-goes first: another waits while that is wanted or in flight.
+A component calls `want` with a `Reason` and a target on every tick while it wants a transfer. Less urgent reasons wait
+while a more urgent transfer is wanted or in flight. To add a reason, rank it in `Reason` and call `want`.
 
-No proposal is taken during a transfer, so each attempt doubles the wait before the next one to the same node, up to 64
-election timeouts. That holds whether it has failed or the leadership has come back; but a leader that must go waits
-only after a failure, and an operator never does.
-
-A new reason gets its place in `Reason`, and a call of `want` from whatever notices it.
+A transfer blocks proposals, so each attempt doubles the back-off for that target, up to 64 election timeouts. This
+applies whether the attempt failed or leadership came back. A leader that must hand over backs off only after a failure,
+and an operator's request never does.
 
 With the default election timeout, a leader with a slow disk retries after 2 s, doubling up to 64 s, and gets no
 leadership by priority or balancing for ten times that back-off. A leader that is being removed needs a successor that
@@ -34,31 +32,31 @@ logger = logging.getLogger("pyraft.host.handover")
 
 _MOST_DOUBLINGS: Final = 6
 _FORGET_TIMEOUTS: Final = 12 << _MOST_DOUBLINGS
-"""Election timeouts after which earlier attempts do not count any more."""
+"""Election timeouts after which earlier attempts are forgotten."""
 _WANTED_TICKS: Final = 1.5
 _SLOW_DISK_WAITS: Final = 10
-"""After it has given way for its disk, the node should get no leadership for so many times the back-off."""
+"""A node that handed over because of its slow disk should not lead for this many times the back-off."""
 
 
 class Reason(IntEnum):
-    """Why the leadership is to move, the least urgent first."""
+    """The reasons for a leadership transfer, from least to most urgent."""
 
     RANK = auto()
-    """Another voter has a higher priority or hash, or this one still catches up (`pyraft.host.runtime.placement`)."""
+    """Another voter has a higher priority or hash, or this node is catching up (`pyraft.host.runtime.placement`)."""
     SLOW_DISK = auto()
     STALLED = auto()
-    """It does not apply what is committed, and another voter does. From here on, the leader must go."""
+    """The leader has stopped applying, while another voter keeps up. This and later reasons force a handover."""
     DRAINING = auto()
     LEAVING = auto()
-    """It is no voter in the goal of a membership change (`pyraft.host.replica.steps`)."""
+    """The leader is not a voter in the target membership (`pyraft.host.replica.steps`)."""
     REMOVED = auto()
     ASKED = auto()
-    """`Group.transfer`."""
+    """Requested through `Group.transfer`."""
 
 
 @dataclass(frozen=True, slots=True)
 class BackOff:
-    """Attempts that make the next one wait, and the time of the last. Times have the unit of `timeout`."""
+    """Exponential back-off: the number of attempts and the time of the last. Times use the unit of `timeout`."""
 
     count: int = 0
     at: float = float("-inf")
@@ -72,17 +70,17 @@ class BackOff:
         return now - self.at >= self.doubled(timeout)
 
     def recent(self, now: float, timeout: float) -> BackOff:
-        """Return it, or a new one if it was long ago."""
+        """Return this back-off, or a fresh one if the last attempt was long ago."""
         return self if now - self.at < _FORGET_TIMEOUTS * timeout else BackOff()
 
     def after_attempt(self, at: float, timeout: float) -> BackOff:
-        """Return it with one more attempt."""
+        """Return a back-off that includes one more attempt, made at time `at`."""
         return BackOff(self.recent(at, timeout).count + 1, at)
 
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
-    """`until`: the time up to which the core is asked again; by itself it gives up after an election timeout."""
+    """A transfer attempt. It is repeated until the time `until`, since the core gives up after an election timeout."""
 
     reason: Reason
     target: int
@@ -90,20 +88,20 @@ class _Attempt:
 
 
 class Transfers:
-    """The transfers that this node begins in one group. Times are the loop's."""
+    """Starts this node's leadership transfers in one group. Times are event loop times."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._clock = asyncio.get_running_loop().time
         self._timeout = replica.options.election_ticks * replica.tick_seconds
         self._wanted: dict[Reason, float] = {}
-        """When each reason was last given."""
+        """The time at which `want` was last called with each reason."""
         self._attempt: _Attempt | None = None
-        """The last one, until there is a new leader."""
+        """The latest transfer attempt; None once there is a new leader."""
         self._back_offs: dict[int, BackOff] = {}
-        """By target."""
+        """The back-off for each target node."""
         self._succeeded: frozenset[int] = frozenset()
-        """The targets that have become the leader at the last attempt."""
+        """The targets whose latest transfer succeeded."""
         self._disk = SlowDisk(replica.options.election_ticks)
         self._slow_until = float("-inf")
         self._stall = Stall(replica)
@@ -115,16 +113,17 @@ class Transfers:
         return replica.log.ticks_under_way >= replica.options.election_ticks or self._clock() < self._slow_until
 
     def core_status(self) -> Status:
-        """Return that of the core, with the progress of the members."""
+        """Return the Raft core's status, including the members' progress."""
         return self._replica.node.status()
 
     def back_off(self, target: int) -> BackOff:
-        """Return the recent attempts at `target`."""
+        """Return the back-off for transfers to `target`."""
         return self._back_offs.get(target, BackOff()).recent(self._clock(), self._timeout)
 
     def want(self, reason: Reason, target: int, ticks: int = 0) -> bool:
-        """Hand the leadership to `target`, unless that has to wait; return True if a transfer has begun. `ticks`: for
-        how long it is tried, if the target needs more than an election timeout.
+        """Transfer leadership to `target` unless the transfer must wait, and return True if it started.
+
+        `ticks` is how long to keep trying, for a target that needs more than an election timeout.
         """
         replica, now = self._replica, self._clock()
         status = replica.node.basic_status()
@@ -148,7 +147,7 @@ class Transfers:
         return True
 
     def _ask_core(self, attempt: _Attempt) -> str:
-        """Return the core's refusal; empty if the transfer has begun."""
+        """Ask the core to start the transfer. Return its refusal, or an empty string on success."""
         self._replica.wake()
         if (refusal := self._replica.node.transfer_leader(attempt.target)) is not None:
             return str(refusal.value)
@@ -156,15 +155,15 @@ class Transfers:
         return ""
 
     def note_leader(self) -> None:
-        """Take note that there is a new leader, or the same in another term."""
+        """Record a new leader, or the same leader in a new term."""
         attempt, self._attempt = self._attempt, None
         if attempt is not None and attempt.target == self._replica.leadership.leader:
             self._succeeded |= {attempt.target}
 
-    # -- the reasons that need nothing but this group
+    # -- transfers that are decided within this group
 
     async def transfer(self, to: int, seconds: float) -> int:
-        """As `Group.transfer`."""
+        """Transfer leadership to node `to` (0: the best voter) and return its id. Implements `Group.transfer`."""
         replica, began = self._replica, self._clock()
         leadership, until = replica.leadership, replica.life.until
         target = to or self._best_other_voter()
@@ -187,7 +186,7 @@ class Transfers:
         return target
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: go on with a long attempt, and give way if this node was removed, is slow or has stalled."""
+        """Advance by `ticks`: repeat a long attempt, and hand over if this leader is removed, slow or stalled."""
         replica = self._replica
         if not replica.leads:
             self._disk.stop()
@@ -205,7 +204,11 @@ class Transfers:
             self._give_way_when_stalled(successors)
 
     def _give_way_when_removed(self) -> None:
-        """No other node may win without that: logs may be short. One that was removed too says that it is behind."""
+        """Transfer leadership away from this removed node. Otherwise the others' logs may be too short to win an
+        election.
+
+        A target that was removed too announces that it is behind, and is skipped.
+        """
         target = self._best_other_voter()
         if target is not None and not self._replica.is_behind(target) and self.want(Reason.REMOVED, target):
             logger.warning("group %s: this node was removed; %d is to lead", self._replica.name, target)
@@ -237,8 +240,9 @@ class Transfers:
 
 
 def best_voter(ids: Collection[int], progress: Mapping[int, Progress]) -> int | None:
-    """Return the voter among `ids` that has most of the log and answers; None if there is none. One that receives a
-    snapshot is none: requests would wait until it has it.
+    """Return the active voter among `ids` with the most replicated entries, or None.
+
+    A voter that is receiving a snapshot is skipped, because requests would have to wait for it.
     """
     able = [
         one

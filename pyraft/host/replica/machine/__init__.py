@@ -1,1 +1,1 @@
-"""The state machine: its replicated state, and who may use it when."""
+"""The state machine's replicated state, and the control of access to it."""
