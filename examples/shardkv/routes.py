@@ -1,4 +1,4 @@
-"""Routes: finds every group by the map of slots, for clients and for the mover."""
+"""Routes: sends requests to groups using the slot map, for clients and for the mover."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from .meta.machine import decode_reply
 from .slots import META
 
 META_NAME = "meta"
-"""The name of the meta group among the host's."""
+"""The meta group's name in the host."""
 
 _WATCH_SECONDS: Final = 3.0
-"""The map is read so often even if no request needs it: all nodes that are known here may be replaced."""
+"""Interval for refreshing the map even when idle, since all known nodes might otherwise be replaced unnoticed."""
 
 
 def group_name(group: int) -> str:
-    """Return the name of a shard group among the host's groups."""
+    """Return the host's name for group number `group`."""
     return f"shard-{group}" if group != META else META_NAME
 
 
 def group_number(name: str) -> int | None:
-    """Return the group that has this name among the host's; None if none can have it."""
+    """Return the group number for a host's group name; None if it is not a valid name."""
     found = re.fullmatch(r"shard-([1-9][0-9]{0,18})", name)
     return int(found[1]) if found else META if name == META_NAME else None
 
@@ -38,9 +38,10 @@ class Routes:
     """Connections to groups, each made when it is first used (`moves.carry.Groups`)."""
 
     def __init__(self, servers: Sequence[str], seconds: float = 2.0, tls: TlsFiles | None = None) -> None:
-        """Connect with the first request. `servers`: the addresses for clients of some nodes;
-        `seconds`: how long each request is tried. Raises ValueError for addresses that are none, OSError if the
-        certificates cannot be read.
+        """Create routes that connect on the first request.
+
+        `servers` lists some nodes' client addresses; `seconds` is the timeout per request. Raises ValueError for an
+        invalid address, OSError if the certificates cannot be read.
         """
         self.map = ClusterMap()
         """The map, as last seen here."""
@@ -53,7 +54,7 @@ class Routes:
         self._is_closed = False
         self._clients: dict[int, tuple[list[str], Client]] = {}
         self._parting: set[asyncio.Task[None]] = set()
-        """Connections to groups that have ended or moved, which hang up once no request can wait there."""
+        """Tasks that close connections to ended or moved groups, once their requests have timed out."""
         self._refresh: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Routes:
@@ -70,21 +71,22 @@ class Routes:
         for pending in (self._refresh, self._watch):
             if pending is not None:
                 pending.cancel()
-        await asyncio.sleep(0)  # a task that is cancelled before it has begun would leave its connection open
+        await asyncio.sleep(0)  # let new tasks start: one cancelled before starting would leak its connection
         for parting in self._parting:
             parting.cancel()
         await asyncio.gather(*self._parting, return_exceptions=True)
         await asyncio.gather(*(client.close() for client in [self._meta, *(one for _, one in self._clients.values())]))
 
     async def refresh(self) -> ClusterMap:
-        """Return the present map. Calls at the same time share one answer. Raises NotServedError."""
+        """Fetch and return the current map. Concurrent calls share one request. Raises NotServedError."""
         await outlive(self._begin_refresh())
         return self.map
 
     def _begin_refresh(self) -> asyncio.Task[None]:
         if self._refresh is None or self._refresh.done():
             self._refresh = asyncio.create_task(self._read_map())
-            self._refresh.add_done_callback(lambda task: task.cancelled() or task.exception())  # all may have given up
+            # retrieve the error, since all callers may have given up
+            self._refresh.add_done_callback(lambda task: task.cancelled() or task.exception())
         return self._refresh
 
     async def _read_map(self) -> None:
@@ -98,28 +100,29 @@ class Routes:
                 self._watch = asyncio.get_running_loop().call_later(_WATCH_SECONDS, self._begin_refresh)
 
     def learn(self, found: ClusterMap) -> None:
-        """Use a map, unless a later one is known."""
+        """Adopt the map `found` if it is newer than the cached map."""
         if found.version > self.map.version:
             self.map = found
             for number in self._clients.keys() - found.groups.keys():
                 self._part(self._clients.pop(number)[1])
 
     def _part(self, client: Client) -> None:
-        """Use the connections to a group no more."""
+        """Retire `client`, closing it after its pending requests have had time to finish."""
         parting = asyncio.create_task(self._hang_up(client))
         self._parting.add(parting)
         parting.add_done_callback(self._parting.discard)
 
     async def _hang_up(self, client: Client) -> None:
-        """Close `client` when its last request has ended."""
+        """Close `client` after one request timeout."""
         try:
             await asyncio.sleep(self._seconds)
         finally:
             await client.close()
 
     async def change(self, command: str, version: int = 0) -> int:
-        """Have the meta group carry out `command` (`meta.machine`), if the map still has `version`; 0 stands for any.
-        Return the version that follows. Raises RefusedError, NotServedError.
+        """Propose `command` (`meta.machine`) to the meta group, and return the map's new version.
+
+        It applies only if the map is at `version`; 0 means any. Raises RefusedError, NotServedError.
         """
         try:
             return decode_reply(await self._meta_client().propose(f"{version} {command}".encode()))
@@ -127,15 +130,15 @@ class Routes:
             raise NotServedError(str(error), may_still_happen=True) from error
 
     def propose(self, group: int, command: bytes) -> Awaitable[bytes]:
-        """Have `command` applied by a group; return the reply. Raises NotServedError, SessionExpiredError."""
+        """Propose `command` to a group and return the reply. Raises NotServedError, SessionExpiredError."""
         return self._client(group).propose(command)
 
     def ask(self, group: int, question: bytes) -> Awaitable[bytes]:
-        """Return the answer of a group. It reflects all writes that were acknowledged before. Raises NotServedError."""
+        """Run a linearizable query on a group and return the answer. Raises NotServedError."""
         return self._client(group).read(question)
 
     def _meta_client(self) -> Client:
-        """Return a client that asks the members of the meta group first, and then all others: these redirect it."""
+        """Return a client that tries the meta group's members first, then the other nodes, which redirect it."""
         found = self.map
         if found.meta is not None and not self._is_closed:
             nodes = [node for node in (*found.meta.members(), *sorted(found.nodes)) if node in found.nodes]

@@ -29,7 +29,7 @@ _USE_CTL: Final = "the map decides the members: use `shardkv ctl members` or `sh
 
 
 def main(arguments: list[str]) -> int:
-    """Run a node until a signal comes or something fails; return the status to exit with."""
+    """Run a node until a signal or a failure; return the exit status."""
     parser = _parser()
     given = parser.parse_args(arguments)
     for address, module in ((given.grpc, ".rpc.service"), (given.http or given.admin, ".page")):
@@ -123,7 +123,7 @@ def _parser() -> ArgumentParser:
 
 
 async def _run(options: HostOptions, group_options: GroupOptions, state: StateOptions, given: Namespace) -> None:
-    """Run a node until something fails, and raise that."""
+    """Run a node until it fails, then raise the failure."""
     servers, streams = given.servers, None
     if given.streams == "grpc":
         from .rpc.streams import GrpcStreams
@@ -140,7 +140,8 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
             from .rpc.service import serve
 
             routes = await stack.enter_async_context(Routes(servers, tls=options.tls))
-            for known in (node.meta.map, node.agent.map):  # keys are served although the meta group may have no quorum
+            # use the local maps, so that keys are served even without a meta quorum
+            for known in (node.meta.map, node.agent.map):
                 routes.learn(known)
             try:
                 server, _ = await serve(routes, given.grpc, credentials, node.server.limits)
@@ -172,7 +173,7 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
 
 
 def _grpc_credentials(options: HostOptions, given: Namespace) -> object:
-    """Return those of the gRPC port; None for one without TLS. Raises ValueError, OSError."""
+    """Return the gRPC port's credentials, or None without TLS. Raises ValueError, OSError."""
     from .rpc.guards import node_credentials
     from .rpc.service import read_credentials
 
@@ -192,4 +193,4 @@ async def _run_until_signal(work: Coroutine[None, None, None], node: int) -> int
         return 0
     except Exception as error:
         return exits.report(node, error)
-    return exits.BUG  # the work only ends by an error
+    return exits.BUG  # `work` should never return normally

@@ -1,4 +1,4 @@
-"""Settings: the flags of `serve` for paths, timings and limits, and the options that they make."""
+"""The `serve` flags for paths, timings and limits, and their conversion to option objects."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LOGS: Final = ("segments", "sqlite", "rocksdb")
 STREAMS: Final = ("tcp", "grpc")
 
 _LONG_LOG: Final = GroupOptions(snapshot_bytes=64 << 20, catch_up_bytes=32 << 20, slow_follower_bytes=1 << 30)
-"""A member that lacks entries needs a copy of the whole group, which takes minutes if that is large."""
+"""Sizes that keep a long log: a member that falls behind it needs a full snapshot, which can take minutes."""
 _UNITS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
 
 
@@ -32,7 +32,7 @@ def size(text: str) -> int:
 
 
 def add_kinds(parser: ArgumentParser) -> None:
-    """Add the flags that commands with several nodes pass on to them (`kinds`)."""
+    """Add the backend flags that multi-node commands pass on to each node (see `kinds`)."""
     for flag, names, default, text in (
         ("--state", KINDS, KINDS[0], "where new replicas keep their key-value data (%(default)s)"),
         ("--log", LOGS, None, f"the log backend (that of the data directory; {LOGS[0]} in a new one)"),
@@ -44,13 +44,13 @@ def add_kinds(parser: ArgumentParser) -> None:
 
 
 def kinds(given: Namespace) -> list[str]:
-    """Return the arguments of `serve` for what `add_kinds` has read. Raises ModuleNotFoundError."""
+    """Turn the parsed `add_kinds` flags back into arguments for `serve`. Raises ModuleNotFoundError."""
     _import_extras(given)
     return ["--state", given.state, "--streams", given.streams, *(("--log", given.log) if given.log else ())]
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Add all of them to the command line of `serve`."""
+    """Add all settings flags to the parser of `serve`."""
     add_kinds(parser)
     add, sized = parser.add_argument_group("paths, timings and limits").add_argument, argument(size)
     add(
@@ -67,7 +67,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--election-ticks", type=int, default=10, help="ticks without a leader before an election (%(default)s)")
     add("--no-balance", action="store_true", help="do not spread leaders across nodes; set it on all nodes or none")
     add("--request-seconds", type=float, default=5.0, help="request timeout in seconds (%(default)s)")
-    entries = _LONG_LOG.snapshot_entries  # the library's own default, which a large state in memory may exceed
+    entries = _LONG_LOG.snapshot_entries  # the library's default, which it may exceed for a large in-memory state
     add("--snapshot-entries", type=int, default=entries, help="log entries between snapshots (%(default)s)")
     add("--snapshot-bytes", type=sized, help="log bytes between snapshots (64MiB; 16MiB with --log sqlite)")
     add(
@@ -113,7 +113,7 @@ def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
     )
     if given.catch_up_entries < 0:
         raise ValueError(f"catch_up_entries is {given.catch_up_entries}; expected at least 0")
-    is_in_memory = (log or kind_of(data_dir)) == "sqlite"  # with all its entries
+    is_in_memory = (log or kind_of(data_dir)) == "sqlite"  # the SQLite log keeps all its entries in memory
     sizes = GroupOptions() if is_in_memory else _LONG_LOG
     group = GroupOptions(
         election_ticks=given.election_ticks,

@@ -1,4 +1,4 @@
-"""Slots: the parts into which the keys are divided. The slot of a key never changes; the owner of a slot may."""
+"""Slots: the partitions of the key space. A key's slot never changes, but a slot's owner can."""
 
 from __future__ import annotations
 
@@ -6,15 +6,17 @@ from typing import Final
 from zlib import crc32
 
 SLOTS: Final = 1024
-"""The number of slots, for ever: every key would have another one."""
+"""The number of slots. It must never change, since keys would hash to different slots."""
 
 META: Final = 0
-"""The number of the meta group. It stores no pairs: a slot that it owns was given to no group yet."""
+"""The meta group's number. It stores no pairs, so as a slot's owner it means "unassigned"."""
 
 
 def slot_of(key: bytes) -> int:
-    """Return the slot of `key`. Keys with the same text in braces, such as `{user7}name` and `{user7}mail`, share one:
-    only what is between the first brace and the next closing one counts, unless that is nothing.
+    """Return the slot of `key`.
+
+    If the key has non-empty text between its first `{` and the next `}`, only that text is hashed. So `{user7}name` and
+    `{user7}mail` share a slot.
     """
     begin = key.find(b"{")
     if begin >= 0 and (end := key.find(b"}", begin)) > begin + 1:

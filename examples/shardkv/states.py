@@ -1,6 +1,6 @@
 """States: where this node keeps the pairs of its shard groups, and whether it has space for more.
 
-    DIRECTORY/shard-2.sqlite/     the name records the kind; a replica keeps it, whatever later options say
+    DIRECTORY/shard-2.sqlite/     the suffix names the backend, which later options cannot change
 
 A replica without a directory builds its state from its snapshot and its log, or gets it from another member.
 """
@@ -38,13 +38,13 @@ class StateOptions:
     """Where and how a node keeps pairs. Raises ValueError."""
 
     kind: str = "sqlite"
-    """That of new replicas: one of KINDS. A node without a data directory keeps all in memory."""
+    """The backend for new replicas, one of KINDS. A node without a data directory always uses memory."""
     directory: Path | None = None
-    """The node uses `node-ID` in it. None: `shards` in the data directory."""
+    """Parent of this node's state directory `node-ID`. None means `shards` in the data directory."""
     min_free_bytes: int = 256 << 20
-    """With less free space on its disks, a leader refuses writes that may add data. Reads and deletions go on."""
+    """Below this much free disk space, a leader refuses writes that may add data. Reads and deletions continue."""
     max_group_bytes: int = 0
-    """A leader also refuses them if the group has more. 0: no limit on the disk, and 48 MiB in memory."""
+    """Group size above which a leader refuses writes that add data. 0 means unlimited on disk, 48 MiB in memory."""
 
     def __post_init__(self) -> None:
         if self.kind not in KINDS:
@@ -57,7 +57,7 @@ class StateOptions:
 
 
 def database_of(kind: str) -> Callable[[Path], Database]:
-    """Return what opens a database of this kind. Raises ModuleNotFoundError if its extra is missing."""
+    """Return the database class for backend `kind`. Raises ModuleNotFoundError if its extra is missing."""
     if kind == "rocksdb":
         from .shard.in_rocksdb import RocksDatabase
 
@@ -70,9 +70,9 @@ class States:
 
     def __init__(self, options: StateOptions, node: int = 0, data_dir: Path | None = None) -> None:
         self.kinds: dict[int, str] = {}
-        """The kind of each state that was opened, by group."""
+        """The backend of each opened state, by group."""
         self.shortage = ""
-        """The reason why the disks take no more, for people; empty if they do."""
+        """A message saying which disk is low on space; empty if none is."""
         self._options = options
         self._node = node
         self._directory = None
@@ -81,9 +81,9 @@ class States:
         self._disks = [path for path in (data_dir, self._directory) if path is not None]
         self._durable: dict[int, DurableShard] = {}
         self._found_empty: dict[int, Path] = {}
-        """The place of each state that had nothing when it was opened, by group."""
+        """Paths of the states that were empty when opened, by group."""
         self._lock = threading.Lock()
-        """A thread goes on when the task that waits for it is cancelled."""
+        """Serializes open, delete and close: a worker thread keeps running after its awaiting task is cancelled."""
 
     async def open(self, number: int) -> Shard | DurableShard:
         """Return the state machine of a group. Raises DataDirectoryError, OSError, ModuleNotFoundError."""
@@ -107,7 +107,7 @@ class States:
             return self._durable[number]
 
     def why_not_open(self, number: int) -> str:
-        """Return what to say of a group that belongs here and is not open."""
+        """Return the status message for a group that is assigned to this node but not open."""
         text, path = f"group {number} is not open", self._found_empty.get(number)
         if path is None:
             return text
@@ -134,19 +134,21 @@ class States:
             await asyncio.to_thread(work)
 
     def close(self) -> None:
-        """Close all files, also if some of them raise."""
+        """Close all databases, even if some of them raise."""
         with self._lock, ExitStack() as closing:
             while self._durable:
                 closing.callback(self._durable.popitem()[1].close)
 
     def measure(self) -> None:
-        """Look how much space the disks have. Free pages within the databases count, up to half of what is needed: logs
-        and other groups cannot use them.
+        """Check free disk space and update `shortage`.
+
+        Free pages inside the databases count for at most half of the minimum, since logs and other groups cannot use
+        them.
         """
         shortage, least = "", self._options.min_free_bytes
         reusable = min(least // 2, sum(shard.reusable_bytes() for shard in list(self._durable.values())))
         for path in self._disks:
-            with suppress(OSError):  # it is not made yet
+            with suppress(OSError):  # the directory may not exist yet
                 has_states = reusable > 0 and path.stat().st_dev == self._disks[-1].stat().st_dev
                 is_short = shutil.disk_usage(path).free + (reusable if has_states else 0) < least
                 if is_short and os.statvfs(path).f_blocks:  # Some file systems report no size.
@@ -159,7 +161,7 @@ class States:
         self.shortage = shortage
 
     def check(self, shard: BaseShard, data: bytes) -> None:
-        """Raise ValueError if a command may add data for which there is no space. It is not in the log then."""
+        """Raise ValueError, before the command is logged, if it may add data for which there is no space."""
         most = self._options.max_group_bytes or (MAX_BYTES if isinstance(shard, Shard) else 0)
         is_full = 0 < most < shard.size()
         if not (self.shortage or is_full):

@@ -1,4 +1,4 @@
-"""Survey: which nodes are up, and which one leads each group. Each node is asked itself, so it needs no quorum."""
+"""Finds out which nodes are up and which leads each group. It asks every node directly, so it needs no quorum."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from .meta.cluster_map import ClusterMap
 from .slots import META
 
 REPORT_NAME: Final = "node"
-"""The name under which a node reports on itself, at its port for clients."""
+"""The pseudo-group name under which a node serves its status report on the client port."""
 ASK_MAP: Final = b"map"
-"""The question for the map that it knows; the answer to any other is its report."""
+"""The query for a node's cached map. Any other query returns the node's report."""
 
 _SECONDS: Final = 3.0
 _WORDING: Final = {"snapshot": "the last snapshot on node {}", "differs": "node {}", "waiting": "node {} waits"}
-"""By the code of a problem, what is said before its text; for any other code, that the node is not fit."""
+"""Message prefix for each problem code. Other codes print as "node N is unhealthy"."""
 
 
 @dataclass(frozen=True, slots=True)
 class Replica:
-    """What a node says of one of its groups."""
+    """A node's report on one of its groups."""
 
     leader: int
     term: int
@@ -35,15 +35,15 @@ class Replica:
     kind: str = ""
     size: int = 0
     running: int | None = None
-    """The slots that it serves, as a bit for each; None if it does not say."""
+    """Bitmask of the slots that the group serves; None if not reported."""
     snapshot_problem: str = ""
     unfit: Mapping[int, str] = field(default_factory=dict)
-    """`Group.why_unfit`, where that is not empty: for this node, and on the leader for each member."""
+    """Non-empty `Group.why_unfit` results by node id: for this node and, on the leader, for every member."""
     problems: Sequence[Problem] | None = None
-    """All that is wrong with it on this node; None from release 0.4 and before, which read the two fields above."""
+    """The group's problems on this node. None from releases up to 0.4, which use `snapshot_problem` and `unfit`."""
 
     def own_problems(self, node: int) -> list[Problem]:
-        """Return the problems that bar stopping another member. `node`: the one that has reported it."""
+        """Return the problems that make it unsafe to stop another member. `node` is the reporting node."""
         if self.problems is not None:
             return [problem for problem in self.problems if problem.bars_stopping]
         problems = [Problem("unfit", self.unfit[node])] if node in self.unfit else []
@@ -54,26 +54,26 @@ class Replica:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a node says of itself, or what is known of one that says nothing."""
+    """A node's status report, or a stand-in for a node that does not answer."""
 
     node: int
     problem: str = ""
-    """The reason why it is down; empty if it is up."""
+    """Why the node is down; empty if it is up."""
     note: str = ""
-    """What is wrong although it is up."""
+    """Warnings about a node that is up."""
     groups: Mapping[int, Replica] = field(default_factory=dict)
     refusals: Mapping[int, str] = field(default_factory=dict)
-    """For each node that it has a group with: why it is not connected to it; empty if it is."""
+    """For each peer that shares a group with this node, why it is not connected; empty if it is."""
     open_ports: Sequence[str] | None = None
-    """The ports that ask for no certificate, for people (`open_ports`); None if it does not say."""
+    """Descriptions of the ports that require no certificate (`open_ports`); None if not reported."""
 
     def encode(self) -> bytes:
-        """Return it as JSON."""
+        """Encode the report as JSON."""
         return json.dumps(asdict(self)).encode()
 
     @staticmethod
     def decode(data: bytes) -> Report:
-        """Read what `encode` wrote, also in a later release. Raises ValueError."""
+        """Decode a report, even one from a later release. Raises ValueError."""
         try:
             said = json.loads(data)
             groups = {int(number): _decode_replica(one) for number, one in said["groups"].items()}
@@ -85,7 +85,7 @@ class Report:
 
 
 def _decode_replica(said: dict[str, Any]) -> Replica:
-    """Read a replica in a report; those of earlier releases end with `size`."""
+    """Decode one replica of a report. Earlier releases send no fields after `size`."""
     unfit = {int(id): str(why) for id, why in said.get("unfit", {}).items()}
     first = (said["leader"], said["term"], said["level"], said["kind"], said["size"])
     problems = None if said.get("problems") is None else [_decode_problem(one) for one in said["problems"]]
@@ -103,8 +103,10 @@ class Survey:
     reports: Mapping[int, Report] = field(default_factory=dict)
 
     def problem(self, node: int) -> str:
-        """Return why a node is down; empty if it is up. One that answers is down if it is connected to nobody, while
-        others are connected to each other.
+        """Return why a node is down, or "" if it is up.
+
+        A node that answers still counts as down if it has no peer connection while other nodes are connected to each
+        other.
         """
         own = self.reports[node]
         if own.problem or not all(own.refusals.values()):
@@ -122,7 +124,9 @@ class Survey:
         return f"down: {problem}" if problem else f"up; {note}" if note else "up"
 
     def replica(self, group: int) -> Replica | None:
-        """Return a group as its leader has it, or else the member with the highest term; None if no node has it."""
+        """Return the leader's report on `group`, or else the one with the highest term; None if no node has the
+        group.
+        """
         having = [one for id, one in self.reports.items() if group in one.groups and not self.problem(id)]
         ranked = [((one.groups[group].term, one.groups[group].leader == one.node), one.groups[group]) for one in having]
         return max(ranked, key=lambda pair: pair[0])[1] if ranked else None
@@ -135,7 +139,9 @@ class Survey:
         return replica.leader
 
     def open_ports(self) -> Iterator[str]:
-        """Yield a line for each node with open ports, and for each that is up and does not say. They are no problem."""
+        """Yield a line for each node that has unsecured ports, or is up but does not report them. These are not
+        errors.
+        """
         for id, report in sorted(self.reports.items()):
             if report.open_ports:
                 yield f"open: node {id} asks for no certificate at its {', '.join(report.open_ports)}"
@@ -143,7 +149,7 @@ class Survey:
                 yield f"unknown: node {id} has not said whether its ports are open"
 
     def group_problems(self, found: ClusterMap) -> list[str]:
-        """Return what is wrong with the groups and the slots of a map, for people; a line for each problem."""
+        """Return one message for each problem with the map's groups and slots."""
         lines = [f"group {number or 'meta'}: {why}" for number in (META, *found.groups) for why in self._of(number)]
         running = {number: self._running(number) for number in found.groups}
         unserved: dict[int, list[int]] = {}
@@ -157,7 +163,7 @@ class Survey:
         return lines
 
     def _of(self, group: int) -> Iterator[str]:
-        """Yield the problems of a group. What a member says of itself goes before what its leader says."""
+        """Yield a group's problems. A member's own report takes precedence over the leader's view of it."""
         if not self.leader(group):
             yield "it has no leader"
         replicas = {id: one.groups[group] for id, one in self.reports.items() if group in one.groups}
@@ -173,7 +179,7 @@ class Survey:
                 yield f"{_WORDING.get(problem.code, 'node {} is unhealthy').format(id)}: {problem.text}"
 
     def _running(self, group: int) -> int:
-        """Return the slots that a group serves, as bits. An earlier release does not say, and is believed to."""
+        """Return a bitmask of the slots that a group serves. Earlier releases do not report it, so all bits are set."""
         replica = self.replica(group)
         if replica is None or not self.leader(group):
             return 0
@@ -181,7 +187,7 @@ class Survey:
 
 
 async def survey(found: ClusterMap, tls: TlsFiles | None = None, nodes: Iterable[int] | None = None) -> Survey:
-    """Ask `nodes`, by default all in the map, at the same time."""
+    """Collect reports concurrently from `nodes`, by default all nodes in the map."""
     asked = [node for node in (found.nodes if nodes is None else nodes) if node in found.nodes]
     return Survey(dict(zip(asked, await asyncio.gather(*(_ask(found, node, tls) for node in asked)), strict=True)))
 
@@ -213,7 +219,7 @@ async def _ask(found: ClusterMap, node: int, tls: TlsFiles | None) -> Report:
 
 
 async def _listens(address: str) -> bool:
-    """Tell whether somebody listens at `address`. A client would try until its time is over."""
+    """Return whether `address` accepts connections. This fails fast, whereas a `Client` retries until its timeout."""
     host, _, port = address.rpartition(":")
     with suppress(OSError, ValueError):
         async with asyncio.timeout(_SECONDS):

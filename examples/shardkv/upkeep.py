@@ -1,12 +1,12 @@
-"""Upkeep: what a node proposes by itself to the groups that it has.
+"""Upkeep: background proposals that a node makes to its own groups.
 
-- A leader raises the level of its group as soon as that is safe (`levels`).
-- The leader of the meta group writes its members into the map: at first, and after `pyraft recover`.
-- That leader lets the map skip versions after a restore or a recovery (`origin`).
-- With `HostOptions.balance_leaders`, a leader gives priority to the member that should lead. The host's own rule, a
-  hash, is even only for many groups; it still decides while that member is down. A member whose disk is full would
-  refuse writes: it gets the lowest priority, unless it leads already.
-- A member that has rows of dropped slots sends empty requests, since only `apply` may delete them.
+- A leader raises its group's protocol version as soon as that is safe (`levels`).
+- The meta leader records its group's members in the map, initially and after `pyraft recover`.
+- The meta leader makes the map skip versions after a restore or a recovery (`origin`).
+- With `HostOptions.balance_leaders`, a leader gives priority to the member that should lead. The host's hash-based rule
+  balances well only with many groups; it still applies while that member is down. A member with a full disk would
+  refuse writes, so it gets the lowest priority, unless it already leads.
+- A member that still has rows of dropped slots proposes empty requests, since only `apply` may delete them.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _DISK_FULL: Final = "shardkv.disk_full"
 
 
 class Upkeep:
-    """Looks after each group in a task of its own: one without a quorum holds up no other."""
+    """Maintains each group in its own task, so that a group without a quorum does not delay the others."""
 
     def __init__(self, host: Host, agent: Agent, meta: Meta, states: States) -> None:
         self._states = states
@@ -48,10 +48,10 @@ class Upkeep:
         self._agent = agent
         self._meta = meta
         self._leaders: tuple[int, dict[int, int]] = (0, {})
-        """A version of the map, and the node that should lead each group by it."""
+        """Cache of (map version, preferred leader by group)."""
 
     async def run(self) -> None:
-        """Look at the groups again and again."""
+        """Poll the groups and start any work that is due, until cancelled."""
         tasks: dict[int, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as running:
             while True:
@@ -67,7 +67,7 @@ class Upkeep:
                 yield number, work
 
     def _work(self, number: int, group: Group) -> Work | None:
-        """Return what a group needs now, if anything."""
+        """Return the work that a group needs next, or None."""
         is_full = int(number != META and bool(self._states.shortage))
         if is_full != group.announcements().get(self._host.node, {}).get(_DISK_FULL, 0):
             group.announce(_DISK_FULL, is_full)
@@ -99,7 +99,7 @@ class Upkeep:
 
     def _priority_work(self, number: int, group: Group) -> Work | None:
         members, status = group.members, group.version_status()
-        # Level 1 knows no priorities.
+        # Protocol version 1 has no leader priorities.
         if status is None or status.current < CHANGES_NODES or not self._is_settled(number):
             return None
         if self._leaders[0] != self._agent.map.version:
@@ -125,14 +125,16 @@ class Upkeep:
         if self._meta.version < level:
             await _raise_level(group, level)
         await self._begin(group)
-        found = self._meta.map  # members change only within a change of the map, which gives it another version
+        # proposing at this version is safe: any membership change also changes the map's version
+        found = self._meta.map
         if found.meta is None or not found.meta.change:
             await group.propose(f"{found.version} carried {','.join(map(str, sorted(group.members.ids)))}".encode())
 
 
 def spread_leaders(found: ClusterMap) -> dict[int, int]:
-    """Return the node that should lead each group: the member that leads the fewest so far. Groups with fewer members
-    choose first. The meta group, which has little to do, is last.
+    """Assign each group a preferred leader: the member that leads the fewest groups so far.
+
+    Smaller groups choose first. The meta group, which has little work, chooses last.
     """
     leaders, counts = dict[int, int](), Counter[int]()
     for number, group in sorted(
@@ -144,7 +146,7 @@ def spread_leaders(found: ClusterMap) -> dict[int, int]:
 
 
 def _supported(group: Group) -> int:
-    """Return the highest level that all members have announced."""
+    """Return the highest protocol version that all members have announced."""
     status = group.version_status()
     return min(LEVEL, *status.members.values()) if status is not None and status.members else 0
 

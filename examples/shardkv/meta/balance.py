@@ -1,4 +1,4 @@
-"""Balance: chooses the moves after which no group has two slots more than another. It uses the fewest moves."""
+"""Chooses the fewest moves that leave all groups' slot counts within one of each other."""
 
 from __future__ import annotations
 
@@ -7,9 +7,7 @@ from heapq import heapify, heapreplace
 
 
 def give_homes(homes: Sequence[int], groups: Collection[int]) -> dict[int, int]:
-    """Return a group for each slot whose home is none of `groups`: always the one with the fewest slots. `groups` has
-    one at least.
-    """
+    """Assign each slot whose home is not in `groups` to the group with the fewest slots. `groups` must not be empty."""
     held = _slots_by_group(homes, groups)
     fewest = [(len(slots), group) for group, slots in held.items()]
     heapify(fewest)
@@ -23,10 +21,10 @@ def give_homes(homes: Sequence[int], groups: Collection[int]) -> dict[int, int]:
 
 
 def rebalance(homes: Sequence[int], groups: Collection[int], fixed: Collection[int] = ()) -> dict[int, int]:
-    """Return the moves, as groups by slot, after which the slots are spread evenly. Those in `fixed` stay, so that it
-    may take another call, later, until they are even.
+    """Return the moves (slot to group) that spread the slots evenly.
 
-    Only what a group has too much of moves. One slot more than others is left to the groups that have the most now.
+    Slots in `fixed` stay put, so an even spread may need a later call. Only a group's surplus moves. If the slots do
+    not divide evenly, the groups that now have the most keep the extra ones.
     """
     held = _slots_by_group(homes, groups)
     share, more = divmod(len(homes), len(groups))

@@ -1,4 +1,4 @@
-"""Changes of the map: each gets a map and returns the next one, or raises RefusedError and changes nothing."""
+"""Map changes. Each function takes a map and returns the next one, or raises RefusedError."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class RefusedError(Exception):
 
 
 def announce(old: ClusterMap, node: int, address: str, peer: str, level: int = 0) -> ClusterMap:
-    """Note where a node serves clients, where other nodes reach it, and the newest level that it knows, if it says."""
+    """Record a node's client address, peer address and, unless `level` is 0, its newest protocol version."""
     if not 0 < node <= MAX_ID:
         raise RefusedError(f"expected the id of a node from 1 to 2^63 - 1, got {node}")
     if node in old.replaced and node not in old.nodes:
@@ -27,7 +27,7 @@ def announce(old: ClusterMap, node: int, address: str, peer: str, level: int = 0
 
 
 def note_meta(old: ClusterMap, nodes: Sequence[int]) -> ClusterMap:
-    """Note the members that the meta group has: the founders, or those that a recovery has left."""
+    """Record the meta group's members: the initial members, or those left by a recovery."""
     before = old.meta or ShardGroup(tuple(nodes))
     former = tuple(node for node in dict.fromkeys((*before.former, *before.members())) if node not in nodes)
     levels = {**dict.fromkeys(nodes, old.level), **old.levels}
@@ -35,12 +35,12 @@ def note_meta(old: ClusterMap, nodes: Sequence[int]) -> ClusterMap:
 
 
 def begin(old: ClusterMap, origin: str, version: int) -> ClusterMap:
-    """Skip the versions up to `version`, unless the map has begun in the history `origin` already."""
+    """Advance the map to at least `version`, unless it has already skipped versions for `origin`."""
     return old if origin == old.origin else replace(old, origin=origin, version=max(old.version, version))
 
 
 def replace_node(old: ClusterMap, node: int, new: int) -> ClusterMap:
-    """Let `new` take the place of `node` in all its groups, and forget `node` once it has left them."""
+    """Replace `node` with `new` in all its groups. `node` is dropped from the map once it has left them."""
     if old.meta is None:
         raise RefusedError("the members of the meta group are not known yet; try again")
     _check_known(old, [new])
@@ -56,8 +56,9 @@ def replace_node(old: ClusterMap, node: int, new: int) -> ClusterMap:
 
 
 def _forget_replaced(old: ClusterMap) -> ClusterMap:
-    """Take out of `nodes` those that were replaced and have no replica. `peers` keeps them: a late founder of a group
-    needs the addresses of the others.
+    """Drop replaced nodes that have no replica left from `nodes`.
+
+    They stay in `peers`, since an initial member of a group that starts late needs the other members' addresses.
     """
     gone = {*old.replaced} - {node for group in old.all_groups().values() for node in group.members()}
     return replace(old, nodes={node: address for node, address in old.nodes.items() if node not in gone})
@@ -76,7 +77,7 @@ def join(old: ClusterMap, members: Sequence[Sequence[int]]) -> ClusterMap:
 
 
 def change_members(old: ClusterMap, number: int, nodes: Sequence[int]) -> ClusterMap:
-    """Let a group have these members. Another change that is under way goes on from where it is, to these."""
+    """Set a group's target members. A change already in progress is redirected to this target."""
     group = _any_group(old, number)
     _check_known(old, nodes if old.meta is None else {*nodes} - {*group.nodes})
     if not nodes or len({*nodes}) < len(nodes):
@@ -101,7 +102,7 @@ def change_members(old: ClusterMap, number: int, nodes: Sequence[int]) -> Cluste
 
 
 def members_after(old: ClusterMap, number: int, node: int, is_added: bool) -> list[int]:
-    """Return the members of a group with one node more, or less."""
+    """Return a group's member list with `node` added or removed."""
     nodes = _any_group(old, number).nodes
     if (node in nodes) == is_added:
         raise RefusedError(f"node {node} is {'already' if is_added else 'not'} a member of group {number}")
@@ -111,7 +112,7 @@ def members_after(old: ClusterMap, number: int, node: int, is_added: bool) -> li
 
 
 def settle(old: ClusterMap, number: int, change: int) -> ClusterMap:
-    """Note that a group has the members that it shall have. Nothing changes if another change has followed."""
+    """Record that a group's membership change is complete. Does nothing if a later change has started."""
     group = old.all_groups().get(number)
     if group is None or group.change != change:
         return old
@@ -123,7 +124,7 @@ def _with_group(old: ClusterMap, number: int, group: ShardGroup) -> ClusterMap:
 
 
 def leave(old: ClusterMap, number: int) -> ClusterMap:
-    """Have a group give all its slots to the others. It is gone when it has none left."""
+    """Start moving all of a group's slots to other groups. The group is removed once it has none."""
     group = _group(old, number)
     if group.is_leaving:
         raise RefusedError(f"group {number} is leaving already")
@@ -135,7 +136,7 @@ def leave(old: ClusterMap, number: int) -> ClusterMap:
 
 
 def move(old: ClusterMap, slot: int, to: int) -> ClusterMap:
-    """Let a slot go to the group `to`. Balancing ends, since it could take the slot back."""
+    """Start moving a slot to group `to`. This stops rebalancing, which could move the slot back."""
     if not 0 <= slot < len(old.owners):
         raise RefusedError(f"expected a slot from 0 to {len(old.owners) - 1}, got {slot}")
     if _group(old, to).is_leaving:
@@ -148,9 +149,7 @@ def move(old: ClusterMap, slot: int, to: int) -> ClusterMap:
 
 
 def rebalance(old: ClusterMap) -> ClusterMap:
-    """Let slots go to where there are fewer, until there are about as many everywhere. Those that are on their way
-    already may have to go on from there: `end` sees to it.
-    """
+    """Start the moves that spread the slots evenly. Slots already moving may need another move, which `end` starts."""
     if not old.staying():
         raise RefusedError("there is no group that slots could go to; let one join first")
     new = _begin(old, balance.rebalance(old.homes(), old.staying(), old.moves))
@@ -158,8 +157,9 @@ def rebalance(old: ClusterMap) -> ClusterMap:
 
 
 def cancel(old: ClusterMap, slot: int) -> ClusterMap:
-    """Undo the move of a slot, if the group that receives it does not own it yet. Balancing ends: it would move the
-    slot again.
+    """Cancel a slot's move, unless the receiving group already owns the slot.
+
+    This stops rebalancing, which would move the slot again.
     """
     if slot not in old.moves:
         raise RefusedError(f"slot {slot} is not on its way")
@@ -170,7 +170,7 @@ def cancel(old: ClusterMap, slot: int) -> ClusterMap:
 
 
 def end(old: ClusterMap, slot: int, number: int, is_moved: bool) -> ClusterMap:
-    """Note that a move has ended: the slot is where it went, or where it was. Nothing changes if that is known."""
+    """Record that move `number` has completed (`is_moved`) or was undone. Does nothing if already recorded."""
     ended = old.moves.get(slot)
     if ended is None or ended.number != number:
         return old
@@ -178,13 +178,13 @@ def end(old: ClusterMap, slot: int, number: int, is_moved: bool) -> ClusterMap:
     owners[slot] = ended.to if is_moved else owners[slot]
     moves = {other: one for other, one in old.moves.items() if other != slot}
     new = replace(old, owners=tuple(owners), moves=moves)
-    if not is_moved or len(new.staying()) < len(new.groups):  # otherwise every slot has a home
+    if not is_moved or len(new.staying()) < len(new.groups):  # otherwise no slot needs a new group
         new = _settle(new)
     return rebalance(new) if new.is_balancing and not new.moves else new
 
 
 def _settle(old: ClusterMap) -> ClusterMap:
-    """Let slots leave the groups that are leaving, and forget those of them that have nothing any more."""
+    """Start moving slots out of the leaving groups, and remove the leaving groups that have none left."""
     new = _begin(old, balance.give_homes(old.homes(), old.staying()))
     used = {*new.owners, *(one.to for one in new.moves.values())}
     groups = {number: group for number, group in new.groups.items() if not group.is_leaving or number in used}
@@ -192,13 +192,13 @@ def _settle(old: ClusterMap) -> ClusterMap:
 
 
 def _begin(old: ClusterMap, homes: Mapping[int, int]) -> ClusterMap:
-    """Begin moves, with the version that the change will have. A slot that is on its way goes on as it does."""
+    """Start moves, numbered with the map's next version. Slots already moving keep their current move."""
     begun = {slot: Move(old.version + 1, to) for slot, to in homes.items()}
     return replace(old, moves={**begun, **old.moves})
 
 
 def _check_known(old: ClusterMap, nodes: Collection[int]) -> None:
-    """Raise RefusedError if a node has never said where it is, or was replaced."""
+    """Raise RefusedError if a node has never reported its address, or was replaced."""
     if gone := sorted({*nodes} & {*old.replaced}):
         raise RefusedError(f"node {gone[0]} was replaced; choose another one")
     if unknown := sorted({*nodes} - old.nodes.keys()):

@@ -15,31 +15,33 @@ class ShardGroup:
     """A group that stores slots, or the meta group."""
 
     nodes: tuple[int, ...]
-    """The members that it shall have, by id."""
+    """The ids of the group's target members."""
     is_leaving: bool = False
-    """It gives its slots away, and ends."""
+    """True if the group is handing over its slots and will then be removed."""
     founders: tuple[int, ...] = ()
-    """The members that it began with, if they have changed since."""
+    """The group's initial members; empty if its membership has never changed."""
     change: int = 0
-    """The version of the map with which the change of members began that is under way; 0 if none is."""
+    """The map version at which the current membership change began; 0 if none is in progress."""
     parting: tuple[int, ...] = ()
-    """Members that go when it ends, and serve until then."""
+    """Members being removed by the current change. They serve until it completes."""
     former: tuple[int, ...] = ()
-    """All that have gone or are to go. None comes back: an id stands for one log for ever."""
+    """All members that have left or are leaving. They can never return, since an id is tied to one log."""
 
     def members(self) -> tuple[int, ...]:
         """Return the nodes that have a replica, or are to have one."""
         return (*self.nodes, *self.parting)
 
     def has_left(self, node: int) -> bool:
-        """Return True if the group needs the replica of `node` no more."""
+        """Return True if the group no longer needs the replica on `node`."""
         return node in self.former and node not in self.parting
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A slot on its way to the group `to`. `number`: the version of the map with which it began, which no other move of
-    the slot has; `is_cancelled`: it is to be undone, unless `to` owns the slot already.
+    """A slot's move to group `to`.
+
+    `number` is the map version at which the move began, unique among this slot's moves. `is_cancelled` asks to undo the
+    move, unless `to` already owns the slot.
     """
 
     number: int
@@ -49,35 +51,35 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """The map. Each change raises `version`."""
+    """The cluster's nodes, groups, slot owners and moves. Each change increments `version`."""
 
     version: int = 0
     last_group: int = META
-    """The highest number that a group ever had; the next one gets a higher one."""
+    """The highest group number ever used. Numbers are not reused."""
     nodes: Mapping[int, str] = field(default_factory=dict)
     """The addresses at which nodes serve clients, by id."""
     groups: Mapping[int, ShardGroup] = field(default_factory=dict)
     owners: tuple[int, ...] = (META,) * SLOTS
     """The group that owns each slot; META for a slot that none ever owned."""
     moves: Mapping[int, Move] = field(default_factory=dict)
-    """The moves that have not ended, by slot. Until then the owner is the group that the slot leaves."""
+    """Moves in progress, by slot. Until a move ends, `owners` names the source group."""
 
     is_balancing: bool = False
-    """Once these moves have ended, others follow, until the slots are spread evenly."""
+    """True while rebalancing: more moves follow the current ones until the slots are spread evenly."""
 
     peers: Mapping[int, str] = field(default_factory=dict)
     """The addresses at which nodes reach each other, by id."""
 
     level: int = 1
-    """The level of the meta group (`levels`). What follows is empty at level 1."""
+    """The meta group's protocol version (`levels`). The fields below are empty at version 1."""
     meta: ShardGroup | None = None
     """The members of the meta group, once its leader has reported them."""
     levels: Mapping[int, int] = field(default_factory=dict)
-    """The newest level that each node has reported, by id."""
+    """The newest protocol version that each node has reported, by id."""
     replaced: tuple[int, ...] = ()
     """Nodes that were replaced. Each stays in `nodes` until it has left its last group."""
     origin: str = ""
-    """The history in which the map has last skipped versions (`origin`); empty if it never has."""
+    """Identifies the restore or recovery for which the map last skipped versions (`origin`); empty if none."""
 
     def all_groups(self) -> dict[int, ShardGroup]:
         """Return the shard groups, and the meta group as number META if its members are known."""
@@ -96,11 +98,11 @@ class ClusterMap:
         return homes
 
     def staying(self) -> list[int]:
-        """Return the groups that slots may be given to."""
+        """Return the groups that are not leaving, and so may receive slots."""
         return [number for number, group in self.groups.items() if not group.is_leaving]
 
     def encode(self) -> bytes:
-        """Return it as JSON: equal maps give equal bytes. Owners are written as runs of slots."""
+        """Encode the map as canonical JSON, with the owners run-length encoded."""
         document: dict[str, object] = {
             "version": self.version,
             "last_group": self.last_group,
@@ -111,7 +113,7 @@ class ClusterMap:
             "moves": {slot: [one.number, one.to, one.is_cancelled] for slot, one in sorted(self.moves.items())},
             "is_balancing": self.is_balancing,
         }
-        if self.level > 1:  # nodes of level 1 compare these bytes with their own; as clients they skip other keys
+        if self.level > 1:  # level 1 replicas compare these bytes with their own; level 1 clients ignore extra keys
             document["level"] = self.level
             document["meta"] = self.meta and astuple(self.meta)
             document["levels"] = dict(sorted(self.levels.items()))
