@@ -1,4 +1,4 @@
-"""Access tokens, which identify clients. A token file has one token per line:
+"""Access tokens, which identify clients. A token file has one token per line.
 
     # name    role    token
     grafana   read    s0mething-l0ng-and-rand0m

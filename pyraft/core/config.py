@@ -1,10 +1,10 @@
-"""Config: all options of a node, checked when it is created.
+"""Config holds all options of a node, and validates them when it is created.
 
-The defaults are for production. Where the reference's default is less safe, the knob's text says so, and
-`Config.reference_defaults` gives the reference's behaviour for comparisons. A bad value raises `ConfigError`, which
-names the field, the value, the limit and the way out.
+The defaults are for production. Where etcd/raft's default is less safe, the option's docstring says so, and
+`Config.reference_defaults` gives etcd/raft's behaviour for comparisons. A bad value raises `ConfigError`, which names
+the field, the value, the limit and the fix.
 
-Source: etcd raft.go Config and validate; docs/differences.md for the knobs that etcd does not have.
+Source: etcd raft.go Config and validate; docs/differences.md for the options that etcd does not have.
 """
 
 from __future__ import annotations
@@ -61,14 +61,14 @@ _SWITCHES: Final = (
 
 
 class RandomSource(Protocol):
-    """A source of random numbers for election timeouts; a `random.Random` will do.
+    """A source of random numbers for election timeouts, such as a `random.Random`.
 
-    With one of its own, a node's timeouts depend on nothing but itself, and it can be replayed alone. The thousands of
-    nodes of a process may as well share one, in one thread: it is 2.5 kB, almost half of an idle node.
+    A node with its own source has timeouts that are independent of other nodes, so it can be replayed alone. Thousands
+    of nodes in one thread can instead share a source to save memory: it takes 2.5 kB, almost half of an idle node.
     """
 
     def randrange(self, stop: int, /) -> int:
-        """A number in [0, stop)."""
+        """Return a random integer in [0, stop)."""
         ...
 
 
@@ -131,33 +131,39 @@ class Config:
     """
 
     max_committed_size_per_ready: int = 0
-    """Encoded bytes of committed entries that the application may have received and not yet confirmed. 0: as
-    `max_size_per_msg`."""
+    """The maximum encoded size of committed entries that the application has received but not yet acknowledged. 0 means
+    the value of `max_size_per_msg`.
+    """
 
     max_uncommitted_entries_size: int = 64 * MEBIBYTE
-    """Payload bytes of a leader's entries that are not applied yet; beyond it proposals are dropped. This stops the log
-    from growing without bound while the leader has no quorum. By default, etcd has no limit.
+    """The maximum payload bytes of a leader's entries that are not applied yet. Further proposals are dropped. This
+    stops the log from growing without bound while the leader has no quorum. By default, etcd has no limit.
     """
 
     max_inflight_msgs: int = 256
-    """MsgApps with entries that one follower has not acknowledged yet."""
+    """The maximum number of unacknowledged MsgApp messages with entries, per follower."""
 
     max_inflight_bytes: int | None = None
-    """Payload bytes that one follower has not acknowledged yet; the message that exceeds the limit is still sent. At
-    least `max_size_per_msg`, or 0 for no limit. None: 32 MiB or four messages of `max_size_per_msg`, whichever is more.
-    Without a limit, as by default in etcd, 256 messages of 1 MiB can be in flight to each follower that does not
-    answer.
+    """The maximum unacknowledged payload bytes per follower. The message that crosses the limit is still sent.
+
+    It must be at least `max_size_per_msg`, or 0 for no limit. None means 32 MiB or four times `max_size_per_msg`,
+    whichever is more. Without a limit, as by default in etcd, 256 messages of 1 MiB can be in flight to each
+    unresponsive follower.
     """
 
     batch_append: bool = False
-    """An append that has not left yet takes on further entries for its follower, up to `max_size_per_msg`: fewer and
-    larger messages when much is proposed between two Readys. (raft-rs's batch_append; etcd has none.)"""
+    """Adds new entries to a follower's append that has not been sent yet, up to `max_size_per_msg`. This gives fewer
+    and larger messages when there are many proposals between two Readys. It is raft-rs's batch_append; etcd has no such
+    option.
+    """
 
     skip_bcast_commit: bool = False
-    """A leader does not send a new commit index by itself: it leaves with the next append or heartbeat. That halves the
-    messages when one write follows the other; followers apply the last ones before a pause, and answer reads that wait
-    for them, up to `heartbeat_tick` later. While a membership change is not applied here, the index is sent at once all
-    the same. (raft-rs's skip_bcast_commit; etcd has none.)"""
+    """Makes a leader send a new commit index with the next append or heartbeat, instead of in a message of its own.
+
+    This halves the messages for back-to-back writes. The cost is that followers apply the last writes before a pause,
+    and answer the reads that wait for them, up to `heartbeat_tick` later. While a membership change is unapplied on the
+    leader, the index is still sent at once. It is raft-rs's skip_bcast_commit; etcd has no such option.
+    """
 
     max_entry_size: int = 8 * MEBIBYTE
     """The maximum size of the data in one proposal on this node. It keeps out proposals that are too large for the
@@ -165,19 +171,17 @@ class Config:
     """
 
     max_pending_reads: int = 65536
-    """Reads that may wait here for an answer at a time. The limit stops them from filling the memory. etcd has no such
-    limit.
-    """
+    """The maximum number of reads that may be pending on this node, which bounds their memory. etcd has no limit."""
 
     check_quorum: bool = True
-    """A leader that finds, once in an election timeout, that no quorum has answered since the last time steps down;
-    votes are refused while a leader is alive. Without it, as by default in etcd, a leader that can reach no other node
-    still believes that it leads.
+    """Makes a leader step down if no quorum has responded since its last check, which runs once per election timeout.
+    Nodes also refuse to vote while a leader is alive. Without it, as by default in etcd, an isolated leader still
+    believes that it leads.
     """
 
     pre_vote: bool = True
-    """Ask whether an election could be won before raising the term; a node that was cut off does not disturb the others
-    when it returns. Thesis §9.6. Without it, as by default in etcd, such a node forces a working leader to step down.
+    """Makes a node check that it could win an election before it raises its term (thesis §9.6). Without it, as by
+    default in etcd, a node that returns from a partition forces a working leader to step down.
     """
 
     read_only_option: ReadOnlyOption = SAFE
@@ -191,7 +195,7 @@ class Config:
     """
 
     disable_proposal_forwarding: bool = False
-    """A follower drops proposals instead of sending them to the leader."""
+    """Makes a follower drop proposals instead of forwarding them to the leader."""
 
     disable_conf_change_validation: bool = False
     """Makes a leader accept membership changes without checking them. An impossible change then fails when it is
@@ -213,78 +217,91 @@ class Config:
     """
 
     lease_outlives_term: bool = True
-    """Lease-based reads: for one election timeout after a message of the leader, no vote is given and none is asked
-    for, also when this node learns of a higher term meanwhile. (etcd: the promise is forgotten with the term and the
-    leader. A vote that was asked for earlier is then granted while the old leader may still answer reads.)"""
+    """With lease-based reads, a node neither grants nor requests votes for one election timeout after a message from
+    the leader, even if it learns of a higher term meanwhile.
+
+    etcd forgets this promise when the term changes. It can then grant an earlier vote request while the old leader may
+    still be serving reads.
+    """
 
     lease_survives_restart: bool = True
-    """Lease-based reads: for one election timeout after a start, no vote is given and none is asked for, since a
-    lease that this node granted before may still be running. (etcd: not so.)"""
+    """With lease-based reads, a node neither grants nor requests votes for one election timeout after it starts, since
+    a lease that it granted before the restart may still be running. etcd does not wait.
+    """
 
     lease_ends_with_transfer: bool = True
-    """Lease-based reads: once MsgTimeoutNow has left in a term, reads of that term ask a quorum, since the new leader's
-    votes ignore the lease. In etcd, late votes from a transfer can elect a new leader during the lease.
+    """With lease-based reads, a leader that has sent MsgTimeoutNow confirms reads with a quorum for the rest of its
+    term, since the votes of a transfer ignore the lease. In etcd, late votes from a transfer can elect a new leader
+    during the lease.
     """
 
     bounded_lease: bool = True
-    """Lease-based reads: the lease runs for one election timeout, less two ticks, from the sending of a heartbeat that
-    a quorum has answered; without one, reads ask a quorum. In etcd, a lease lasts until check-quorum fails. That can
-    take two election timeouts, or longer with repeated leadership transfers, but the other nodes can elect a new leader
-    after only one.
+    """With lease-based reads, limits the lease to `election_tick - 2` ticks from the sending of a heartbeat that a
+    quorum has answered. Without a valid lease, reads are confirmed by a quorum.
+
+    In etcd, a lease lasts until check-quorum fails. That can take two election timeouts, or longer with repeated
+    leadership transfers, but the other nodes can elect a new leader after only one.
     """
 
     single_voter_reads_need_commit: bool = True
-    """A cluster of one voter answers reads only when an entry of its term is committed, like any other. etcd answers at
-    once, and can serve a stale read if that voter has restarted or is not the leader.
+    """Makes a single-voter cluster, like any other, answer reads only after committing an entry of the current term.
+    etcd answers at once, and can serve a stale read if that voter has restarted or is not the leader.
     """
 
     strict_pre_votes: bool = True
-    """Count a pre-vote only if it answers the term asked for. (etcd: also late answers to an earlier request.)"""
+    """Counts a pre-vote only if it is for the requested term. etcd also counts late responses to an earlier request."""
 
     commit_in_votes: bool = True
     """Requests for votes and pre-votes, and their rejections, carry the sender's commit index, and a receiver that has
-    that entry commits it. Members may differ in this; one that has it off neither tells nor learns. The index is in the
-    field `commit`, and that entry's term in `rejectHint`. etcd ignores both fields in these messages. Without the
-    option, a group that loses its leader during a membership change may never elect another, although enough nodes are
-    running. This happens when only the removed nodes know that the change was committed. The remaining nodes still ask
-    for their votes, and are refused.
+    that entry commits it. Members may have different settings: a node with the option off neither sends nor uses the
+    index. The index is in the field `commit`, and that entry's term in `rejectHint`. etcd ignores both fields in these
+    messages. Without the option, a group that loses its leader during a membership change may never elect another,
+    although enough nodes are running. This happens when only the removed nodes know that the change was committed. The
+    remaining nodes still ask for their votes, and are refused.
     """
 
     abort_reads_on_step_down: bool = True
-    """A leader that steps down before the first commit of its term reports the reads that waited for it in
-    `Ready.aborted_reads`. (etcd: keeps them, silently, until it leads again.)"""
+    """If a leader steps down before the first commit of its term, reports the reads that were waiting for that commit
+    in `Ready.aborted_reads`. etcd silently keeps them until the node leads again.
+    """
 
     retry_lost_acks_at_heartbeat: bool = True
-    """A follower that refuses what it had acknowledged is sent to again at the next heartbeat answer: its disk may have
-    been emptied. (etcd: at once, so that the two may do nothing else.)"""
+    """If a follower rejects entries that it had acknowledged, perhaps because its disk was wiped, the leader retries
+    only at the next heartbeat response. etcd retries at once, which can trap both nodes in a tight loop.
+    """
 
     recheck_reads: bool = True
-    """At a change of the configuration, answer the waiting reads that its new quorum has confirmed already. In etcd, a
+    """After a configuration change, answers the pending reads that the new quorum has already confirmed. In etcd, a
     pending read waits for ever if the leader becomes the only voter, or the only voter in one half of a joint
     configuration.
     """
 
     retry_auto_leave: bool = True
-    """A leader tries at each tick to leave a joint configuration that is to be left by itself. (etcd: only when it
-    applies something, so that an idle group stays in it if the first attempt was dropped during a transfer.)"""
+    """Makes a leader retry on every tick to leave a joint configuration that has `auto_leave` set. etcd tries only when
+    it applies entries, so an idle group stays joint if the first attempt was dropped during a transfer.
+    """
 
     random: RandomSource = field(default_factory=Random)
-    """The only source of random numbers of the core. Default: seeded by the operating system."""
+    """The core's only source of random numbers. By default, it is seeded by the operating system."""
 
     logger: Logger = field(default_factory=lambda: logging.getLogger("pyraft"))
-    """The receiver of the core's log lines."""
+    """The logger to which the core writes its log messages."""
 
     trace_logger: TraceLogger | None = None
-    """The receiver of each step of the protocol, to be checked against a TLA+ specification (`TraceEvent`). None:
-    nowhere, and at no cost."""
+    """Receives a `TraceEvent` for each protocol step, for checking against a TLA+ specification. None turns tracing
+    off, and has no overhead.
+    """
 
-    # A new field comes last, because a pickle holds the values by position.
+    # Add new fields at the end, because a pickle stores the values by position.
     back_off_retries: bool = True
-    """Between two ticks, a leader sends again to a follower that makes no progress only at its 1st, 2nd, 4th, 8th...
-    answer. It also warns once if its snapshot does not list the follower. The count also starts again when the follower
-    acknowledges a new entry. Every answer still counts for reads and for `check_quorum`. etcd sends again at every
-    answer. Each read causes a heartbeat, so a thousand reads can repeat one append or snapshot a thousand times, and a
-    snapshot that does not list its receiver is resent in a tight loop.
+    """Makes a leader back off from a follower that makes no progress: between two ticks, it resends only on the
+    follower's 1st, 2nd, 4th, 8th... response.
+
+    The count also restarts when the follower acknowledges a new entry. Every response still counts for reads and for
+    `check_quorum`. The leader also warns once if its snapshot does not list the follower.
+
+    etcd resends on every response. Each read causes a heartbeat, so a thousand reads can repeat one append or snapshot
+    a thousand times, and a snapshot that does not list its receiver is resent in a tight loop.
     """
 
     retry_transfer: bool = True

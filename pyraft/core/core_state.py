@@ -1,16 +1,16 @@
-"""CoreState: all that a node remembers, as one value.
+"""CoreState holds a node's complete in-memory state as one value.
 
-A node built from it behaves from there on as the one it was taken from, given the same Config, Storage and random
-draws. Recordings and debugging stand on that. It holds plain numbers and the library's values, each a copy, so that it
-can be compared, printed, and written down field by field.
+A node built from it behaves exactly like the original, given the same Config, Storage and random numbers. Recordings
+and debugging rely on that. It contains only copies of plain numbers and library values, so it can be compared, printed
+and serialized field by field.
 
-It is nested as the node is. A part that is nothing but state is in it as a copy of itself; one that has knobs or the
-Storage as well exports a value, which stands in its module. So a new field is added where its owner is:
+Its nesting mirrors the node's. A component that holds only state is included as a clone. A component that also holds
+options or the Storage exports a state class, defined in its own module. So add a new field where its owner is:
 
-    of Raft, a plain value      `Raft` and `RaftState`, which are compared by name
-    of a part                   the part and its `clone`, or its `export_state` and `import_state`
+    a plain field of Raft       to `Raft` and `RaftState`, whose fields are matched by name
+    a field of a component      to the component and its `clone`, or its `export_state` and `import_state`
 
-`rafttest.record.state` writes numbers, flags and nested values by itself; any other type needs a codec there.
+`rafttest.record.state` serializes numbers, flags and nested values automatically. Any other type needs a codec there.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from raftpb.message import Message
 
 @dataclass(kw_only=True, slots=True)
 class RaftState:
-    """The plain values of `Raft`, under the names that they have there."""
+    """The fields of `Raft` that need no cloning, under the same names."""
 
     id: u64
     term: u64
@@ -57,7 +57,7 @@ class RaftState:
 @final
 @dataclass(kw_only=True, slots=True)
 class CoreState(RaftState):
-    """A node's memory, to be treated as a value. See `Raft` for what each field means."""
+    """A copy of a node's complete in-memory state. Treat it as immutable. `Raft` documents the fields."""
 
     log: LogState
     tracker: TrackerState
@@ -80,7 +80,7 @@ _PLAIN: Final = tuple([field.name for field in fields(RaftState)])
 
 
 def export_state(r: Raft, builder: ReadyBuilder) -> CoreState:
-    """Return a copy of everything."""
+    """Return a copy of the complete state of a node and its ReadyBuilder."""
     plain: dict[str, Any] = {name: getattr(r, name) for name in _PLAIN}
     return CoreState(
         **plain,
@@ -103,7 +103,7 @@ def export_state(r: Raft, builder: ReadyBuilder) -> CoreState:
 
 
 def import_state(r: Raft, state: CoreState) -> None:
-    """Make a newly built node the one that `state` was taken from, but for its ReadyBuilder."""
+    """Load `state` into a newly built node. The ReadyBuilder is not restored here."""
     r.log.import_state(state.log)
     _import_tracker(r, state.tracker)
     for name in _PLAIN:
@@ -124,7 +124,7 @@ def import_state(r: Raft, state: CoreState) -> None:
 
 def _import_tracker(r: Raft, state: TrackerState) -> None:
     progress = {one.id: one.clone() for one in sorted(state.progress, key=lambda peer: peer.id)}
-    tracer, r.tracer = r.tracer, None  # nothing happens here that a trace should tell
+    tracer, r.tracer = r.tracer, None  # restoring state is not a protocol step, so do not trace it
     membership.switch_to(r, state.config, progress)
     r.tracer = tracer
     for voter, granted in state.votes:
@@ -132,7 +132,7 @@ def _import_tracker(r: Raft, state: TrackerState) -> None:
 
 
 def _copies(r: Raft, messages: list[Message]) -> list[Message]:
-    """The messages that wait, with copies of those that may still take on entries (`Config.batch_append`)."""
+    """Return `messages`, with copies of the appends that `Config.batch_append` could still extend."""
     if not r.batch_append:
         return messages
     return [_append_copy(m) if m.type is MSG_APP and m.entries else m for m in messages]

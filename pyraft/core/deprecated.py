@@ -1,7 +1,7 @@
-"""Deprecated names: what release ae89cbd called the options of `Config` and the fields of `CoreState`.
+"""Deprecated aliases for the `Config` options and `CoreState` fields, as they were named in release ae89cbd.
 
-Each works as before and gives a DeprecationWarning. `install` adds them to the two classes when `pyraft` is imported,
-so that neither the classes nor a type checker know them. docs/upgrading.md lists them.
+Each alias still works and emits a DeprecationWarning. `install` adds them when `pyraft` is imported, which keeps them
+out of the class definitions and hidden from type checkers. docs/upgrading.md lists them.
 """
 
 from __future__ import annotations
@@ -48,16 +48,18 @@ FLAT_FIELDS: Final = {
     "applying_size": "log.handed_out",
     "applied_encoded_bytes": "log.handed_out",
 }
-"""Where each flat field of `CoreState` is now. A field that is converted with the help of another comes after it."""
+"""Maps each deprecated flat field of `CoreState` to its nested path. A field follows those that its conversion
+needs.
+"""
 
 
 def warn(old: str, new: str, stacklevel: int = 3) -> None:
-    """Warn the caller of the function that calls this."""
+    """Emit a DeprecationWarning, attributed to the code that called the deprecated function."""
     warnings.warn(f"{old} is deprecated; use {new}", DeprecationWarning, stacklevel=stacklevel)
 
 
 def renamed_attribute(old: str, new: str) -> Any:
-    """A property that stands for the attribute `new`; `old` is its own name, with that of its class."""
+    """Return a deprecated property that forwards to the attribute `new`. `old` is "Class.name", for the warning."""
 
     def read(self: object) -> object:
         warn(old, new)
@@ -71,7 +73,10 @@ def renamed_attribute(old: str, new: str) -> Any:
 
 
 def moved_names(module: str, moved: Mapping[str, tuple[str, object]]) -> Callable[[str], Any]:
-    """A `__getattr__` for `module`. `moved` has, for each name that it had, the import path of today and the object."""
+    """Return a module `__getattr__` that serves moved names with a deprecation warning.
+
+    `moved` maps each old name to its current import path and the object.
+    """
 
     def find(name: str) -> object:
         if name not in moved:
@@ -104,7 +109,7 @@ def _write_flat(state: CoreState, name: str, value: Any) -> None:
         state.log.handed_out = ((state.log.applying, value),) if value else ()
     elif name == "reads_pending":
         _write_pending_reads(state, value)
-    elif name != "applied_encoded_bytes":  # it is `applying_size` whenever it counts
+    elif name != "applied_encoded_bytes":  # not stored: whenever it matters, it equals `applying_size`
         *path, short = FLAT_FIELDS[name].split(".")
         owner = reduce(getattr, path, state)
         before = getattr(owner, short)
@@ -114,7 +119,11 @@ def _write_flat(state: CoreState, name: str, value: Any) -> None:
 
 
 def _write_pending_reads(state: CoreState, reads: Collection[tuple[int, bytes, int]]) -> None:
-    """The reads were numbered by their place, and one from no node stood for heartbeats that renew the lease."""
+    """Convert pending reads from the old flat format.
+
+    That format numbered reads by position, and used a read without a sender for a heartbeat round that renews the
+    lease.
+    """
     numbered = [PendingRead(*read, number) for number, read in enumerate(reads, state.reads.confirmed + 1)]
     state.reads.last = state.reads.confirmed + len(numbered)
     state.reads.pending = [read for read in numbered if read.from_ != NONE_ID]
@@ -122,7 +131,7 @@ def _write_pending_reads(state: CoreState, reads: Collection[tuple[int, bytes, i
 
 
 def state_from_flat(values: Mapping[str, Any]) -> CoreState:
-    """The state with these fields, flat or nested; any other is as in a new node. Changes none of the values."""
+    """Build a CoreState from flat or nested fields, without modifying `values`. Missing fields are as in a new node."""
     state = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger())).export_state()
     if unknown := values.keys() - FLAT_FIELDS.keys() - {field.name for field in fields(state)}:
         raise TypeError(f"CoreState() got an unexpected keyword argument {min(unknown)!r}")
@@ -161,13 +170,13 @@ def _nested_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
 
 
 def _renamed_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
-    """The old name wins, since `dataclasses.replace` adds the new one with the value of before."""
+    """Rename deprecated keyword arguments. The old name wins, since `dataclasses.replace` also passes the new one."""
     old = {new: arguments.pop(name) for name, new in RENAMED_OPTIONS.items() if name in arguments}
     return arguments | old
 
 
 def _unpickle_config(config: Config, values: list[object]) -> None:
-    """A pickle has the values in the order of the fields. The switches that its release lacks are off."""
+    """Restore a pickled Config from its values in field order. Switches that an older pickle lacks are turned off."""
     for name in ("back_off_retries", "retry_transfer"):
         object.__setattr__(config, name, False)
     for field, value in zip(fields(Config), values, strict=False):
@@ -175,7 +184,7 @@ def _unpickle_config(config: Config, values: list[object]) -> None:
 
 
 def _accept(cls: Any, names: Mapping[str, str], convert: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
-    """Let the constructor of `cls` take the keyword arguments `names` too, which `convert` turns into today's."""
+    """Make the constructor of `cls` accept the deprecated keyword arguments `names`, which `convert` translates."""
     init = cls.__init__
 
     @wraps(init)

@@ -1,8 +1,8 @@
-"""Values in the reference's words: one spelling for logs, traces and error reports.
+"""Format Raft values in etcd/raft's notation, for logs, traces and error reports.
 
-Every function returns text without a final newline, except `describe_entries` and a Ready that is not empty, which
-consist of whole lines. Ids of nodes are hexadecimal in messages and decimal elsewhere, as in the reference; the storage
-threads have names. What an entry carries is opaque to Raft: an `EntryFormatter` tells how to show it.
+Every function returns text without a final newline, except `describe_entries` and `describe_ready` for a non-empty
+Ready. As in etcd/raft, node ids are hexadecimal in messages and decimal elsewhere, and the storage threads have names.
+Entry data is opaque to Raft, so an `EntryFormatter` decides how to show it.
 
 Source: etcd util.go Describe*.
 """
@@ -29,7 +29,7 @@ from raftpb.message import (
 )
 
 EntryFormatter: TypeAlias = Callable[[bytes], str]
-"""Shows the data of a normal entry."""
+"""A function that formats the data of a normal entry as text."""
 
 _ESCAPES: Final[dict[str, str]] = {
     '"': '\\"',
@@ -45,7 +45,7 @@ _ESCAPES: Final[dict[str, str]] = {
 
 
 def quote(data: bytes) -> str:
-    """`data` as Go's %q prints a string: what is printable UTF-8 as it is, everything else escaped."""
+    """Quote `data` like Go's %q: keep printable UTF-8, and escape everything else."""
     return '"' + "".join([_quoted(character) for character in data.decode("utf-8", "surrogateescape")]) + '"'
 
 
@@ -56,7 +56,7 @@ def _quoted(character: str) -> str:
     if character.isprintable():
         return character
     code = ord(character)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that is not UTF-8, smuggled through by surrogateescape
+    if 0xDC80 <= code <= 0xDCFF:  # an invalid UTF-8 byte, as decoded by surrogateescape
         return f"\\x{code - 0xDC00:02x}"
     if code < 0x20 or code == 0x7F:
         return f"\\x{code:02x}"
@@ -64,18 +64,21 @@ def _quoted(character: str) -> str:
 
 
 def describe_hard_state(state: HardState) -> str:
-    """`Term:1 Vote:2 Commit:3`; no vote, no word of it."""
+    """Format a HardState as `Term:1 Vote:2 Commit:3`. The vote is omitted if there is none."""
     vote = f" Vote:{state.vote}" if state.vote != NONE_ID else ""
     return f"Term:{state.term}{vote} Commit:{state.commit}"
 
 
 def describe_soft_state(state: SoftState) -> str:
-    """`Lead:1 State:StateFollower`."""
+    """Format a SoftState as `Lead:1 State:StateFollower`."""
     return f"Lead:{state.leader} State:{state.role}"
 
 
 def describe_conf_state(state: ConfState) -> str:
-    """`Voters:[1 2] VotersOutgoing:[] Learners:[3] LearnersNext:[] AutoLeave:false`, lists in stored order."""
+    """Format a ConfState, keeping the order of its lists.
+
+    For example: `Voters:[1 2] VotersOutgoing:[] Learners:[3] LearnersNext:[] AutoLeave:false`.
+    """
     return (
         f"Voters:{_bracketed(state.voters)} VotersOutgoing:{_bracketed(state.voters_outgoing)} "
         f"Learners:{_bracketed(state.learners)} LearnersNext:{_bracketed(state.learners_next)} "
@@ -84,27 +87,30 @@ def describe_conf_state(state: ConfState) -> str:
 
 
 def describe_snapshot(snapshot: Snapshot) -> str:
-    """`Index:5 Term:1 ConfState:...`; the data is not shown."""
+    """Format a snapshot as `Index:5 Term:1 ConfState:...`, without its data."""
     metadata = snapshot.metadata
     return f"Index:{metadata.index} Term:{metadata.term} ConfState:{describe_conf_state(metadata.conf_state)}"
 
 
 def describe_entry(entry: Entry, formatter: EntryFormatter = quote) -> str:
-    """`1/5 EntryNormal "foo"`: term, index, type, and what it carries: the formatted data or the membership change.
+    """Format an entry as `1/5 EntryNormal "foo"`: term, index, type, and the data or membership change.
 
-    A change that cannot be decoded shows the decoder's complaint.
+    If the change cannot be decoded, the decoder's error is shown instead.
     """
     payload = formatter(entry.data) if entry.type is ENTRY_NORMAL else _change_steps(entry.type, entry.data)
     return f"{entry.term}/{entry.index} {entry.type}{' ' if payload else ''}{payload}"
 
 
 def describe_entries(entries: Sequence[Entry], formatter: EntryFormatter = quote) -> str:
-    """One line an entry."""
+    """Format entries, one per line."""
     return "".join([describe_entry(entry, formatter) + "\n" for entry in entries])
 
 
 def describe_conf_change(change: AnyConfChange) -> str:
-    """`transition:ConfChangeTransitionAuto changes:{type:ConfChangeAddNode node_id:3} context:"..."`."""
+    """Format a membership change.
+
+    For example: `transition:ConfChangeTransitionAuto changes:{type:ConfChangeAddNode node_id:3} context:"..."`.
+    """
     v2 = change.as_v2()
     parts = [f"transition:{v2.transition}"]
     parts += [f"changes:{{type:{step.type} node_id:{step.node_id}}}" for step in v2.changes]
@@ -114,14 +120,17 @@ def describe_conf_change(change: AnyConfChange) -> str:
 
 
 def describe_message(message: Message, formatter: EntryFormatter = quote) -> str:
-    """`1->2 MsgApp Term:1 Log:1/10 Commit:10 Entries:[1/11 EntryNormal ""]`; several lines if it carries more."""
+    """Format a message as `1->2 MsgApp Term:1 Log:1/10 Commit:10 Entries:[1/11 EntryNormal ""]`.
+
+    Several entries, a snapshot or responses go on additional lines.
+    """
     return "\n".join(_message_lines(message, formatter))
 
 
 def describe_ready(ready: Ready, formatter: EntryFormatter = quote, must_sync: bool | None = None) -> str:
-    """List the duties of a Ready, one after the other; `<empty Ready>`, without a newline, if there is nothing.
+    """Format the contents of a Ready. An empty one gives `<empty Ready>`, without a newline.
 
-    `must_sync`: the flag to show in place of the Ready's own, which also speaks of snapshots.
+    If given, `must_sync` is shown instead of `ready.must_sync`, which also accounts for snapshots.
     """
     if ready.is_empty():
         return "<empty Ready>"
@@ -145,7 +154,7 @@ def describe_ready(ready: Ready, formatter: EntryFormatter = quote, must_sync: b
 
 
 def _message_lines(message: Message, formatter: EntryFormatter) -> list[str]:
-    """The lines of one message; what lies inside it is indented by two, however deep."""
+    """Format a message as a list of lines, indenting each level of nested content by two spaces."""
     head = (
         f"{_address(message.from_)}->{_address(message.to)} {message.type} "
         f"Term:{message.term} Log:{message.log_term}/{message.index}"

@@ -1,9 +1,9 @@
-"""DrivenNode: one node of a ReadyLoop, its log, and the duties of its application.
+"""DrivenNode connects one node of a ReadyLoop with its log and its application's callbacks (`Duties`).
 
-    ready ─> persist ─> store ─> send ─> restore, apply ─> advance ─> news
+    ready ─> persist ─> store ─> send ─> restore, apply ─> advance ─> notify
 
-With asynchronous storage writes, the requests to the storage threads take the place of the first steps and of the
-fourth: messages leave at once, several writes may be under way, and each delivers its responses when it is finished.
+With asynchronous storage writes, the requests to the storage threads drive the persist, store and apply steps. Messages
+are then sent at once, several writes may be in flight, and each write delivers its responses when it finishes.
 
 Source: docs/ready.md.
 """
@@ -29,20 +29,20 @@ from raftpb.enums import ENTRY_NORMAL, MSG_SNAP
 from raftpb.message import NO_MESSAGES, ConfState, Entry, HardState, Message, Snapshot
 
 _FEW: Final = 7
-"""Up to this many channels are found by walking a list, which is faster than a dict."""
-_MANY: Final = 64  # so many are kept of nodes that are no members, which may have any number
+"""The number of channels that are kept in a list, where a linear search is faster than a dict lookup."""
+_MANY: Final = 64  # cache limit for channels to non-members, whose ids are unbounded
 
 
 @final
 class Channel:
-    """The way to one receiver, as `Duties.channel` named it."""
+    """The cached send function for one destination node, as returned by `Duties.channel`."""
 
     def __init__(self, to: u64, send: Callable[[list[Message]], object]) -> None:
         self.to = to
         self.send = send
         owner: object = getattr(send, "__self__", None)
         self.node: DrivenNode | None = owner if isinstance(owner, DrivenNode) and send == owner.receive else None
-        """The receiver, if `send` is the `receive` of a node in this process: it is stepped without a Python call."""
+        """The destination node if it is in this process, so it can be stepped without a Python call. Otherwise None."""
 
 
 @final
@@ -57,53 +57,54 @@ class DrivenNode(Waker):
     ) -> None:
         status = node.status()
         self.node = node
-        """The node; call it as ever, but for `ready`, `advance` and `apply_conf_change`, which the loop calls."""
+        """The wrapped node. Call it as usual, but leave `ready`, `advance` and `apply_conf_change` to the loop."""
         self._raw: RawNode = node if isinstance(node, RawNode) else node.raw
         self._proxy: NodeProxy | None = None if isinstance(node, RawNode) else node
         self.applied: u64 = status.applied
-        """The application has applied everything up to this index, and the node knows it."""
+        """The highest index that the application has applied and that has been reported to the node."""
         self.conf_state: ConfState = status.config.conf_state()
         """The configuration after the last membership change that was applied."""
         self.sent: u64 = 0
-        """Messages that were given to the duties that send."""
+        """The number of messages handed over for sending so far."""
         self._unlisted: list[int] = []
-        """Followers that got no snapshot, because it did not list them."""
+        """The ids of followers whose snapshot was withheld because its configuration does not list them."""
         self._is_snapshot_requested = False
-        """The application has set `wants_snapshot`."""
+        """True if the application has set `wants_snapshot`."""
         self.is_active = False
-        """The loop will look at it, or does."""
+        """True while this node is scheduled in the loop or is being served."""
         self.is_removed = False
-        """It is in the loop no more."""
+        """True once this node has been removed from the loop."""
         self.is_paused = False
-        """Nothing is applied until `resume_applying`."""
+        """True between `pause_applying` and `resume_applying`, when nothing is applied."""
         self.joins_batches = False
-        """Set this to get all batches that have waited during `pause_applying` in one call of `apply`. It needs
-        `Config.async_storage_writes`, and `Config.max_committed_size_per_ready` limits their total size."""
+        """Set this to receive all batches that queued up during `pause_applying` in a single `apply` call. It needs
+        `Config.async_storage_writes`, and `Config.max_committed_size_per_ready` limits their total size.
+        """
         self._log = log
         self._duties = duties
         self._memory: MemoryStorage | None = log if isinstance(log, MemoryStorage) else None
-        """The log, if it is of the usual kind, whose methods need not be looked up."""
+        """The log if it is a MemoryStorage, which allows direct method calls. Otherwise None."""
         self._apply_duty: Callable[[list[Entry]], None] = duties.apply  # looked up once
         self._first_channels: list[Channel] = []
-        """The first few that were needed."""
+        """The cached channels of the first `_FEW` members that were sent to."""
         self._more_channels: dict[int, Channel] = {}
-        """The others, by receiver."""
+        """The remaining cached channels, by destination id."""
         self._active = active
         self._persists = type(duties).persist is not Duties.persist
         self._sends_snapshots = type(duties).send_snapshot is not Duties.send_snapshot
         self._is_async: bool = self._raw._raft.async_storage_writes
         self._ready: Ready | None = None
-        """The Ready whose write is under way; None if there is none, or writes are asynchronous."""
+        """The Ready that waits for its write to finish. None if there is none, or if writes are asynchronous."""
         self._writes: list[LogWrite] = []
-        """Writes that are under way, the oldest first."""
+        """The log writes in flight, oldest first."""
         self._unapplied: list[Message] = []
-        """Requests to the apply thread that came while nothing was applied."""
+        """The queued MsgStorageApply requests whose entries have not been applied yet."""
         self._stopped_at: u64 = 0
-        """The index after which `apply` has left entries for the next `serve`; 0 if it has not."""
+        """The index at which `apply` stopped early, leaving the rest for the next `serve`. 0 if it did not."""
         self._reads: list[ReadState] = []
-        """Reads that wait for an index to be applied."""
+        """Confirmed reads that wait until their index is applied."""
         self._is_serving = False
-        """A duty may be under way."""
+        """True while `serve` is running, so a `Duties` callback may be in progress."""
 
     # -- what the loop calls
 
@@ -123,11 +124,11 @@ class DrivenNode(Waker):
         taken: u64 = 0
         self._is_serving = True
         try:
-            if node._guard.failure is not None and not self.is_removed:  # it had time to fail since
+            if node._guard.failure is not None and not self.is_removed:  # it may have failed since it was scheduled
                 node._guard.open()
             if self._unapplied or self._reads:
                 self._stopped_at = 0
-                if self._unapplied:  # They may pause applying again, each time.
+                if self._unapplied:  # Answer reads first: each batch may pause applying again and starve them.
                     self._answer_reads()
                 self._apply_rest()
                 self._answer_reads()
@@ -153,7 +154,8 @@ class DrivenNode(Waker):
             raise
         self._is_serving = False
         if self._can_go_on():
-            # A duty has finished a write, resumed applying, or left entries for later; a part counts as a Ready.
+            # A callback finished a write, resumed applying or left entries for later, so stay scheduled. A partial
+            # batch counts as one Ready.
             return 1 if taken == 0 and self._stopped_at != 0 else taken
         self.is_active = False
         if self._ready is None and not self.is_removed:
@@ -161,7 +163,7 @@ class DrivenNode(Waker):
         return taken
 
     def _can_go_on(self) -> bool:
-        """Tell whether there is work that waits for no further call."""
+        """Return True if a finished write or an unapplied batch can be processed now."""
         if not self._writes or not self._writes[0].is_finished:
             return len(self._unapplied) != 0 and not self.is_paused
         return not self.is_paused or (self._ready is None and self._writes[0].snapshot is None)
@@ -175,10 +177,10 @@ class DrivenNode(Waker):
             guard.open()
 
     def has_failed(self) -> bool:
-        """True if the node has stopped for good."""
+        """Return True if the node has stopped permanently because of an error."""
         return self._raw._guard.failure is not None
 
-    # -- calls of the node, or of what stands in for it
+    # -- calls to the node, or to its proxy
 
     def tick(self, count: int) -> None:
         """Advance this node's clock, which drives heartbeats and elections, by `count` ticks."""
@@ -193,10 +195,10 @@ class DrivenNode(Waker):
         else:
             self._proxy.step_storage(response)
 
-    # -- one Ready
+    # -- handling one Ready
 
     def _persist(self, ready: Ready) -> None:
-        """Have `ready` written, and carry it out if that is done at once."""
+        """Start persisting `ready`. If the write finishes immediately, handle the rest of the Ready too."""
         if ready.entries or ready.hard_state is not None or ready.snapshot is not None:
             write = LogWrite(self, ready.snapshot, ready.entries, ready.hard_state, ready.must_sync, NO_MESSAGES)
             self._duties.persist(write)
@@ -207,7 +209,7 @@ class DrivenNode(Waker):
         self._carry_out(ready)
 
     def _carry_out(self, ready: Ready) -> None:
-        """Do what may be done once `ready` is persisted."""
+        """Handle a persisted Ready: store, send, restore, apply, advance, and notify the application."""
         self._store(ready.snapshot, ready.entries, ready.hard_state)
         if ready.messages:
             self._send(ready.messages)
@@ -225,7 +227,7 @@ class DrivenNode(Waker):
         self._inform(ready)
 
     def _take_async(self, ready: Ready) -> None:
-        """Send at once, and do the work of the two storage threads."""
+        """Handle a Ready with asynchronous writes: send its messages at once, then start the append and apply work."""
         messages = ready.messages
         apply = pop_request(messages, False)
         append = pop_request(messages, True)
@@ -246,13 +248,14 @@ class DrivenNode(Waker):
         self._inform(ready)
 
     def _would_apply(self) -> bool:
-        """Tell whether the next Ready cannot be taken without changing the state: writes are not asynchronous, or the
-        leader has sent a snapshot.
+        """Return True if handling the next Ready might change the application's state.
+
+        That is the case with synchronous writes, or when the leader has sent a snapshot.
         """
         return not self._is_async or self.has_snapshot_to_restore
 
     def _apply_rest(self) -> None:
-        """Do the work of the apply thread, unless the application has paused it."""
+        """Apply the queued MsgStorageApply requests, until the application pauses or stops early."""
         while self._unapplied and not self.is_paused and self._stopped_at == 0:
             if self.joins_batches and len(self._unapplied) > 1:
                 self._unapplied = [_joined(self._unapplied)]
@@ -265,7 +268,9 @@ class DrivenNode(Waker):
             self.applied = applied
 
     def _keep_rest(self, request: Message) -> bool:
-        """Keep the entries of `request` that `apply` has left, with its responses; return False if there are none."""
+        """Requeue the entries of `request` that `apply` left over, with its responses. Return False if none are
+        left.
+        """
         rest = [entry for entry in request.entries if entry.index > self._stopped_at]
         if not rest:
             self._stopped_at = 0
@@ -275,7 +280,7 @@ class DrivenNode(Waker):
         return True
 
     def _go_on(self) -> None:
-        """Do what waits for the writes that are finished."""
+        """Process the finished writes in order, and do the work that was waiting for them."""
         while self._writes and self._writes[0].is_finished:
             ready = self._ready
             if self.is_paused and (ready is not None or self._writes[0].snapshot is not None):
@@ -291,10 +296,10 @@ class DrivenNode(Waker):
             self._respond(write.responses)
             if write.snapshot is not None:
                 self.applied = write.snapshot.metadata.index
-                self._answer_reads()  # there may be no further Ready for long
+                self._answer_reads()  # the next Ready may not come for a long time
 
     def _respond(self, responses: list[Message]) -> None:
-        """Deliver what the append thread answers: over the network, and to this node itself."""
+        """Deliver the responses of a finished write, first to other nodes and then to this node."""
         id = self._raw._raft.id
         others = [m for m in responses if m.to != id]
         if others:
@@ -303,10 +308,10 @@ class DrivenNode(Waker):
             if m.to == id:
                 self._step_storage(m)
 
-    # -- the duties
+    # -- calling the application's callbacks
 
     def _store(self, snapshot: Snapshot | None, entries: list[Entry], hard_state: HardState | None) -> None:
-        """Let the node read what is durable now."""
+        """Copy a persisted write into the Storage that the node reads."""
         log, memory = self._log, self._memory
         if log is None:
             return
@@ -324,11 +329,11 @@ class DrivenNode(Waker):
             log.set_hard_state(hard_state)
 
     def _send(self, messages: list[Message]) -> None:
-        """Send each receiver what is for it."""
+        """Send `messages`, batched by destination."""
         self.sent += len(messages)
         messages = self._step_others(messages)
         last: u64 = 0
-        is_round = len(messages) > 1  # one message for each receiver, in the order of their ids
+        is_round = len(messages) > 1  # fast path: one message per destination, in ascending id order
         snapshot = MSG_SNAP  # looked up once
         for m in messages:
             if m.type is snapshot:
@@ -348,8 +353,9 @@ class DrivenNode(Waker):
             messages = others
 
     def _step_others(self, messages: list[Message]) -> list[Message]:
-        """Step the nodes of this process that `messages` are for, up to the first message that has to be sent; return
-        the rest.
+        """Deliver the leading messages directly to nodes in this process, and return the remaining messages.
+
+        Direct delivery stops at the first snapshot or remote destination.
         """
         snapshot = MSG_SNAP  # looked up once
         stepped: u64 = 0
@@ -366,7 +372,7 @@ class DrivenNode(Waker):
         return NO_MESSAGES if stepped == len(messages) else messages[stepped:]
 
     def _channel(self, to: u64) -> Channel:
-        """The channel of `to`; the application is asked for it once."""
+        """Return the cached channel to node `to`, calling `Duties.channel` if there is none yet."""
         for known in self._first_channels:
             if known.to == to:
                 return known
@@ -379,23 +385,23 @@ class DrivenNode(Waker):
             is_member = _lists(self.conf_state, to)
             if is_member and len(self._first_channels) < _FEW:
                 self._first_channels.append(found)
-            elif is_member or len(self._more_channels) < _MANY:  # a leader may be newer than the members known here
+            elif is_member or len(self._more_channels) < _MANY:  # a new leader may not be a known member yet
                 self._more_channels[to] = found
         return found
 
     def _forget_channels(self) -> None:
-        """Ask the application again."""
+        """Clear the channel cache, so that `Duties.channel` is called again."""
         self._first_channels, self._more_channels = [], {}
 
     def _send_snapshots(self, messages: list[Message]) -> list[Message]:
-        """Send the snapshots among `messages`, and report what became of them; return the others."""
+        """Send the snapshots among `messages` and report their outcome to the node. Return the other messages."""
         for m in messages:
             if m.type is not MSG_SNAP or m.snapshot is None:
                 continue
             is_sent: bool | None = False
             if not _lists(m.snapshot.metadata.conf_state, m.to):
                 if m.to not in self._unlisted:
-                    self._unlisted.append(m.to)  # it joined after this one was made, and would not take it
+                    self._unlisted.append(m.to)  # it joined after this snapshot was made, and would reject it
             elif self._sends_snapshots:
                 is_sent = self._duties.send_snapshot(m)
             else:
@@ -413,7 +419,7 @@ class DrivenNode(Waker):
         self._forget_channels()
 
     def _apply(self, entries: list[Entry]) -> u64:
-        """Apply `entries` in order, what lies between two membership changes together; return the last index."""
+        """Apply `entries` in order, batching the normal entries between membership changes. Return the last index."""
         last: u64 = entries[len(entries) - 1].index
         begin: u64 = 0
         end: u64 = 0
@@ -445,7 +451,7 @@ class DrivenNode(Waker):
         self._forget_channels()
 
     def _inform(self, ready: Ready) -> None:
-        """Pass on the news, and answer the reads that may be answered by now."""
+        """Notify the application of role changes, refused changes and aborted reads, and answer any ready reads."""
         if ready.soft_state is not None:
             self._duties.change_role(ready.soft_state)
         if ready.refused_conf_changes:
@@ -457,7 +463,7 @@ class DrivenNode(Waker):
             self._answer_reads()
 
     def _answer_reads(self) -> None:
-        """Answer the reads whose index is applied, unless the application uses the state elsewhere."""
+        """Answer the reads whose index has been applied, unless applying is paused."""
         if self.is_paused:
             return
         reads = [read for read in self._reads if read.index <= self.applied]
@@ -484,7 +490,7 @@ class DrivenNode(Waker):
             self._step(m)
 
     def _step(self, m: Message) -> None:
-        """As `receive`, with a single message."""
+        """Deliver one message to the node, with the same error handling as `receive`."""
         try:
             if self._proxy is None:
                 self._raw.step(m)
@@ -545,7 +551,7 @@ class DrivenNode(Waker):
         if self._unlisted:
             try:
                 stored = self._raw.storage.snapshot().metadata.conf_state
-            except SnapshotUnavailableError:  # one is being made
+            except SnapshotUnavailableError:  # a snapshot is being made
                 return self._is_snapshot_requested
             self._unlisted = [id for id in self._unlisted if _lists(self.conf_state, id) and not _lists(stored, id)]
         return self._is_snapshot_requested or len(self._unlisted) != 0
@@ -596,16 +602,16 @@ class DrivenNode(Waker):
         return snapshot
 
 
-_NOWHERE: Final = Channel(0, len)  # to nodes that the application does not know: `len` sends nothing
+_NOWHERE: Final = Channel(0, len)  # for unknown destinations: `len` serves as a send function that does nothing
 
 
 def _joined(requests: list[Message]) -> Message:
-    """Return requests to the apply thread as one."""
+    """Merge several MsgStorageApply requests into one."""
     entries = [entry for request in requests for entry in request.entries]
     responses = [response for request in requests for response in request.responses]
     return Message(requests[0].type, entries=entries, responses=responses)
 
 
 def _lists(conf_state: ConfState, id: u64) -> bool:
-    """True if `id` is a member of any kind."""
+    """Return True if `id` is a voter, learner or outgoing voter in `conf_state`."""
     return id in conf_state.voters or id in conf_state.learners or id in conf_state.voters_outgoing

@@ -1,13 +1,13 @@
-"""Duties: the work of an application for a node in a ReadyLoop. Derive a class, and define the methods that you need.
+"""Duties: an application's callbacks for a node in a ReadyLoop. Subclass it, and define the methods that you need.
 
-    persist ─> (messages leave) ─> restore, apply ─> (the node is informed) ─> change_role, answer_reads, ...
+    persist ─> (messages are sent) ─> restore, apply ─> (the node advances) ─> change_role, answer_reads, ...
 
-The loop calls these methods in this order, and only if there is work for them. If you do not define one that is needed,
-it raises NotImplementedError. Do not change the lists that you receive.
+The loop calls these methods in this order, and only if there is work for them. A required method that you have not
+defined raises NotImplementedError. Do not change the lists that you receive.
 
-The methods may call any node, for example to propose. If one raises an exception, its node stops for good, because part
-of the work may be done: `ReadyLoop.run` raises this exception, and every later call of the node raises NodeFailedError.
-So catch ProposalDroppedError when you propose, and network errors when you send.
+The methods may call any node, for example to propose. If one raises an exception, its node stops permanently, because
+the work may be partly done. `ReadyLoop.run` raises that exception, and every later call of the node raises
+NodeFailedError. So catch ProposalDroppedError when you propose, and network errors when you send.
 
 Source: docs/ready.md.
 """
@@ -23,7 +23,7 @@ from pyraft.core.ready import AbortedRead, ReadState, RefusedConfChange, SoftSta
 from raftpb.message import ConfState, Entry, Message, Snapshot
 
 _CO_COROUTINE: Final = 0x80
-"""As in `inspect`, which the core does not import."""
+"""The code flag of an `async def` function. It equals `inspect.CO_COROUTINE`, which the core does not import."""
 
 
 class Duties:
@@ -70,11 +70,12 @@ class Duties:
         raise NotImplementedError(f"{type(self).__name__} has no channel(), and there is something to send")
 
     def send_snapshot(self, message: Message) -> bool | None:
-        """Send a MsgSnap. Return True if it was sent, False if it was lost, or None if it is still being sent: then
-        call `report_snapshot` with the outcome, or the follower may wait for ever.
+        """Send a MsgSnap. Return True if it was sent, False if it was lost, or None if it is still being sent.
 
-        Without this method, the snapshot is sent as other messages are. Do that only if your transport keeps the order.
-        If your method calls this one, `channel` is asked for another function.
+        After None, call `report_snapshot` with the outcome, or the follower may wait for ever.
+
+        By default, the snapshot is sent like any other message. Rely on that only if your transport preserves order. If
+        your override calls this base method, it calls `channel` again instead of using the cached function.
         """
         send = self.channel(message.to)
         if send is None:
@@ -126,7 +127,9 @@ class Duties:
 
 
 def check_not_async(duties: Duties, name: str) -> None:
-    """Raise MisuseError if the method `name` is `async def`: calling it would do nothing, and count as done."""
+    """Raise MisuseError if the callback `name` is `async def`, since the loop would treat it as done without running
+    it.
+    """
     code = getattr(getattr(duties, name, None), "__code__", None)
     if code is not None and code.co_flags & _CO_COROUTINE:
         raise MisuseError(f"{type(duties).__name__}.{name} is `async def`, but the loop awaits no duty")

@@ -1,21 +1,21 @@
-"""Every error the library raises on purpose, split by who must act.
+"""The errors that the library raises on purpose, and who must handle each.
 
     RaftError
     ├─ ConfigError (also ValueError)      the programmer: fix the configuration
     ├─ StepError                          the transport: drop the message; the node is unchanged
-    │  ├─ LocalMessageError                 a type that only travels inside a node
+    │  ├─ LocalMessageError                 a node-internal message type came from the network
     │  ├─ PeerNotFoundError                 a response from a node that is not a member
-    │  └─ InvalidMessageError (.reason)     contradicts itself, its address or what its sender can know
-    ├─ ProposalDroppedError (.reason)     the client: it never entered the log; try later or elsewhere
+    │  └─ InvalidMessageError (.reason)     inconsistent, wrongly addressed, or claims what its sender cannot know
+    ├─ ProposalDroppedError (.reason)     the client: the proposal never entered the log; retry later or elsewhere
     ├─ ReadDroppedError (.reason)         the client: the read never left this node
-    ├─ ConfChangeError                    whoever applies membership changes: this one is impossible
-    ├─ MisuseError                        the programmer: a method called at the wrong time
-    ├─ StorageError                       raised by a Storage; four kinds that the core understands
-    ├─ NodeFailedError (.cause)           the operator: the node stopped for good at an earlier error
-    └─ InvariantError                     a bug or a corrupt disk: the node has stopped for good
+    ├─ ConfChangeError                    the code that applies membership changes: the change is impossible
+    ├─ MisuseError                        the programmer: a method was called at the wrong time
+    ├─ StorageError                       raised by a Storage; the core handles four subclasses
+    ├─ NodeFailedError (.cause)           the operator: an earlier error stopped the node permanently
+    └─ InvariantError                     a bug or a corrupt disk: the node has stopped permanently
 
-After all errors except the last two, the node is unchanged and continues to work. The errors stay interpreted in the
-compiled build, so that applications may derive from them.
+After all errors except the last two, the node is unchanged and continues to work. This module is never compiled, so
+that applications can subclass the errors.
 """
 
 from __future__ import annotations
@@ -156,14 +156,14 @@ class StorageError(RaftError):
 
 
 class CompactedError(StorageError):
-    """The entry is gone: a snapshot covers it (etcd ErrCompacted)."""
+    """The requested log entry has been compacted, and a snapshot covers it (etcd ErrCompacted)."""
 
     def __init__(self, detail: str = "the requested index lies below the first index of the log") -> None:
         super().__init__(detail)
 
 
 class UnavailableError(StorageError):
-    """The entry is not there yet: it lies beyond the end of the log (etcd ErrUnavailable)."""
+    """The requested log entry is beyond the end of the log (etcd ErrUnavailable)."""
 
     def __init__(self, detail: str = "the requested index lies beyond the last index of the log") -> None:
         super().__init__(detail)

@@ -1,8 +1,7 @@
-"""Guard: one call of a node at a time, and none after a failure.
+"""Guard allows only one call into a node at a time, and none after the node has failed.
 
-The calls that are made all the time test and set `is_closed` themselves; the others are written `with guard:`. Since
-every call passes here, it is also the place that notices the first call of a node at rest: one that a loop need not
-look at until somebody calls it.
+Hot-path methods test and set `is_closed` directly, and the others use `with guard:`. Since every call passes through
+the guard, it also detects the first call to an idle node, which a loop does not poll until that happens.
 """
 
 from __future__ import annotations
@@ -16,25 +15,27 @@ from pyraft.core.rules.raft import Raft
 
 
 class Waker:
-    """Something to be informed when a node that rests is called."""
+    """A receiver of the notification that an idle node may have work again."""
 
     def wake(self) -> None:
-        """Take note that a call begins, or that something has ended that the node waited for."""
+        """Handle the start of a call to the idle node, or the completion of something that the node was waiting for."""
         raise NotImplementedError
 
 
 @final
 class Guard:
-    """The state of a node's calls."""
+    """Tracks whether a node is inside a call, idle or failed, in order to reject reentrant and late calls."""
 
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
         self.is_closed = False
-        """A call is under way, or one has failed, or the node rests."""
+        """True while a call is in progress, after a failure, or while the node is idle. A new call must then use
+        `open`.
+        """
         self.waker: Waker | None = None
-        """To be informed of the next call; None unless the node rests."""
+        """The Waker to notify on the next call. None unless the node is idle."""
         self.failure: BaseException | None = None
-        """The error that stopped the node for good."""
+        """The error that stopped the node permanently, or None."""
 
     def __enter__(self) -> None:
         if self.is_closed:
@@ -50,13 +51,14 @@ class Guard:
             self.fail(error)
 
     def rest(self, waker: Waker) -> None:
-        """Rest until the next call; inform `waker` when it comes."""
+        """Mark the node as idle, and notify `waker` on the next call."""
         self.waker = waker
         self.is_closed = True
 
     def open(self) -> None:
-        """Let a call begin though the guard is closed: end the rest of the node, or raise the reason why no call is
-        taken, NodeFailedError or MisuseError.
+        """Handle a call that finds the guard closed. If the node is idle, wake it and let the call proceed.
+
+        Otherwise raise NodeFailedError after a failure, or MisuseError if another call is in progress.
         """
         waker = self.waker
         if waker is not None:
@@ -69,7 +71,7 @@ class Guard:
         raise MisuseError("another call is under way: one thread, and no calls from within a callback")
 
     def fail(self, error: BaseException) -> None:
-        """Stop the node for good: promise nothing that may not be so."""
+        """Stop the node permanently, and discard its pending messages and read results, which may be untrue."""
         self.failure = error
         self.is_closed = True
         self.waker = None
@@ -77,6 +79,6 @@ class Guard:
         r.msgs = []
         r.msgs_after_append = []
         r.read_states = []
-        # Where the logger is what failed, or fails as well, the first error counts.
+        # The logger may fail too, or be the cause. Keep the original error.
         with suppress(Exception):
             r.logger.error("%x: stopped for good: %s", r.id, error)

@@ -1,50 +1,50 @@
-"""Lease: what a follower has promised, what a leader may rely on, and when either ends.
+"""Leader leases for reads, and the followers' promises not to vote that make them safe.
 
 With lease-based reads a leader answers a read without asking a quorum, as long as it knows that no other leader can
 have been elected. Thesis §6.4.1: "the leader would use the normal heartbeat mechanism to maintain a lease; once the
-leader's heartbeats were acknowledged by a majority of the cluster, it would extend its lease to `start +
-election timeout / clock drift bound`, since the followers shouldn't time out before then". Here a follower's part is a
-promise of its own: it does not depend on the term, or on whom the follower takes for the leader.
+leader's heartbeats were acknowledged by a majority of the cluster, it would extend its lease to `start + election
+timeout / clock drift bound`, since the followers shouldn't time out before then". Here the follower's side is tracked
+as a separate promise, independent of the term and of which node it believes to be the leader.
 
 Times are ticks of a node's own clock; n is `Config.election_tick`, the same on every member.
 
-    promise     Begins with every append, heartbeat or snapshot of the leader of the current term, and runs for n ticks.
-                The first tick may come at once, so that it lasts n - 1 whole ticks at least. Meanwhile this node grants
-                no vote and no pre-vote, and does not campaign, but for a transfer that the leader itself has ordered.
-    lease       Begins with the sending of a heartbeat, once a quorum has answered it or a later one, and runs for n - 2
+    promise     Starts with every append, heartbeat or snapshot from the current term's leader, and lasts n ticks. The
+                first tick may come at once, so at least n - 1 full ticks are guaranteed. Meanwhile the node grants no
+                vote or pre-vote and does not campaign, except in a transfer that the leader has ordered.
+    lease       Starts when a heartbeat is sent, provided that a quorum answers it or a later one, and lasts n - 2
                 ticks. Meanwhile the leader answers reads at once.
 
 Invariants:
-    P1  While a leader's lease runs, each member of a quorum of its configuration keeps a promise that began later.
-    P2  Nobody wins an election of a later term without a member of that quorum, unless by a transfer of this leader.
-    P3  So nobody leads a later term while a leader may answer by lease.
+    P1  While a leader's lease runs, a quorum of its configuration is bound by promises that started after the lease.
+    P2  No node wins a later term without a member of that quorum, except through a transfer by this leader.
+    P3  So no node leads a later term while a leader may still answer reads by lease.
 
 Assumption about clocks: between the sending of a heartbeat and the end of the lease, n - 2 ticks of the leader take no
-longer than n - 1 ticks of any follower. A leader whose process stood still must take the ticks that it missed before it
-takes reads.
+longer than n - 1 ticks of any follower. A leader whose process was paused must receive its missed ticks before any
+read.
 
-What may end a promise, and what happens:
+How each event affects a promise:
 
-    another term          Nothing: the promise runs on. A message of a higher term that is no vote request ends what the
-                          follower knows about its leader, but not what it has promised (`Config.lease_outlives_term`).
-    another role          Nothing. A candidate that hears from the leader promises too.
-    the leader is lost    Nothing: `forget_leader`, or a new leader, does not shorten it.
-    restart               The promise is not on the disk. A node that starts behaves as if it had promised just before
+    term change           No effect. A higher-term message other than a vote request makes the follower forget its
+                          leader, but not its promise (`Config.lease_outlives_term`).
+    role change           No effect. A candidate that hears from the leader promises too.
+    leader lost           No effect: neither `forget_leader` nor a new leader shortens the promise.
+    restart               The promise is not persisted. A starting node behaves as if it had just made one
                           (`Config.lease_survives_restart`).
-    transfer              Vote requests of a transfer, and MsgTimeoutNow, pass. The leader gives its lease up for the
+    transfer              MsgTimeoutNow and a transfer's vote requests are exempt. The leader gives up its lease for the
                           rest of the term before it sends MsgTimeoutNow (`Config.lease_ends_with_transfer`).
-    campaign              `RawNode.campaign()` is refused while the promise runs. The election time-out never ends
-                          earlier: it begins with the same message and is n ticks at least.
-    membership            Nothing: a learner, and a node that is no member any more, keep their promises. Two quorums of
-                          neighbouring configurations share a member. A configuration is left behind only once a quorum
-                          of it has appended a later change, which came from this leader and began a promise.
-    snapshot              Nothing: it comes from the leader, and begins a promise.
+    campaign              `RawNode.campaign()` is refused during the promise. The election timeout never fires earlier,
+                          since it starts with the same message and lasts at least n ticks.
+    membership change     No effect: learners and removed nodes keep their promises. Quorums of consecutive
+                          configurations overlap. A configuration is superseded only after a quorum of it has appended
+                          a later change, which came from this leader and so started a promise.
+    snapshot              Starts a new promise, since it comes from the leader.
 
-What ends a lease: its time; any change of term or role; MsgTimeoutNow; `RawNode.end_lease`. It does not end with a
-change of membership (see above), and a leader that is no voter any more steps down (`Config.step_down_on_removal`).
+A lease ends when it expires, on any change of term or role, on MsgTimeoutNow, and on `RawNode.end_lease`. A membership
+change does not end it (see above), and a leader that is no longer a voter steps down (`Config.step_down_on_removal`).
 
-Every member must keep its promises, or nobody may read by lease. A group changes `Config.read_only_option` node by node
-in two rounds: first every node gets `Config.promise_lease`, then every node the other option.
+Lease-based reads are safe only if every member keeps its promises. So change `Config.read_only_option` in two rolling
+passes: first set `Config.promise_lease` on every node, then change the read option on every node.
 
 Source: thesis §4.2.3, §6.4.1; etcd raft.go Step (inLease), read_only.go.
 """
@@ -59,13 +59,13 @@ from mypy_extensions import mypyc_attr
 from pyraft.core.types import NONE_ID, u64
 
 _MARGIN: Final = 2
-"""Ticks that a lease is shorter than a promise: the first tick of a promise may come at once, and clocks differ."""
+"""A lease is this many ticks shorter than a promise, since a promise's first tick may come at once and clocks drift."""
 
 
 @final
 @dataclass(slots=True)
 class PromiseState:
-    """The part of a `LeasePromise` that is no knob."""
+    """The mutable state of a `LeasePromise`, without its options."""
 
     ticks_left: u64
     leader: u64
@@ -73,32 +73,32 @@ class PromiseState:
 
 @final
 class LeasePromise:
-    """The promise of a follower to give no vote while a leader may answer reads by lease."""
+    """A follower's promise not to vote while a leader may be answering reads by lease."""
 
     def __init__(self, length: u64, follows_start: bool) -> None:
-        """Promise for `length` ticks each time; `follows_start`: also now, to whoever was promised before the start."""
+        """Make each promise last `length` ticks. With `follows_start`, begin one now, to cover any before a restart."""
         self._length: u64 = length
         self.ticks_left: u64 = length if follows_start else 0
-        """Ticks that the promise still runs for."""
+        """The remaining ticks of the current promise, or 0 if there is none."""
         self.leader: u64 = NONE_ID
-        """To whom it was given; 0: to a leader of before the start, if to anybody."""
+        """The leader to which the promise was made. 0 until the first promise after a start."""
 
     def export_state(self) -> PromiseState:
-        """Return the state as a value."""
+        """Return a copy of the mutable state."""
         return PromiseState(self.ticks_left, self.leader)
 
     def import_state(self, state: PromiseState) -> None:
-        """Go on from `state`."""
+        """Restore the mutable state from `state`."""
         self.ticks_left = state.ticks_left
         self.leader = state.leader
 
     def begin(self, leader: u64) -> None:
-        """Promise to `leader`, who has sent something in the current term."""
+        """Start a new promise to `leader`, after a message from it in the current term."""
         self.ticks_left = self._length
         self.leader = leader
 
     def is_running(self) -> bool:
-        """True while no vote may be given, asked for, or promised to another."""
+        """Return True while the promise forbids this node to grant or request votes and pre-votes."""
         return self.ticks_left > 0
 
 
@@ -106,7 +106,7 @@ class LeasePromise:
 @mypyc_attr(acyclic=True)
 @dataclass(slots=True, init=False)
 class HeartbeatRound:
-    """A round of heartbeats: the number that it carries, and the leader's tick at which it was sent. Never changes."""
+    """An immutable record of one heartbeat broadcast: its sequence number, and the leader's tick when it was sent."""
 
     number: u64
     sent_at: u64
@@ -122,7 +122,7 @@ class HeartbeatRound:
 @final
 @dataclass(slots=True)
 class LeaseState:
-    """The part of a `LeaderLease` that is no knob."""
+    """The mutable state of a `LeaderLease`, without its options."""
 
     until: u64
     is_transferred: bool
@@ -131,47 +131,47 @@ class LeaseState:
 
 @final
 class LeaderLease:
-    """The lease of a leader: until when it may answer reads without asking a quorum."""
+    """A leader's lease: the period in which it may answer reads without asking a quorum."""
 
     def __init__(self, election_timeout: u64, is_used: bool, is_bounded: bool, ends_with_transfer: bool) -> None:
         self.is_used = is_used
-        """Reads are answered by lease (`Config.read_only_option`)."""
+        """True if `Config.read_only_option` selects lease-based reads."""
         self.is_bounded = is_bounded
-        """The lease ends by the clock; else, as in the reference, with the leadership."""
+        """True if the lease expires with time. Otherwise it lasts as long as the leadership, as in etcd/raft."""
         self.ends_with_transfer = ends_with_transfer
-        """MsgTimeoutNow ends the lease for the rest of the term."""
+        """True if sending MsgTimeoutNow ends the lease for the rest of the term."""
         self.until: u64 = 0
-        """The tick from which on the lease no longer runs."""
+        """The tick at which the lease expires, or 0 if there is no lease."""
         self.is_transferred = False
-        """MsgTimeoutNow has left in this term."""
+        """True if MsgTimeoutNow has been sent in this term."""
         self.rounds: list[HeartbeatRound] = []
-        """Rounds that no quorum has answered yet, in the order of their sending."""
+        """The heartbeat rounds that no quorum has answered yet, oldest first."""
         self._length: u64 = election_timeout - _MARGIN if election_timeout > _MARGIN else 0
 
     def export_state(self) -> LeaseState:
-        """Return the state as a value."""
+        """Return a copy of the mutable state."""
         return LeaseState(self.until, self.is_transferred, tuple(self.rounds))
 
     def import_state(self, state: LeaseState) -> None:
-        """Go on from `state`."""
+        """Restore the mutable state from `state`."""
         self.until = state.until
         self.is_transferred = state.is_transferred
         self.rounds = list(state.rounds)
 
     def needs_round(self, now: u64) -> bool:
-        """True if heartbeats that leave at tick `now` are to renew the lease, and no earlier ones of this tick do."""
+        """Return True if heartbeats renew the lease, and no round has been recorded for tick `now` yet."""
         if not self.is_used or not self.is_bounded:
             return False
         return not self.rounds or self.rounds[-1].sent_at != now
 
     def add_round(self, number: u64, now: u64) -> None:
-        """Note that the heartbeats of round `number` leave at tick `now`; forget those that can renew nothing."""
+        """Record that heartbeat round `number` is sent at tick `now`. Drop the rounds too old to renew the lease."""
         if self.rounds and self.rounds[0].sent_at + self._length <= now:
             self.rounds = [one for one in self.rounds if one.sent_at + self._length > now]
         self.rounds.append(HeartbeatRound(number, now))
 
     def confirm(self, number: u64) -> None:
-        """Renew the lease: a quorum has answered heartbeats of round `number` or later ones."""
+        """Renew the lease, because a quorum has answered heartbeat round `number` or a later one."""
         count = 0
         for one in self.rounds:
             if one.number > number:
@@ -188,12 +188,12 @@ class LeaderLease:
         return now < self.until or not self.is_bounded
 
     def end(self) -> None:
-        """End the lease: the term or the role changes."""
+        """End the lease and clear `is_transferred`, on a change of term or role."""
         self.is_transferred = False
         self.give_up()
 
     def give_up(self) -> None:
-        """End the lease; only heartbeats that leave from now on can begin another."""
+        """End the lease. Only heartbeats sent from now on can start a new one."""
         self.until = 0
         if self.rounds:
             self.rounds = []

@@ -1,11 +1,11 @@
-"""RaftLog: what this node knows of the log, in the Storage and in memory.
+"""RaftLog is a node's view of its log, spanning the Storage and the in-memory tail.
 
     first ........................ applied .... applying .... committed ............ last
            in the Storage             | handed out |  known to be   |  may be replaced
                                       | for apply  |  final         |
 
-Invariants: first - 1 <= applied <= applying <= committed <= last; an entry at or below `committed` is never replaced;
-the three only grow. An unknown term is `UNKNOWN` in here, never an exception.
+Invariants: first - 1 <= applied <= applying <= committed <= last. An entry at or below `committed` is never replaced.
+`applied`, `applying` and `committed` never decrease. An unknown term is reported as `UNKNOWN`, never as an exception.
 
 Source: thesis §3.5, §3.6, §5.1; etcd log.go.
 """
@@ -25,20 +25,20 @@ from raftpb.message import NO_ENTRIES, Entry, Snapshot
 @final
 @dataclass(slots=True, kw_only=True)
 class LogState:
-    """The part of a `RaftLog` that is neither a knob nor the Storage."""
+    """The mutable state of a `RaftLog`, without its options and the Storage."""
 
     committed: u64
     applying: u64
     applied: u64
     handed_out: tuple[tuple[int, int], ...]
-    """Batches that are out for applying, ascending: last index, encoded bytes."""
+    """The batches that are being applied, as (last index, encoded bytes), in ascending order."""
     applying_paused: bool
     unstable: Unstable
 
 
 @final
 class RaftLog:
-    """The Storage and the in-memory tail as one log, with the indices that Raft keeps about it."""
+    """Combines the Storage and the in-memory tail into one log, and tracks the commit and apply indices."""
 
     def __init__(self, reader: LogReader, max_applying_size: u64) -> None:
         first: u64 = reader.first_index()
@@ -48,20 +48,22 @@ class RaftLog:
         self.committed: u64 = first - 1
         """Highest index known to be committed."""
         self.applying: u64 = first - 1
-        """Highest index handed out for applying."""
+        """Highest index handed to the application to apply."""
         self.applied: u64 = first - 1
         """Highest index that the application has applied."""
         self.max_applying_size: u64 = max_applying_size
         self.applying_size: u64 = 0
-        """Encoded bytes handed out for applying and not acknowledged: the sum over `handed_out()`."""
+        """The total encoded bytes of the batches that the application has received but not yet acknowledged."""
         self._out_index: u64 = 0
-        """Last index of a batch that was handed out for applying and is not acknowledged; 0: it is in `_out_later`."""
+        """The last index of one unacknowledged batch, or 0 if this slot is free. Other batches are in `_out_later`."""
         self._out_size: u64 = 0
-        """Its encoded bytes."""
+        """The encoded bytes of the batch that ends at `_out_index`."""
         self._out_later: dict[int, int] = {}
-        """The same of every other batch: more than one is out only with asynchronous writes."""
+        """The other unacknowledged batches, as last index to encoded bytes. Only asynchronous writes allow several."""
         self.applying_paused = False
-        """True while nothing more may be handed out: too much is out, or the last batch was cut."""
+        """True while no further batch may be handed out: too many bytes are unacknowledged, or the last batch was
+        truncated.
+        """
 
     def export_state(self) -> LogState:
         """Return a copy of the state."""
@@ -75,7 +77,7 @@ class RaftLog:
         )
 
     def import_state(self, state: LogState) -> None:
-        """Go on from `state`, on a log that has handed out nothing yet."""
+        """Restore `state` into a log that has not handed out any entries yet."""
         self.committed = state.committed
         self.applying = state.applying
         self.applied = state.applied
@@ -120,7 +122,7 @@ class RaftLog:
         return term
 
     def matches(self, term: u64, index: u64) -> bool:
-        """True if the entry at `index` is here and has that term."""
+        """Return True if the log has an entry at `index` with the given `term`."""
         return self.term_or_unknown(index) == term
 
     def is_up_to_date(self, term: u64, index: u64) -> bool:
@@ -131,8 +133,9 @@ class RaftLog:
     # -- reading
 
     def slice(self, lo: u64, hi: u64, max_size: u64) -> list[Entry] | None:
-        """Entries of index [lo, hi), cut before the first that would exceed `max_size` encoded bytes, but at least one;
-        None if `lo` was compacted. The list is the caller's.
+        """Return a new list of the entries in [lo, hi), or None if `lo` was compacted.
+
+        The list is limited to `max_size` encoded bytes, but has at least one entry.
         """
         unstable = self.unstable
         if lo >= unstable.base:
@@ -157,10 +160,11 @@ class RaftLog:
         return self.reader.snapshot_or_none()
 
     def find_conflict_by_term(self, index: u64, term: u64) -> tuple[u64, u64]:
-        """The highest position at or below `index` whose term is at most `term`, as (index, its term).
+        """Return (index, term) of the last position at or below `index` whose term is at most `term`.
 
-        A position whose own term is unknown counts as one, with term 0; (0, 0) if there is none. Leader and follower
-        both search with it, so that one round trip skips a whole term (etcd log.go findConflictByTerm).
+        A position with an unknown term also qualifies, and is returned with term 0. The result is (0, 0) if none
+        qualifies. Leader and follower both use this search, so that one round trip skips a whole term (etcd log.go
+        findConflictByTerm).
         """
         if index > self.last_index():
             return index, 0
@@ -169,7 +173,7 @@ class RaftLog:
         if index < lo or self.term_or_unknown(lo) > term:
             index = lo - 1 if index >= lo else index
             return index if index > 0 else 0, 0
-        while lo < index:  # terms never fall along a log, so halving finds the last that is low enough
+        while lo < index:  # binary search, since terms never decrease along a log
             middle: u64 = (lo + index + 1) // 2
             if self.term_or_unknown(middle) <= term:
                 lo = middle
@@ -181,8 +185,9 @@ class RaftLog:
     # -- writing
 
     def maybe_append(self, prev_term: u64, prev_index: u64, entries: list[Entry]) -> bool:
-        """Append what a leader sent after (`prev_term`, `prev_index`); False, and nothing happens, if that entry is not
-        here. Entries that are here already are left alone, so that an old message cannot undo a newer one. Thesis §3.5.
+        """Append a leader's entries after (`prev_term`, `prev_index`). If the log lacks that entry, just return False.
+
+        Entries that are already in the log are left alone, so that an old message cannot undo a newer one. Thesis §3.5.
         """
         if not self.matches(prev_term, prev_index):
             return False
@@ -197,7 +202,7 @@ class RaftLog:
         return True
 
     def append(self, entries: list[Entry]) -> None:
-        """Write `entries` in place of whatever was at or above the first one's index.
+        """Append `entries`, first truncating the log from the index of the first one.
 
         Raises InvariantError if that would replace a committed entry.
         """
@@ -206,7 +211,7 @@ class RaftLog:
         self.unstable.truncate_and_append(entries)
 
     def commit_to(self, index: u64) -> None:
-        """Commit everything up to `index`, which is in the log. Never goes back.
+        """Raise the commit index to `index`. A lower index is ignored.
 
         Raises InvariantError if `index` lies beyond the log.
         """
@@ -217,29 +222,29 @@ class RaftLog:
         self.committed = index
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the log by `snapshot`: everything it covers is committed, everything else is forgotten."""
+        """Replace the whole log with `snapshot`, and set the commit index to the snapshot's index."""
         self.committed = snapshot.metadata.index
         self.unstable.restore(snapshot)
 
     # -- applying
 
     def max_appliable_index(self, allow_unstable: bool) -> u64:
-        """Highest index that may be handed out: committed, and durable unless `allow_unstable`."""
+        """Return the highest index that may be applied: committed, and also durable unless `allow_unstable`."""
         if allow_unstable or self.committed < self.unstable.offset:
             return self.committed
         return self.unstable.offset - 1
 
     def has_next_committed(self, allow_unstable: bool) -> bool:
-        """True if `next_committed` would give anything."""
+        """Return True if `next_committed` would return any entries."""
         if self.applying >= self.committed or self.applying_paused or self.unstable.snapshot is not None:
             return False
         return allow_unstable or self.applying < self.max_appliable_index(False)
 
     def next_committed(self, allow_unstable: bool) -> list[Entry]:
-        """The next entries to apply, within what `max_applying_size` leaves, but at least one.
+        """Return the next committed entries to apply: as many as `max_applying_size` still allows, but at least one.
 
-        The list is the caller's. If it is the whole tail in memory, and durable, it is given away and not copied:
-        `accept_applying` would drop it from memory anyway.
+        The caller owns the list. If it is the whole in-memory tail and is durable, it is handed over without a copy,
+        since `accept_applying` would drop it from memory anyway.
         """
         if not self.has_next_committed(allow_unstable):
             return NO_ENTRIES
@@ -259,7 +264,7 @@ class RaftLog:
         return entries
 
     def accept_applying(self, index: u64, size: u64, allow_unstable: bool) -> None:
-        """Note that entries up to `index`, of `size` encoded bytes, are handed out for applying."""
+        """Record that the entries up to `index`, of `size` encoded bytes, were handed to the application to apply."""
         self.applying = index
         if self._out_index == 0:
             self._out_index = index
@@ -273,8 +278,9 @@ class RaftLog:
         self.unstable.release(index)
 
     def acknowledge_applied(self, index: u64) -> bool:
-        """Acknowledge the batch that ends at `index`; return False, and do nothing, if it was acknowledged before or a
-        snapshot has overtaken it.
+        """Acknowledge the batch that ends at `index`.
+
+        Return False, and do nothing, if it was already acknowledged or a snapshot has superseded it.
         """
         if index == self._out_index:
             self._out_index = 0
@@ -287,17 +293,17 @@ class RaftLog:
         return True
 
     def acknowledge_applied_up_to(self, index: u64) -> None:
-        """Acknowledge every batch that a snapshot at `index` has overtaken: it ends there or before."""
+        """Acknowledge every batch that ends at or before `index`, because a snapshot at that index supersedes it."""
         for last, _ in self.handed_out():
             if last <= index:
                 self.acknowledge_applied(last)
 
     def has_handed_out(self) -> bool:
-        """True if a batch is out: handed out for applying, and not acknowledged."""
+        """Return True if the application has received a batch to apply and has not acknowledged it yet."""
         return self._out_index != 0 or len(self._out_later) != 0
 
     def handed_out(self) -> list[tuple[int, int]]:
-        """Each batch that is out, ascending: its last index and its encoded bytes."""
+        """Return (last index, encoded bytes) for each batch that is being applied, in ascending order."""
         out = list(self._out_later.items())
         if self._out_index != 0:
             out.append((self._out_index, self._out_size))

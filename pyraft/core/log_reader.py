@@ -1,8 +1,8 @@
-"""Source: how the log reads a Storage.
+"""LogReader is the interface through which the log reads a Storage.
 
-A Storage belongs to the user and answers with exceptions; the log wants integers and plain calls, since an unknown term
-is an everyday answer on its way. `MemoryStorage` is a LogReader by itself; any other Storage is read through
-`StorageAdapter`. An exception that the protocol does not name passes through and stops the node.
+A user's Storage reports missing entries with exceptions. The log needs plain return values instead, since an unknown
+term is a routine result. `MemoryStorage` implements LogReader directly, and any other Storage is wrapped in a
+`StorageAdapter`. An exception that the Storage protocol does not define propagates and stops the node.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from pyraft.core.types import MAX_INTEGER, u64
 from raftpb.message import ConfState, Entry, HardState, Snapshot
 
 UNKNOWN: Final = -1
-"""In place of a term: the log has no entry there, or no longer."""
+"""Returned instead of a term if the log has no entry at that index, or has compacted it."""
 
 
 class LogReader:
-    """The stable part of the log. `UNKNOWN` and None stand where a Storage raises."""
+    """Reads the persisted part of the log. Where a Storage raises an exception, it returns `UNKNOWN` or None."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state last written and the configuration of the snapshot."""
+        """Return the last stored hard state and the snapshot's configuration."""
         raise NotImplementedError
 
     def first_index(self) -> u64:
-        """Index of the first entry that is still there."""
+        """Return the index of the first entry that has not been compacted."""
         raise NotImplementedError
 
     def last_index(self) -> u64:
@@ -38,7 +38,9 @@ class LogReader:
         raise NotImplementedError
 
     def entries_or_none(self, lo: u64, hi: u64, max_size: u64) -> list[Entry] | None:
-        """Entries of index [lo, hi) within `max_size` encoded bytes, at least one; None if `lo` was compacted."""
+        """Return the entries in [lo, hi), limited to `max_size` encoded bytes but at least one. None if `lo` was
+        compacted.
+        """
         raise NotImplementedError
 
     def snapshot_or_none(self) -> Snapshot | None:
@@ -48,10 +50,10 @@ class LogReader:
 
 @final
 class StorageAdapter(LogReader):
-    """Reads a user's Storage, and checks what it answers: a lie here would be replicated."""
+    """Wraps a user's Storage and validates its results, because a wrong result would be replicated."""
 
     def __init__(self, storage: Storage) -> None:
-        self._storage: Any = storage  # its answers are checked here, not by the compiler with a text of its own
+        self._storage: Any = storage  # Any, so that our checks report a bad result instead of mypyc's
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         answer: object = self._storage.initial_state()
@@ -94,7 +96,7 @@ class StorageAdapter(LogReader):
         count: u64 = len(entries)
         if count == 0 or count > hi - lo or entries[0].index != lo or entries[count - 1].index != lo + count - 1:
             raise StorageError(f"Storage.entries({lo}, {hi}, {max_size}) did not give one or more entries from {lo} on")
-        return entries  # a list of its own: it goes into messages, and the Storage may keep the other
+        return entries  # a copy, since it goes into messages and the Storage may keep its own list
 
     def snapshot_or_none(self) -> Snapshot | None:
         try:
@@ -113,7 +115,7 @@ def _checked(call: str, value: object) -> u64:
 
 
 def reader_of(storage: Storage) -> LogReader:
-    """The LogReader that reads `storage`: itself if it is one, an adapter around it otherwise."""
+    """Return `storage` itself if it is a LogReader, or else a StorageAdapter around it."""
     if isinstance(storage, LogReader):
         return storage
     return StorageAdapter(storage)

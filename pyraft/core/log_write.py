@@ -36,7 +36,7 @@ class LogWrite:
         self.is_finished = False
         """True once `finish` was called."""
         self.responses = responses
-        """The messages that the loop delivers then, with asynchronous storage writes."""
+        """With asynchronous storage writes, the messages that the loop delivers once this write is finished."""
         self._waker = waker
 
     def finish(self) -> None:

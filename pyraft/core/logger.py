@@ -1,6 +1,6 @@
-"""Logger: receives the core's log lines: any object with the four methods below, for instance a `logging.Logger`.
+"""The core's logger interface. Any object with the four methods below works, such as a `logging.Logger`.
 
-Texts are for people and may change; nothing in the library reads them.
+Log messages are for people and may change. Nothing in the library parses them.
 """
 
 from typing import Protocol

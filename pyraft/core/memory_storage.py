@@ -1,11 +1,11 @@
 """MemoryStorage: a log in memory, for tests, examples, and as the read side of a log that is written elsewhere.
 
 An application that keeps its log on disk can write each Ready there, mirror it here, and give this object to the core.
-It is not safe to use from several threads. Compiled, it cannot be derived from: wrap it.
+It is not thread-safe. The compiled class cannot be subclassed, so wrap it instead.
 
     first_index() - 1          first_index()                last_index()
     [index, term known]   |    entry    |    entry    | ... |   entry    |
-     the snapshot's, or where the log was compacted
+     the snapshot's index, or the last compacted one
 
 Source: etcd storage.go MemoryStorage.
 """

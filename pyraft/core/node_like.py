@@ -1,5 +1,5 @@
-"""NodeLike: the calls of a node, for an application that drives a RawNode or something in its place; NodeProxy: the
-same, for a ReadyLoop.
+"""Protocols for objects that stand in for a RawNode: NodeLike for an application's own loop, NodeProxy for a
+ReadyLoop.
 """
 
 from __future__ import annotations
@@ -245,9 +245,9 @@ class NodeLike(Protocol):
 
 
 class NodeProxy(NodeLike, Protocol):
-    """A NodeLike that passes each call on to a RawNode."""
+    """A NodeLike that forwards each call to a RawNode."""
 
     @property
     def raw(self) -> RawNode:
-        """The RawNode."""
+        """The underlying RawNode that receives the calls."""
         ...
