@@ -1,7 +1,7 @@
-"""MemoryLog: a LogStore that is gone with its process, for tests and for caches.
+"""MemoryLog: a LogStore whose contents are lost when the process ends, for tests and caches.
 
-It takes and refuses what `pyraft.host.log.sqlite` does. Given to another host after `reopen`, it is a node that was
-started again.
+It accepts and refuses the same writes as `pyraft.host.log.sqlite`. To simulate a restart, call `reopen` and pass it to
+a new host.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class _Log:
     snapshot: Snapshot = field(default_factory=Snapshot)
 
     def position(self, index: int) -> int:
-        """Return where the entry of `index` is, or would be, in `entries`."""
+        """Return the position in `entries` that log index `index` has, or would have."""
         return index - self.entries[0].index if self.entries else 0
 
 
@@ -34,12 +34,12 @@ class MemoryLog(CheckedStore):
     def __init__(
         self, *, cluster: str, cluster_id: str, node: int, random: Callable[[int], int] = secrets.randbits
     ) -> None:
-        """Make an empty one; the parameters are those of `open_sqlite`."""
+        """Create an empty store. The parameters are the same as for `open_sqlite`."""
         identity = replace(Identity.of_new_directory(cluster, cluster_id, node, random), incarnation=1)
         super().__init__(Contents(identity))
         self._logs: dict[int, _Log] = {}
         self._undo: list[Callable[[], None]] = []
-        """Takes back the transaction under way; the last step is to be the first."""
+        """The steps that roll back the current transaction, to be run in reverse order."""
 
     @property
     def place(self) -> str:

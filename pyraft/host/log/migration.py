@@ -1,10 +1,10 @@
-"""Change the kind of log of a stopped node: all of it, or nothing.
+"""Atomically migrates the log of a stopped node to another backend.
 
-    the old log ─> a new one beside it ─> read again, digests compared ─> raft.kind names it ─> the old one goes
-                                                                          ^ from here on it counts
+    copy the log ─> read the copy, compare digests ─> write raft.kind ─> delete the old log
+                                                      ^ from here on, the new log is in use
 
-Whatever ends this before, the old log counts and is whole; what was written beside it is deleted by the next attempt.
-If only the old one is still to go, the next attempt removes it. Both logs need space at the same time.
+After an earlier interruption, the old log is intact and still in use, and the next attempt deletes the partial copy.
+After a later one, the next attempt only deletes the old log. The disk must have space for both logs.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ class Migrated:
     groups: int
     entries: int
     digest: str
-    """Of all that both logs hold."""
+    """A hash of the log's contents, which is the same for the old and the new log."""
 
 
 def migrate(directory: StrPath, source: str, target: str) -> Migrated:
-    """Replace the log of the kind `source` in `directory` by an equal one of the kind `target`.
+    """Convert the log in `directory` from the backend `source` to the backend `target`.
 
-    Raises DataDirectoryError if the directory cannot be read, is in use, or has another kind; OSError if there is no
-    space. Then nothing has changed. A restored or converted directory whose kind nobody has chosen passes for `sqlite`,
-    which those had up to release 0.3.
+    Raises DataDirectoryError if the directory is unreadable, in use or has another backend, and OSError if the disk is
+    full; nothing has changed in these cases. A restored or converted directory whose backend is not chosen yet accepts
+    `sqlite` as `source`, which such directories had up to release 0.3.
     """
     directory = as_path(directory, "directory")
     found, beside = kind_of(directory), directory / "migration"
@@ -73,7 +73,7 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
         if found == target:
             way_out += f"; it needs no migration: start the node with a log of the kind {target}"
         raise DataDirectoryError(directory, problem, way_out)
-    with closing(find_kind(source).open_offline(directory)) as old:  # it is locked until the new one counts
+    with closing(find_kind(source).open_offline(directory)) as old:  # keeps the lock until the switch to the new log
         _delete(beside, *_files(directory, target))
         identity = old.identity
         names = {"cluster": identity.cluster, "cluster_id": identity.cluster_id}
@@ -92,8 +92,9 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
 
 
 def remove_leftovers(directory: Path) -> None:
-    """In a directory whose kind nobody has chosen, remove what an interrupted migration has left beside the log that
-    counts. Raises as `migrate`.
+    """Delete the leftovers of an interrupted migration in a directory whose backend is not chosen yet.
+
+    Raises like `migrate`.
     """
     if (directory / "migration").exists():
         found = kind_of(directory)
@@ -103,13 +104,13 @@ def remove_leftovers(directory: Path) -> None:
 
 
 def _finish(directory: Path, source: str, target: str) -> None:
-    """Remove the old log, and last the directory beside it, which shows that this is to be done."""
-    with closing(find_kind(target).open_offline(directory)):  # from now on the mark counts what is there
+    """Delete the old log, and then the `migration` directory, whose presence marks this cleanup as pending."""
+    with closing(find_kind(target).open_offline(directory)):  # opening sets the mark for the new log
         _delete(*_files(directory, source), directory / "migration", directory / ANY_KIND)
 
 
 def _files(directory: Path, kind: str) -> list[Path]:
-    """Return all that a log of `kind` may have in `directory`. A file with a similar name is the operator's."""
+    """Return the exact paths that a log of `kind` may use. Files with similar names belong to the operator."""
     return [directory / f"{DATA[kind]}{suffix}" for suffix in ("-wal", "-shm", "-journal", "")]
 
 
@@ -133,7 +134,7 @@ def _copy(old: CheckedStore, new: CheckedStore) -> None:
 
 
 def _digest(store: CheckedStore) -> Migrated:
-    """Return a digest of all that `store` holds."""
+    """Return the group count, the entry count and a hash of all the contents of `store`."""
     digest = blake2b(repr((store.identity, store.nodes, sorted(store.groups.items()))).encode(), digest_size=16)
     count = 0
     for group, storage in _logs(store):

@@ -1,7 +1,7 @@
-"""Look at the data directory of a node that is stopped, and mend it: what commands for operators are made of.
+"""Inspect and repair the data directory of a stopped node: the building blocks of the operator commands.
 
-All of them lock the directory, and raise DataDirectoryError if a process uses it (with its number), if there is none,
-or if it is damaged. They check everything that is in it, as the start of a node does.
+Opening locks the directory, and verifies all its contents as a node's start does. It raises DataDirectoryError if the
+directory is in use (naming the process id), missing or damaged.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from raftpb import ConfState
 
 @dataclass(frozen=True, slots=True)
 class GroupDescription:
-    """A group, as a data directory has it."""
+    """A summary of one group's log in a data directory."""
 
     record: GroupRecord
     term: int
     vote: int
     commit: int
-    """The highest index known to be committed: what was applied lies at or below it."""
+    """The highest index known to be committed, which is an upper bound for the applied index."""
     first: int
     last: int
-    """Indexes of the entries that are there; none if `last` < `first`."""
+    """The index of the last stored entry, and `first` that of the first; the log is empty if `last` < `first`."""
     snapshot: int
     members: ConfState
-    """Those of the snapshot; entries after it may change them."""
+    """The configuration in the snapshot; later entries may change it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,10 @@ class Description:
 
     place: Path
     identity: Identity
-    """`incarnation`: of the last start."""
+    """The node's identity, with the start count (`incarnation`) of its last start."""
     nodes: str
     groups: tuple[GroupDescription, ...]
-    """By id; those that were destroyed have zeros."""
+    """The groups, sorted by id. For a destroyed group, all numbers are 0."""
 
 
 def describe(directory: Path) -> Description:
@@ -66,7 +66,7 @@ def describe(directory: Path) -> Description:
 
 
 def has_drawn_id(directory: Path) -> bool:
-    """Return True if the directory has drawn its id, as that of a replica does. Raises DataDirectoryError."""
+    """Return True if the directory's node id was generated at random, as for a replica. Raises DataDirectoryError."""
     with reading(directory) as view:
         identity = view.contents.identity
     return identity.node == drawn_id(identity.directory)
@@ -79,7 +79,7 @@ def place_of(directory: Path) -> Path:
 
 @contextmanager
 def reading(directory: Path) -> Iterator[View]:
-    """Open the store of a stopped node without a write to it."""
+    """Open the log store of a stopped node read-only."""
     kind = choose_kind(directory)
     with closing(DataDirectory(directory, kind, create=False)) as data, find_kind(kind).look(data) as view:
         yield view
@@ -87,7 +87,7 @@ def reading(directory: Path) -> Iterator[View]:
 
 @contextmanager
 def changing(directory: Path) -> Iterator[CheckedStore]:
-    """Open the store of a stopped node, to be changed; this counts as no start. Raises LogError if writing fails."""
+    """Open a stopped node's log store for writing, without counting a start. Raises LogError if a write fails."""
     store = kind_in(directory).open_offline(directory)
     try:
         with closing(store):

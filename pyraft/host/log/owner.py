@@ -1,4 +1,4 @@
-"""Whose data directory it is: what a start finds there counts, and not what the operator says now."""
+"""Checks which node a data directory belongs to. The stored identity takes precedence over the options."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from pyraft.host.log.transaction import Contents
 
 
 def check_owner(path: Path, contents: Contents, asked: Identity) -> None:
-    """Raise DataDirectoryError unless the node that `asked` may start with what is in `path`."""
+    """Raise DataDirectoryError unless a node with the identity `asked` may start on the log at `path`."""
     found = contents.identity
-    if asked.node == drawn_id(asked.directory):  # it was given no id, and takes that of the directory
+    if asked.node == drawn_id(asked.directory):  # no id was configured, so adopt the stored one
         asked = replace(asked, node=found.node)
     if (found.cluster, found.node) != (asked.cluster, asked.node):
         raise DataDirectoryError(
@@ -31,11 +31,11 @@ def check_owner(path: Path, contents: Contents, asked: Identity) -> None:
 
 
 def started(contents: Contents, asked: Identity | None) -> Identity:
-    """Return the identity of the process that begins; of the last one if nobody `asked` to start."""
+    """Return the identity for a starting process; for an offline open (`asked` is None), return the stored one."""
     identity = contents.identity
     if asked is None:
         return identity
     identity = replace(identity, incarnation=identity.incarnation + 1)
     if asked.cluster_id and not contents.groups:
-        identity = replace(identity, cluster_id=asked.cluster_id)  # nobody relies on what it was before
+        identity = replace(identity, cluster_id=asked.cluster_id)  # safe: no group depends on the old cluster id
     return identity

@@ -1,4 +1,4 @@
-"""PendingRows: the entries of a transaction, for stores that change nothing before they write."""
+"""PendingRows: a transaction's uncommitted entries, for stores that change nothing until they commit."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftpb import Entry
 
 
 class _Changes:
-    """A log as a transaction leaves it: entries in the store below `end`, and then `added`."""
+    """A group's log within a transaction: the stored entries below index `end`, followed by `added`."""
 
     def __init__(self, end: int) -> None:
         self.end = end
@@ -20,7 +20,7 @@ class _Changes:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class PendingRows:
-    """Answers what `Transaction` asks of the rows that it writes to, from what it has written so far."""
+    """A base class for `Rows` that answers a `Transaction`'s lookups from its uncommitted changes and the store."""
 
     def __init__(self) -> None:
         """Begin with no changes."""
@@ -35,7 +35,7 @@ class PendingRows:
         """Return the index of the last entry in the store; 0 if there is none."""
 
     def term_at(self, group: int, index: int) -> int | None:
-        """As in Rows."""
+        """Return the term of an entry, including uncommitted changes; None if there is no such entry."""
         changes = self._changes.get(group)
         if changes is not None:
             if changes.added and index >= changes.added[0].index:
@@ -46,14 +46,14 @@ class PendingRows:
         return self.stored_term(group, index)
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
-        """As in Rows. Nobody asks for what is compacted: only the end of a log is noted."""
+        """Record a truncation of the log's end. Compaction is ignored, since compacted entries are never looked up."""
         changes = self._of(group)
         if last >= (changes.added[-1].index if changes.added else self.stored_last(group)):
             changes.end = min(changes.end, first)
             changes.added = [entry for entry in changes.added if entry.index < first]
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """As in Rows."""
+        """Record appended entries."""
         changes = self._of(group)
         changes.end = min(changes.end, entries[0].index)
         changes.added += entries

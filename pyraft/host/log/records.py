@@ -1,4 +1,4 @@
-"""The bytes of records, as segments and RocksDB keep them. What guards them against damage lies around them."""
+"""The binary record formats shared by the segments and RocksDB backends, which add their own checksums."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SNAPSHOT: Final = struct.Struct(">QQI")
 
 
 def encode_numbers(log: LogSummary) -> bytes:
-    """Return the numbers of a group's log."""
+    """Serialize a log's hard state and index bounds, as 32-bit numbers if they all fit."""
     numbers = (log.term, log.vote, log.commit, log.offset, log.offset_term, log.last, log.snapshot)
     return (_NARROW if max(numbers) < 1 << 32 else _WIDE).pack(*numbers)
 
@@ -29,7 +29,7 @@ def decode_numbers(group: int, data: bytes | memoryview) -> LogSummary:
 
 
 def encode_group(record: GroupRecord) -> bytes:
-    """Return a record of a group, but for its number."""
+    """Serialize a GroupRecord, without its group number."""
     return _GROUP.pack(record.founding, record.is_destroyed) + record.name.encode()
 
 
@@ -40,7 +40,7 @@ def decode_group(group: int, data: bytes) -> GroupRecord:
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """Return who the node is."""
+    """Serialize a node's identity."""
     cluster = identity.cluster.encode()
     numbers = _IDENTITY.pack(identity.node, identity.directory, identity.incarnation, len(cluster))
     return numbers + cluster + identity.cluster_id.encode()
@@ -60,14 +60,14 @@ def decode_identity(data: bytes) -> Identity:
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
-    """Return a snapshot with its metadata."""
+    """Serialize a snapshot with its metadata."""
     metadata = snapshot.metadata
     members = encode_conf_state(metadata.conf_state)
     return b"".join([_SNAPSHOT.pack(metadata.index, metadata.term, len(members)), members, snapshot.data])
 
 
 def decode_metadata(data: bytes | memoryview) -> tuple[SnapshotMetadata, int]:
-    """Return the metadata of a snapshot, and where its own data begins. Raises DecodeError."""
+    """Parse an encoded snapshot's metadata; return it and the offset of the snapshot's data. Raises DecodeError."""
     index, term, length = _SNAPSHOT.unpack_from(data)
     end = _SNAPSHOT.size + length
     return SnapshotMetadata(decode_conf_state(bytes(data[_SNAPSHOT.size : end])), index, term), end

@@ -1,11 +1,11 @@
 """RocksFiles: the files of an open RocksDB, watched and synced from Python.
 
-rocksdict keeps the GIL while RocksDB syncs, which stops the event loop whichever thread asks. And its wheel for macOS
-is built without F_FULLFSYNC, so those syncs stop at the drive's cache. So batches are written without a sync, which
-hands them to the system, and the write-ahead log is synced here.
+rocksdict holds the GIL while RocksDB syncs, which blocks the event loop from any thread. Also, its macOS wheel is built
+without F_FULLFSYNC, so those syncs stop at the drive's cache. So batches are written to the OS without a sync, and this
+module syncs the write-ahead log.
 
-    000012.log    the write-ahead log: a batch goes to the file with the highest number, whole. RocksDB begins another
-                  when it starts to write a table, and deletes the older ones when that is durable
+    000012.log    the write-ahead log: each batch goes entirely to the file with the highest number. RocksDB starts a
+                  new file when it begins to write an SST file, and deletes the older ones once that is durable
 """
 
 from __future__ import annotations
@@ -28,12 +28,13 @@ _WAL: Final = re.compile(r"([0-9]+)\.log")
 
 @cache
 def _protect_forked_children() -> None:
-    """At the exit of a process RocksDB joins its threads. A forked child does not have them, and crashes with glibc.
-    So there the exit flushes C's streams and ends before that, when Python has done all of its part.
+    """Make forked children skip RocksDB's exit handler, which joins threads that they lack and so crashes with glibc.
+
+    Once Python has finalized, a child flushes the C streams and calls `_exit` before that handler runs.
     """
     libc = ctypes.CDLL(None)
     if hasattr(libc, "on_exit") and hasattr(libc, "fcloseall"):
-        for function in (libc._exit, libc.fcloseall):  # the last runs first, and each gets the exit code
+        for function in (libc._exit, libc.fcloseall):  # they run in reverse order, and each gets the exit code
             os.register_at_fork(after_in_child=partial(libc.on_exit, function, None))
 
 
@@ -44,29 +45,29 @@ class _Wal(NamedTuple):
 
 
 class RocksFiles:
-    """The files at one path. `check` may run beside the other methods, which one thread calls at a time."""
+    """Watches and syncs the files of one RocksDB. Only `check` may be called concurrently with other methods."""
 
     def __init__(
         self, path: Path, tables: Callable[[], Iterable[str]], error: Callable[[Path, str], Exception]
     ) -> None:
-        """`tables` returns the names of the tables that the database needs now. `error`: as in FileWatch."""
+        """`tables` returns the names of the live SST files. `error` builds an exception from a path and a problem."""
         _protect_forked_children()
         self._path = path.absolute()
         self._tables = tables
         self._error = error
         self._names: set[str] = set()
-        """The names in the directory when all that is needed was last found among them."""
+        """The last directory listing that contained all needed files."""
         self._wal: _Wal | None = None
         self._size = 0
-        """Its size after the last batch."""
+        """The size of the current write-ahead log after the last batch, in bytes."""
         self._older: list[int] = []
-        """Earlier write-ahead logs that are open, because they may not be durable."""
+        """Descriptors of earlier write-ahead logs that may still need an fsync."""
         self._is_named = False
-        """The name of the write-ahead log is durable."""
+        """True if the directory entry of the current write-ahead log has been synced."""
         self._lock = _inode(self._path / "LOCK")
-        """RocksDB keeps this file open. Do not open it: closing it again would give up RocksDB's lock."""
+        """The inode of RocksDB's LOCK file. Never open that file: closing it would release RocksDB's lock."""
         self._watch = FileWatch(path, error, self._check_names)
-        self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)  # so that no other directory gets its inode
+        self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)  # held open, so that its inode is not reused
         try:
             self._watch.add("", fd=self._fd)
             self._find_wal()
@@ -77,7 +78,7 @@ class RocksFiles:
     def check(self) -> None:
         """Raise unless the directory and the files that the database needs are still there."""
         if self._fd < 0:
-            return  # the database is closed, and says so itself
+            return  # the database is closed, and raises its own error
         self._watch.check()
         wal = self._wal
         if wal is not None:
@@ -88,7 +89,7 @@ class RocksFiles:
                     raise
 
     def note_write(self) -> None:
-        """Find out where the batch has gone that was written just now; call it after each."""
+        """Track which write-ahead log file received the last batch. Call this after each batch."""
         size = -1 if self._wal is None else os.fstat(self._wal.fd).st_size
         if size > self._size:
             self._size = size
@@ -107,7 +108,7 @@ class RocksFiles:
             self._is_named = True
 
     def close(self, database: Any) -> bool:
-        """Close `database`, which these files belong to; return whether they were all there. Raises OSError."""
+        """Close `database`; return False if any of its files were missing, or it was closed already. Raises OSError."""
         if self._fd < 0:
             return False
         try:
@@ -123,10 +124,10 @@ class RocksFiles:
             self._close_own()
 
     def _abandon(self, database: Any) -> None:
-        with suppress(Exception):  # the binding has no other kind; it cannot write its last table
+        with suppress(Exception):  # rocksdict raises plain Exception if it cannot write its last SST file
             if (self._path / "CURRENT").exists() and _inode(self._path / "LOCK") != self._lock:
-                # Another database is at the path now. RocksDB would take its files for leftovers and delete them when
-                # it is closed, so it never is, not even when the interpreter ends.
+                # Another database is at the path now. On close, RocksDB would delete that one's files as leftovers, so
+                # leak this handle, even at interpreter exit.
                 ctypes.pythonapi.Py_IncRef(ctypes.py_object(database))
                 database.cancel_all_background(True)
             else:
@@ -144,7 +145,7 @@ class RocksFiles:
         return max(((int(match[1]), match[0]) for match in found), default=(0, ""))
 
     def _find_wal(self) -> bool:
-        """Go on with the newest write-ahead log; return False if there is no newer one."""
+        """Switch to the newest write-ahead log; return False if there is no newer one."""
         number, name = self._last_wal()
         if number <= (0 if self._wal is None else self._wal.number):
             return False
@@ -154,7 +155,7 @@ class RocksFiles:
             self._older.append(self._wal.fd)
         self._wal = _Wal(number, fd, WatchedFile.of(self._path / name, found, grows_to=1 << 62))
         self._size, self._is_named = found.st_size, False
-        for deleted in [older for older in self._older if os.fstat(older).st_nlink == 0]:  # it is in a table by now
+        for deleted in [older for older in self._older if os.fstat(older).st_nlink == 0]:  # its data is in an SST file
             self._older.remove(deleted)
             os.close(deleted)
         return True
@@ -162,7 +163,8 @@ class RocksFiles:
     def _check_names(self) -> None:
         if set(os.listdir(self._path)) == self._names:
             return
-        # RocksDB deletes a file only when it needs it no more: what it needs before and after a listing is in it.
+        # RocksDB deletes only files that it no longer needs, so a file needed before and after the listing must be in
+        # it.
         needed = self._needed()
         names = set(os.listdir(self._path))
         if (missing := needed - names) and (missing := missing & self._needed()):
@@ -172,7 +174,7 @@ class RocksFiles:
     def _needed(self) -> set[str]:
         needed = {"CURRENT", *(name.lstrip("/") for name in self._tables())}
         with suppress(FileNotFoundError):
-            needed.add((self._path / "CURRENT").read_text("ascii", "replace").strip())  # it names the manifest
+            needed.add((self._path / "CURRENT").read_text("ascii", "replace").strip())  # CURRENT names the manifest
         return needed
 
 
@@ -185,5 +187,5 @@ def _inode(path: Path) -> tuple[int, int] | None:
 
 
 def has_records(path: Path) -> bool:
-    """Return whether a directory has a table or a write-ahead log with something in it."""
+    """Return whether a directory has a non-empty SST file or write-ahead log."""
     return path.is_dir() and any(file.suffix in (".sst", ".log") and file.stat().st_size for file in path.iterdir())

@@ -1,15 +1,15 @@
-"""RocksLog: the logs of all groups of a node in a RocksDB, by way of the package rocksdict (the extra `rocksdb`).
+"""RocksLog: stores the logs of all of a node's groups in RocksDB, using rocksdict (the `rocksdb` extra). The keys are:
 
-    i                  who the node is, and the number of the last transaction
+    i                  the node's identity, and the number of the last transaction
     n                  the text of the last NodesRecord
-    g GROUP            the record of a group
-    l GROUP            the numbers of its log
-    s GROUP            its snapshot
-    e GROUP INDEX      an entry, with its term and type before its data
+    g GROUP            the group's GroupRecord
+    l GROUP            the group's hard state and index bounds
+    s GROUP            the group's snapshot
+    e GROUP INDEX      an entry: term, type and data
 
-A commit is one batch, synced if it has to be (`pyraft.host.log.rocks_files`). RocksDB checks its files by itself, and
-cuts a torn end of its write-ahead log; the mark of the directory shows if that was more than a crash can have taken.
-Old entries stay in the database and are read back (`pyraft.host.log.tail`).
+A commit is one batch, synced if required (`pyraft.host.log.rocks_files`). RocksDB verifies its own files, and drops a
+torn end of its write-ahead log; the directory's mark file shows whether more was lost than a crash explains. Old
+entries stay in the database and are read on demand (`pyraft.host.log.tail`).
 """
 
 from __future__ import annotations
@@ -67,20 +67,20 @@ def open_rocksdb(
     node: int,
     random: Callable[[int], int] = secrets.randbits,
 ) -> RocksLog:
-    """Open the data directory of `node`, or create it, and check all that is in it: as `open_sqlite`."""
+    """Open or create the data directory of `node`, and verify it. Arguments and errors are as for `open_sqlite`."""
     return _open(as_path(directory, "directory"), Identity.of_new_directory(cluster, cluster_id, node, random))
 
 
 def open_offline(directory: Path) -> RocksLog:
-    """Open an existing data directory, whoever it belongs to, to change it while its node is stopped.
+    """Open an existing data directory, without checking its identity, to change it while its node is stopped.
 
-    Raises DataDirectoryError as `open_rocksdb`, or if there is none.
+    Raises DataDirectoryError like `open_rocksdb`, or if the directory does not exist.
     """
     return _open(directory, None)
 
 
 class _Rows(PendingRows):
-    """The rows of a transaction, and the batch that writes them."""
+    """Collects the changes of a transaction in a RocksDB write batch."""
 
     def __init__(self, log: RocksLog) -> None:
         super().__init__()
@@ -89,15 +89,15 @@ class _Rows(PendingRows):
         self._log = log
 
     def stored_term(self, group: int, index: int) -> int | None:
-        """As in PendingRows."""
+        """Return the term of a stored entry; None if there is no such entry."""
         return self._log.stored_term(group, index)
 
     def stored_last(self, group: int) -> int:
-        """As in PendingRows."""
+        """Return the index of the last stored entry; 0 if there is none."""
         return self._log.stored_last(group)
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
-        """As in Rows."""
+        """Add the deletion of entries [first, last] to the batch."""
         super().delete_entries(group, first, last)
         # After a snapshot in the same batch, a gap of any size may lie between the stored and the added entries.
         stored = range(max(first, self._log.stored_first(group)), min(last, self.stored_last(group)) + 1)
@@ -106,7 +106,7 @@ class _Rows(PendingRows):
             self.batch.delete(_ENTRY.pack(b"e", group, index))
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """As in Rows."""
+        """Add `entries` to the batch."""
         super().add_entries(group, entries)
         self._added_indexes.setdefault(group, []).extend(entry.index for entry in entries)
         for entry in entries:
@@ -114,16 +114,16 @@ class _Rows(PendingRows):
             self.batch.put(_ENTRY.pack(b"e", group, entry.index), content)
 
     def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
-        """As in Rows."""
+        """Add the group's new snapshot to the batch."""
         self.batch.put(_GROUP.pack(b"s", group), records.encode_snapshot(snapshot))
 
     def delete_snapshot(self, group: int) -> None:
-        """As in Rows."""
+        """Add the deletion of the group's snapshot to the batch."""
         self.batch.delete(_GROUP.pack(b"s", group))
 
 
 class RocksLog(CheckedStore, HasFiles):
-    """An open database, as a LogStore: see `open_rocksdb`."""
+    """A LogStore in RocksDB. Create it with `open_rocksdb`."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class RocksLog(CheckedStore, HasFiles):
         asked: Identity | None,
         resources: ExitStack,
     ) -> None:
-        """Count the start if it is one: if a node `asked` for it. `resources`: what `close` closes."""
+        """Sync the database, and count a start unless `asked` is None (offline). `close` closes `resources`."""
         super().__init__(found.contents)
         forks.own(self)
         self.path = directory.database
@@ -143,17 +143,17 @@ class RocksLog(CheckedStore, HasFiles):
         self._resources = resources
         self._sequence = found.sequence
         self._destroyed: list[int] = []
-        """The groups whose deleted entries still take space."""
+        """Destroyed groups whose deleted entries still take disk space."""
         self._logs = _Logs(database, self.path)
         self._rows = _Rows(self)
-        # After a failed sync the system may show data that the disk does not have: it is written to another file.
+        # After a failed sync, the OS may show data that is not on disk. Flushing rewrites it to a new file.
         with _as_system_errors(self.path):
             database.flush()
         sync_directory(directory.database)
-        sync_directory(directory.path)  # before the mark counts anything that is in there
+        sync_directory(directory.path)  # must be durable before the mark file relies on it
         self._files = files
         with _as_system_errors(self.path):
-            database.put(_FORMAT_KEY, _FORMAT)  # synced with what follows
+            database.put(_FORMAT_KEY, _FORMAT)  # synced by the transaction below
         files.note_write()
         with self.transaction(sync=True) as transaction:
             transaction.identity = started(found.contents, asked)
@@ -161,11 +161,11 @@ class RocksLog(CheckedStore, HasFiles):
 
     @property
     def place(self) -> str:
-        """As in LogStore."""
+        """The database's path, for error messages."""
         return str(self.path)
 
     def maintain(self) -> None:
-        """Free the space of destroyed groups. RocksDB's own threads do the rest, but only as more is written."""
+        """Compact away the entries of destroyed groups, which RocksDB would do only after further writes."""
         self._check_usable()
         while self._destroyed:
             group = self._destroyed.pop()
@@ -177,7 +177,7 @@ class RocksLog(CheckedStore, HasFiles):
             self._is_usable = True
 
     def close(self) -> None:
-        """Close the database and let another process have the directory."""
+        """Close the database, and unlock the directory."""
         self._is_usable = False
         if not forks.is_inherited(self):
             self._resources.close()
@@ -188,7 +188,7 @@ class RocksLog(CheckedStore, HasFiles):
         return None if content is None else int(_ENTRY_HEAD.unpack_from(content)[0])
 
     def stored_first(self, group: int) -> int:
-        """Return the index of the first entry that may be there."""
+        """Return the index of the first entry that is not compacted."""
         log = self._contents.logs.get(group)
         return 1 if log is None else log.offset + 1
 
@@ -244,7 +244,7 @@ class _Logs:
         self._memory = Memory()
 
     def load(self, log: LogSummary) -> WritableStorage:
-        """Return the log that has these numbers."""
+        """Return the storage for the log that the summary `log` describes."""
         group = log.group
         snapshot = Snapshot()
         content = self._database.get(_GROUP.pack(b"s", group))
@@ -260,7 +260,7 @@ class _Logs:
         return TailStorage(state, snapshot, base, log.last, terms, partial(self._read_entries, group), self._memory)
 
     def _read_entries(self, group: int, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Return entries [lo, hi) within `max_size` encoded bytes, at least one; in any thread."""
+        """Return entries [lo, hi) up to `max_size` encoded bytes, but at least one. Any thread may call this."""
         found: list[Entry] = []
         with _as_system_errors(self.path):
             for index, term, type, data in _entries(self._database, group, lo, hi - 1):
@@ -275,7 +275,7 @@ class _Logs:
 
 
 class _Found:
-    """All that a database holds, but for entries."""
+    """The verified contents of a database, except for its entries."""
 
     def __init__(self, database: Rdict, path: Path, mark: int) -> None:
         """Read and check everything. Raises DataDirectoryError."""
@@ -328,7 +328,7 @@ class _Found:
 
 @contextmanager
 def look(data: DataDirectory) -> Iterator[View]:
-    """Open the database without a write to it."""
+    """Open the database read-only."""
     mark = data.open_mark()
     with ExitStack() as resources:
         with _explained(data.database):
@@ -344,14 +344,15 @@ def look(data: DataDirectory) -> Iterator[View]:
 
 
 def _open(path: Path, asked: Identity | None) -> RocksLog:
-    """Open a directory for the node that `asked`; for whoever it belongs to if there is none."""
+    """Open a directory for the node with identity `asked`, or for offline use if `asked` is None."""
     resources = ExitStack()
     try:
         directory = DataDirectory(path, "rocksdb", create=asked is not None)
         resources.callback(directory.close)
         mark = directory.open_mark()
         with _explained(directory.database):
-            # Opening it for writing deletes the write-ahead log, with whatever follows a damaged record.
+            # Check read-only first: opening for writing deletes the write-ahead log, including any data after a damaged
+            # record.
             found = _checked_read_only(directory.database, mark, asked) if mark > 0 else None
             database = _database(directory.database, AccessType.read_write())
             with ExitStack() as undo:
@@ -393,7 +394,7 @@ def _database(path: Path, access: AccessType) -> Rdict:
 
 
 def _of_kind(database: Rdict, kind: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield group and content of all keys that begin with `kind`."""
+    """Yield the group number and the value of each key with the prefix `kind`."""
     for key, content in _items(database, kind):
         if key[:1] != kind:
             return
@@ -411,9 +412,7 @@ def _entries(database: Rdict, group: int, first: int, last: int) -> Iterator[tup
 
 
 def _items(database: Rdict, first: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield keys and contents from `first` on. Raises what the binding raises, also for what cannot be read: its own
-    `items` ends there, as if nothing followed.
-    """
+    """Yield keys and values from `first` on. Read errors are raised, whereas rocksdict's `items` stops silently."""
     place: Any = database.iter()
     place.seek(first)
     while place.valid():
@@ -424,7 +423,7 @@ def _items(database: Rdict, first: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 @contextmanager
 def _as_system_errors(path: Path) -> Iterator[None]:
-    """The binding raises plain exceptions: turn them into what other stores raise when the disk fails."""
+    """Convert rocksdict's plain exceptions to OSError, which the other stores raise when the disk fails."""
     try:
         yield
     except (CompactedError, OSError):
@@ -435,7 +434,7 @@ def _as_system_errors(path: Path) -> Iterator[None]:
 
 @contextmanager
 def _explained(path: Path) -> Iterator[None]:
-    """Turn whatever a database that cannot be read makes the binding raise into a DataDirectoryError."""
+    """Convert any error from opening or reading the database to a DataDirectoryError."""
     try:
         yield
     except DataDirectoryError:

@@ -1,18 +1,18 @@
 """SqliteLog: the logs of all groups of a node in one SQLite file, `raft.db` in its data directory.
 
-    pyraft.host.log.directory      who may use the directory, and how much must be there
-    pyraft.host.log.tables         what a row looks like, and how all of them are read and checked
+    pyraft.host.log.directory      locking the directory, and detecting lost transactions
+    pyraft.host.log.tables         the schema, and how rows are read and verified
     pyraft.host.log.sqlite_rows    how rows are written
     pyraft.host.log.entry_table    how the row of an entry is found
-    pyraft.host.log.transaction    what may be written
+    pyraft.host.log.transaction    which writes are valid
 
-There is one connection, which commits and checkpoints in one thread: SQLite's race between the two (see
-`pyraft.host.durable`) needs a second one.
+A single connection commits and checkpoints in one thread. That avoids SQLite's race between the two (see
+`pyraft.host.durable`), which needs a second connection.
 
-A commit appends the changed pages to SQLite's write-ahead log and syncs that. When it has grown to WAL_LIMIT_BYTES, its
-pages are brought into `raft.db`, and it is overwritten from its beginning: a file that does not grow is synced faster.
+A commit appends the changed pages to SQLite's write-ahead log (WAL) and syncs it. At WAL_LIMIT_BYTES, the WAL is
+checkpointed into `raft.db` and overwritten from its start, since a file that does not grow syncs faster.
 
-Errors of SQLite and of the file system pass through as they are; `pyraft.host.log.writer` decides what they mean.
+SQLite and file system errors propagate unchanged; `pyraft.host.log.writer` handles them.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from pyraft.user_input import StrPath, as_path
 WAL_LIMIT_BYTES: Final = 4 << 20
 
 _SETTINGS: Final = (
-    "locking_mode=EXCLUSIVE",  # no other process, and no memory map shared with one
+    "locking_mode=EXCLUSIVE",  # keeps other processes out, and needs no shared memory
     "journal_mode=WAL",
     "fullfsync=ON",  # on macOS a plain fsync stops at the drive's cache
     "checkpoint_fullfsync=ON",
     "synchronous=FULL",
-    "wal_autocheckpoint=0",  # SQLite's own does not report errors
-    f"journal_size_limit={2 * WAL_LIMIT_BYTES}",  # the space that a large snapshot took is given back
+    "wal_autocheckpoint=0",  # automatic checkpoints do not report errors
+    f"journal_size_limit={2 * WAL_LIMIT_BYTES}",  # release the space that a large snapshot took
     "secure_delete=OFF",
     "temp_store=MEMORY",
     "trusted_schema=OFF",
@@ -65,27 +65,27 @@ def open_sqlite(
     node: int,
     random: Callable[[int], int] = secrets.randbits,
 ) -> SqliteLog:
-    """Open the data directory of `node`, or create it, and check all that is in it. Blocks until everything is read.
+    """Open or create the data directory of `node`, and verify it. Blocks until everything is read.
 
-    `cluster_id` is empty for a node that joins. What an existing directory says of itself counts, as soon as it has
-    taken part in a group: then its own cluster id stays, and is in `SqliteLog.identity`. `random` returns so many
-    random bits; it is asked for the number of a new directory.
+    `cluster_id` is empty for a joining node. Once a directory has taken part in a group, its stored cluster id takes
+    precedence, and is in `SqliteLog.identity`. `random(n)` returns n random bits, for the number of a new directory.
 
-    Raises DataDirectoryError: in use, somebody else's, damaged, incomplete, of another format, or not accessible.
+    Raises DataDirectoryError if the directory is in use, another node's, damaged, incomplete, of another format, or
+    inaccessible.
     """
     return _open(as_path(directory, "directory"), Identity.of_new_directory(cluster, cluster_id, node, random))
 
 
 def open_offline(directory: Path) -> SqliteLog:
-    """Open an existing data directory, whoever it belongs to, to change it while its node is stopped.
+    """Open an existing data directory, without checking its identity, to change it while its node is stopped.
 
-    Raises DataDirectoryError as `open_sqlite`, or if there is none.
+    Raises DataDirectoryError like `open_sqlite`, or if the directory does not exist.
     """
     return _open(directory, None)
 
 
 class SqliteLog(SqliteRows, CheckedStore, HasFiles):
-    """An open file, as a LogStore: see `open_sqlite`."""
+    """A LogStore in a SQLite file. Create it with `open_sqlite`."""
 
     def __init__(
         self,
@@ -96,10 +96,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         asked: Identity | None,
         resources: ExitStack,
     ) -> None:
-        """Make sure that all that was found is durable, and count the start if it is one: if a node `asked` for it.
-
-        `resources`: what `close` closes.
-        """
+        """Sync the existing data, and count a start unless `asked` is None (offline). `close` closes `resources`."""
         SqliteRows.__init__(self, connection, found.format)
         CheckedStore.__init__(self, found.contents)
         forks.own(self)
@@ -108,20 +105,20 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         self._resources = resources
         self._sequence = found.sequence
         self._unread = found.storages
-        """The logs as they were at the opening, until they are given away or written to."""
+        """The logs that were read at opening, by group. Each is cached until it is loaded or written to."""
         self._is_synced = True
         directory.watch.add(self.path.name, grows_to=1)
-        # If the disk is full for a moment when the file is made, SQLite says that it uses a write-ahead log, and does
-        # not. Then commits end with the removal of a file, and no sync makes that durable: nothing may rely on one.
+        # If the disk is briefly full when the file is created, SQLite reports WAL mode without using it. Commits then
+        # end by deleting a journal file, which no sync makes durable, so they cannot be relied on.
         wal = self.path.with_name(f"{self.path.name}-wal")
         if not wal.exists():
             raise sqlite3.OperationalError("SQLite did not make a write-ahead log")
-        # After a failed sync the system may show data that the disk does not have. Writing and syncing all that the
-        # write-ahead log holds once more, in another place, makes it true before anything is built on it.
+        # After a failed sync, the OS may show data that is not on disk. A checkpoint rewrites and syncs the whole
+        # write-ahead log elsewhere, before anything depends on it.
         self._checkpoint("TRUNCATE")
         with self.transaction(sync=True) as transaction:
             transaction.identity = started(found.contents, asked)
-        directory.sync()  # SQLite syncs the names too, but does not say when that fails
+        directory.sync()  # SQLite syncs the directory too, but does not report a failure
         self._wal = os.open(wal, os.O_RDONLY | os.O_CLOEXEC)
         resources.callback(os.close, self._wal)
         directory.watch.add(wal.name, fd=self._wal, grows_to=WAL_LIMIT_BYTES)
@@ -130,24 +127,24 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
 
     @property
     def place(self) -> str:
-        """As in LogStore."""
+        """The database's path, for error messages."""
         return str(self.path)
 
     @property
     def connection(self) -> sqlite3.Connection:
-        """The connection, for other tables than those of the log. Write to them only within `transaction`."""
+        """The connection, for tables other than the log's. Write to them only within `transaction`."""
         return self._connection
 
     def maintain(self) -> None:
         """Empty the write-ahead log if it has grown to its limit."""
         self._check_usable()
-        # The file is overwritten, so its size says nothing. The header and each frame written since begin with, or
-        # contain, the same two random numbers (https://sqlite.org/fileformat2.html#the_write_ahead_log).
+        # The file is reused, so its size says nothing. Instead, test whether the frame at the limit has the header's
+        # current salt (https://sqlite.org/fileformat2.html#the_write_ahead_log).
         if os.pread(self._wal, 8, self._limit_at + 8) == os.pread(self._wal, 8, 16):
             self.merge()
 
     def merge(self) -> None:
-        """Bring all commits into the database file, so that it has them without its write-ahead log."""
+        """Checkpoint all commits into the database file, so that it is complete without its write-ahead log."""
         self._check_usable()
         self._is_usable = False
         self._directory.check()
@@ -155,13 +152,13 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         self._is_usable = True
 
     def close(self) -> None:
-        """Bring everything into `raft.db`, close it and let another process have the directory.
+        """Checkpoint everything into `raft.db`, close it, and unlock the directory.
 
-        Raises OSError if the file could not be closed in order; it is closed all the same.
+        Raises OSError if the checkpoint fails; the file is closed anyway.
         """
         if forks.is_inherited(self):
             return
-        with self._resources:  # left by an error, too, it closes them
+        with self._resources:  # closes them even on an error
             if self._is_usable:
                 self._is_usable = False
                 self._checkpoint("TRUNCATE")
@@ -173,7 +170,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         self._directory.check()
 
     def resume(self) -> None:
-        """Go on after a write that `found_no_space`, as if it had not been tried."""
+        """Roll back a write that failed on a full disk (`found_no_space`), and make the store usable again."""
         with system_errors(self.path):
             self.roll_back()
         self._is_usable = True
@@ -200,7 +197,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         return storage if storage is not None else Reader(self._connection, self.path).logs(group)[group][1]
 
     def _checkpoint(self, mode: str) -> None:
-        """Bring what the write-ahead log holds into the database file, both synced, and begin it anew."""
+        """Checkpoint the write-ahead log into the database file, syncing both, and restart it."""
         with system_errors(self.path):
             busy, _, _ = self._connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
         if busy:
@@ -208,7 +205,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
 
 
 def _open(path: Path, asked: Identity | None) -> SqliteLog:
-    """Open a directory for the node that `asked`; for whoever it belongs to if there is none."""
+    """Open a directory for the node with identity `asked`, or for offline use if `asked` is None."""
     with ExitStack() as resources:
         directory = DataDirectory(path, "sqlite", create=asked is not None)
         resources.callback(directory.close)
@@ -219,13 +216,13 @@ def _open(path: Path, asked: Identity | None) -> SqliteLog:
 def open_in(
     directory: LogPlace, mark: int, asked: Identity | None, resources: ExitStack, reader: type[Reader] = Reader
 ) -> SqliteLog:
-    """Open the log of a place that is locked, and whose mark counts `mark` transactions.
+    """Open the log in the locked `directory`. `mark` is the last transaction known to be durable.
 
-    `resources` are closed with the log, or at once if it does not open.
+    `resources` are closed with the log, or at once if opening fails.
     """
     try:
-        # A connection that may write deletes the write-ahead log when it is closed, with whatever follows a damaged
-        # page. So whatever may refuse the directory comes first.
+        # Closing a writable connection deletes the write-ahead log, including any data after a damaged page. So first
+        # run all checks that may refuse the directory, read-only.
         found = _owned(directory.database, _read_only(directory.database, mark, reader), asked) if mark > 0 else None
         with explained(directory.database):
             connection = connect(directory.database)
@@ -241,19 +238,19 @@ def open_in(
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Return a connection that may write, and has not touched the file yet."""
+    """Return a writable connection that has not accessed the file yet."""
     return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
 
 
 def configure(connection: sqlite3.Connection) -> None:
-    """Give a connection the settings of a log, and its file a write-ahead log."""
+    """Apply the log's pragmas to a connection, which also puts its file into WAL mode."""
     connection.text_factory = bytes
     for setting in _SETTINGS:
         connection.execute(f"PRAGMA {setting}")
 
 
 def found_no_space(error: BaseException) -> bool:
-    """Return True if SQLite could not write for lack of space. Unlike a failed sync, that has committed nothing."""
+    """Return True if a SQLite write failed on a full disk. Unlike a failed sync, this has committed nothing."""
     return getattr(error.__cause__ or error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 
@@ -265,7 +262,7 @@ def _owned(path: Path, found: Found, asked: Identity | None) -> Found:
 
 @contextmanager
 def explained(path: Path) -> Iterator[None]:
-    """Turn whatever a file that cannot be read makes SQLite and its binding raise into a DataDirectoryError."""
+    """Convert any error from opening or reading the file to a DataDirectoryError."""
     try:
         yield
     except DataDirectoryError:
@@ -286,15 +283,15 @@ def _create(connection: sqlite3.Connection, path: Path, asked: Identity | None) 
 
 @contextmanager
 def look(data: DataDirectory) -> Iterator[View]:
-    """Read the database without a write to it."""
+    """Open the database read-only."""
     found = _read_only(data.database, data.open_mark())
     yield View(found.contents, found.storages.__getitem__)
 
 
 def _read_only(path: Path, mark: int, reader: type[Reader] = Reader) -> Found:
-    """Read and check the database without a write to it, and without the changes that closing it makes.
+    """Read and verify the database read-only, so that closing it changes nothing either.
 
-    SQLite needs an index of the write-ahead log for that, in a file of its own: it is removed again.
+    SQLite creates helper files, such as the write-ahead log's index, which are deleted afterwards.
     """
     helpers = [path.with_name(path.name + suffix) for suffix in ("-shm", "-wal")]
     made = [helper for helper in helpers if not helper.exists()]

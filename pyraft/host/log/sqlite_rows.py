@@ -14,52 +14,52 @@ from raftpb import Entry, Snapshot, encode_conf_state
 
 
 class SqliteRows:
-    """The `Rows` of a Transaction; `pyraft.host.log.tables` describes the tables."""
+    """Implements a Transaction's `Rows` interface on the SQLite tables that `pyraft.host.log.tables` describes."""
 
     def __init__(self, connection: sqlite3.Connection, format: int) -> None:
         self._connection = connection
         self._format = format
         self._entries = ENTRY_TABLES[format](connection)
         self._last: dict[int, tuple[int, int]] = {}
-        """By group, the index and the term of the entry that was added last: each append asks for it."""
+        """A cache of the index and term of each group's last added entry, which every append looks up."""
 
     def roll_back(self) -> None:
-        """Undo the transaction, unless SQLite has done so, and forget what it wrote."""
+        """Roll back the transaction, unless SQLite already has, and reset the caches."""
         self._connection.rollback()
         self._entries = ENTRY_TABLES[self._format](self._connection)
         self._last.clear()
 
     def term_at(self, group: int, index: int) -> int | None:
-        """As in Rows."""
+        """Return the term of an entry; None if there is no such entry."""
         last = self._last.get(group)
         if last is not None and last[0] == index:
             return last[1]
         return self._entries.term_at(group, index)
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
-        """As in Rows."""
+        """Delete the group's entries with indexes in [first, last]."""
         self._last.pop(group, None)
         self._entries.delete(group, first, last)
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """As in Rows."""
+        """Append `entries` to the group's log."""
         self._entries.add(group, entries)
         if entries:
             self._last[group] = (entries[-1].index, entries[-1].term)
 
     def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
-        """As in Rows."""
+        """Store the group's snapshot, replacing the previous one."""
         numbers = (group, snapshot.metadata.index, snapshot.metadata.term)
         contents = (encode_conf_state(snapshot.metadata.conf_state), snapshot.data)
         row = (*numbers, *contents, checksum("snapshots", numbers, *contents))
         self._connection.execute("REPLACE INTO snapshots VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def delete_snapshot(self, group: int) -> None:
-        """As in Rows."""
+        """Delete the group's snapshot."""
         self._connection.execute("DELETE FROM snapshots WHERE group_id = ?", (group,))
 
     def write_summaries(self, transaction: Transaction, before: Contents, sequence: int) -> None:
-        """Write all that `transaction` has changed besides entries and snapshots, and its number."""
+        """Write the changes of `transaction` other than entries and snapshots, and its `sequence` number."""
         run = self._connection.execute
         for group, record in transaction.groups.items():
             name = record.name.encode()
@@ -82,7 +82,7 @@ class SqliteRows:
 def write_identity(
     connection: sqlite3.Connection, format: int, identity: Identity, group_count: int, sequence: int
 ) -> None:
-    """Write the row that changes with every transaction."""
+    """Write the `identity` row, which also holds the group count and the transaction's sequence number."""
     numbers = (identity.node, identity.directory, identity.incarnation, group_count, sequence)
     crc = checksum("identity", (format, *numbers), identity.cluster.encode(), identity.cluster_id.encode())
     row = (1, format, identity.cluster, identity.cluster_id, *numbers, crc)
