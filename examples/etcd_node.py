@@ -1,4 +1,4 @@
-"""The loop that the documentation of etcd's raft describes; beside each line, what it is in Go.
+"""The Ready loop from etcd/raft's documentation, with the equivalent Go code next to each line.
 
 python -m examples.etcd_node
 """
@@ -55,18 +55,18 @@ class Server:
             self.node.advance()                                  #   n.Advance()
 
     async def tick(self) -> None:
-        """Tell the node how time passes."""
+        """Tick the node at a fixed interval."""
         while True:
             await asyncio.sleep(TICK_SECONDS)                    # case <-ticker.C:
             self.node.tick()                                     #   n.Tick()
 
     async def receive(self, data: bytes) -> None:
-        """Take a message from the network; one that the node refuses is lost."""
+        """Pass a message from the network to the node. A message that the node refuses is dropped."""
         with suppress(StepError):
             await self.node.step(decode_message(data))           # n.Step(ctx, m)
 
     def change_members(self, entry: Entry) -> None:
-        """Follow a membership change; an impossible one, which a leader of an older version let in, changes nothing."""
+        """Apply a membership change. Ignore an invalid one, which a leader of an older version may have committed."""
         with suppress(ConfChangeError):
             change = decode_change(entry)                        # cc.Unmarshal(e.Data)
             self.node.apply_conf_change(change)                  # n.ApplyConfChange(cc)
@@ -81,17 +81,17 @@ class Server:
             self.log.set_hard_state(ready.hard_state)
 
     def send(self, messages: list[Message]) -> None:
-        """Hand each message to its node, encoded; the network is this process."""
+        """Encode each message and deliver it to its node within this process."""
         for message in messages:
             receive = self.cluster[message.to].receive(encode_message(message))
             self.tasks.create_task(until_stopped(receive))
 
     def install(self, snapshot: Snapshot) -> None:
-        """Replace the state by that of a snapshot. Nobody makes one here, so none arrives."""
+        """Restore the state from a snapshot. This example never creates one, so this is never called."""
         raise AssertionError(f"nobody can have made {snapshot}")
 
     def apply(self, entry: Entry) -> None:
-        """Change the state: keep the word."""
+        """Apply a committed entry by adding its word to the `applied` queue."""
         if entry.data:  # a new leader begins with an empty entry
             self.applied.put_nowait(entry.data.decode(errors="replace"))
 

@@ -1,4 +1,5 @@
-"""A state machine with a large state in memory: snapshots are written while it goes on, and nothing is copied.
+"""A state machine with a large in-memory state. It keeps applying requests during a snapshot, without copying the
+state.
 
 python -m examples.large_state
 """
@@ -23,7 +24,7 @@ class Words:
         self.counts: LargeDict[bytes, int] = LargeDict()
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Count a line of words each; reply with how often its first one has come."""
+        """Count the words in each request, and reply with the new count of its first word."""
         return [self._count(request.data.split()) for request in requests]
 
     def _count(self, words: list[bytes]) -> bytes:
@@ -32,11 +33,11 @@ class Words:
         return b"%d" % self.counts[words[0]] if words else b"0"
 
     def capture(self) -> CapturedWords:
-        """Keep the counts as they are; it takes no time, however many there are."""
+        """Capture the current counts for a snapshot, in constant time."""
         return CapturedWords(self.counts.capture())
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """Read the counts of a snapshot; then replace all of them at once."""
+        """Load the counts from a snapshot, then swap them in all at once."""
         counts: LargeDict[bytes, int] = LargeDict()
         with reader.open("words") as file:
             while head := file.read(_PAIR.size):
@@ -46,24 +47,24 @@ class Words:
 
 
 class CapturedWords:
-    """The counts of one moment."""
+    """A frozen view of the word counts, from which a snapshot is written."""
 
     def __init__(self, counts: CapturedDict[bytes, int]) -> None:
         self._counts = counts
 
     def write(self, writer: SnapshotWriter) -> None:
-        """Write them, in another thread."""
+        """Write the captured counts to the snapshot. The host calls this in another thread."""
         with writer.open("words") as file:
             for word, count in self._counts.items():
                 file.write(_PAIR.pack(len(word), count) + word)
 
     def close(self) -> None:
-        """Let them change again."""
+        """Release the frozen view of the counts."""
         self._counts.close()
 
 
 async def main() -> None:
-    """Count words in two lives of one node."""
+    """Count words in two consecutive runs of the same node."""
     with tempfile.TemporaryDirectory() as directory:
         options = HostOptions(
             cluster="words", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=Path(directory)
@@ -74,7 +75,7 @@ async def main() -> None:
             for start in range(0, 50_000, 5_000):
                 await group.propose(b" ".join(b"w%d" % number for number in range(start, start + 5_000)))
             making = asyncio.create_task(group.snapshot())
-            times = await group.propose(b"w1 and more")  # goes on meanwhile
+            times = await group.propose(b"w1 and more")  # served while the snapshot is written
             await making
             print(f"first life:  {len(words.counts)} words; w1 came {times.decode()} times")
         again = Words()

@@ -1,9 +1,9 @@
-"""A log store in one file that only grows: the smallest LogStore that survives a power failure.
+"""A log store in one append-only file: the smallest LogStore that survives a power failure.
 
 python -m rafttest storage examples.one_file_log:OneFileLog
 
-`node.log` has a line for each commit: a checksum, and the records as JSON. An opening reads the whole file and writes
-it anew, without a torn end and without what is gone. A MemoryLog has the same contents, and refuses what breaks a rule.
+`node.log` has one line per commit: a checksum and the records as JSON. Opening the store reads the whole file and
+rewrites it without a torn last line or obsolete data. A MemoryLog mirrors the contents and rejects invalid records.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from raftpb import (
 
 
 class OneFileLog:
-    """A LogStore: `pyraft.host.log.interface` says what each method owes."""
+    """A LogStore in one file. `pyraft.host.log.interface` documents the contract of each method."""
 
     def __init__(self, directory: Path, *, cluster: str = "cluster", cluster_id: str = "id", node: int = 1) -> None:
         """Open the log of `node` in `directory`, or make it."""
@@ -73,13 +73,13 @@ class OneFileLog:
     def commit(self, records: Sequence[Record]) -> None:
         if not self._is_usable:
             raise RuntimeError("an earlier write has failed: open the log again")
-        self._is_usable = False  # until all went well: a second sync may succeed without the data
-        self._memory.commit(records)  # first of all: it refuses what breaks an invariant
+        self._is_usable = False  # until this commit succeeds: a retried fsync may succeed without the data
+        self._memory.commit(records)  # before the file write, because it rejects invalid records
         self._append([encode(record) for record in records])
         self._is_usable = True
 
     def maintain(self) -> None:
-        """Do nothing: all work is done by the next opening."""
+        """Do nothing: the file is compacted only when it is next opened."""
 
     def close(self) -> None:
         self._is_usable = False
@@ -98,7 +98,7 @@ class OneFileLog:
         os.fsync(self._file)
 
     def _read(self) -> list[Any]:
-        """Return what the lines hold, up to the first that is torn: nothing after it was acknowledged."""
+        """Return the decoded lines before the first torn one. Nothing from that line on was acknowledged."""
         found: list[Any] = []
         for line in self.path.read_bytes().splitlines(keepends=True) if self.path.exists() else ():
             crc, _, text = line.partition(b" ")
@@ -108,7 +108,7 @@ class OneFileLog:
         return found
 
     def _rewrite(self) -> None:
-        """Write everything to a new file, and put it in place of the old one when it is durable."""
+        """Write the current contents to a new file, sync it, and rename it over the old file."""
         new = self.path.with_suffix(".new")
         new.write_bytes(to_line(asdict(self.identity)) + b"".join(to_line([encode(one)]) for one in self._records()))
         self._file = os.open(new, os.O_WRONLY | os.O_APPEND)
@@ -117,14 +117,14 @@ class OneFileLog:
         self._sync_names()
 
     def _sync_names(self) -> None:
-        """Make the names of the file and of its directory durable: syncing the file alone does not."""
+        """Make the directory entries of the file and its directory durable. Syncing the file alone does not."""
         for directory in (self.path.parent, self.path.parent.parent):
             opened = os.open(directory, os.O_RDONLY)
             os.fsync(opened)
             os.close(opened)
 
     def _records(self) -> Iterator[Record]:
-        """Yield what makes an empty store hold what this one holds."""
+        """Yield the records that recreate this store's contents in an empty store."""
         yield NodesRecord(self.nodes)
         for group, record in self.groups.items():
             yield record
@@ -142,13 +142,13 @@ class OneFileLog:
 
 
 def to_line(value: object) -> bytes:
-    """Return a line of the file."""
+    """Encode `value` as one line of the file: a CRC-32, then JSON."""
     text = json.dumps(value).encode() + b"\n"
     return b"%08x %s" % (zlib.crc32(text), text)
 
 
 def encode(record: Record) -> dict[str, Any]:
-    """Return a record as JSON has it."""
+    """Convert a record to a dict that can be serialized as JSON."""
     if not isinstance(record, Write):
         return {"kind": type(record).__name__, **asdict(record)}
     return {
@@ -161,7 +161,7 @@ def encode(record: Record) -> dict[str, Any]:
 
 
 def decode(fields: dict[str, Any]) -> Record:
-    """Return the record that `encode` was given."""
+    """Convert a dict from `encode` back to a record."""
     for kind in (GroupRecord, Admission, NodesRecord):
         if fields.get("kind") == kind.__name__:
             return kind(**{name: value for name, value in fields.items() if name != "kind"})

@@ -11,7 +11,7 @@ from raftpb.message import ConfState, Entry, Message
 
 
 class Loop:
-    """A node, the log it keeps, and the state that its entries build up."""
+    """A node, its log, and the application state built from its committed entries."""
 
     def __init__(self) -> None:
         self.log = MemoryStorage()  # a real application mirrors here what it writes to disk
@@ -22,7 +22,7 @@ class Loop:
         self.requests: deque[bytes] = deque()
 
     def run_once(self) -> None:
-        """Pass time and requests to the node, then do what it asks for."""
+        """Tick the node, propose a pending request, and handle all resulting Readys."""
         self.node.tick()
         if self.node.basic_status().soft_state.leader and self.requests:
             self.node.propose(self.requests.popleft())
@@ -36,7 +36,7 @@ class Loop:
             if ready.hard_state is not None:
                 self.log.set_hard_state(ready.hard_state)
 
-            # 2. Send the messages, now that what they promise is on disk.
+            # 2. Send the messages, now that the state they depend on is on disk.
             for message in ready.messages:
                 self.send(message)
 
@@ -48,21 +48,21 @@ class Loop:
             self.node.advance()
 
     def send(self, message: Message) -> None:
-        """Encode and ship; a lost message is no error."""
+        """Send a message to a peer; losing it would be harmless. A single node never calls this."""
         raise AssertionError(f"a cluster of one has nobody to send {message} to")
 
     def apply(self, entry: Entry) -> None:
-        """Change the state, or the membership."""
+        """Apply a committed entry to the application state, or to the membership."""
         if entry.type is not EntryType.EntryNormal:
             self.change_members(entry)
         elif entry.data:  # a new leader begins with an empty entry
             self.state.append(entry.data.decode(errors="replace"))
 
     def change_members(self, entry: Entry) -> None:
-        """Keep the configuration that follows, for the next snapshot."""
+        """Apply a membership change, and keep the resulting configuration for the next snapshot."""
         try:
             self.conf_state = self.node.apply_conf_change(decode_change(entry))
-        except ConfChangeError as error:  # committed by the leader of an older version; nothing has changed
+        except ConfChangeError as error:  # invalid, committed by an older version's leader; it has no effect
             print(f"entry {entry.index} is skipped: {error}")
 
 

@@ -16,7 +16,7 @@ __all__ = ["SqliteStorage", "apply", "main", "run"]
 
 
 def run(path: Path, *commands: bytes) -> list[str]:
-    """One life of a process: start from the file, propose `commands`, return all that has been applied."""
+    """Start a node from the file at `path`, propose `commands`, and return all applied texts."""
     log = SqliteStorage(path, strict=True)
     log.claim(1, "example")
     is_new = log.last_index() == 0
@@ -39,7 +39,7 @@ def run(path: Path, *commands: bytes) -> list[str]:
 
 
 def apply(node: RawNode, entry: Entry) -> str:
-    """Act on a committed entry; the text that it holds, if it is not a membership change."""
+    """Apply a committed entry, and return its text, or "" for a membership change."""
     if entry.type is EntryType.EntryNormal:
         return entry.data.decode()
     node.apply_conf_change(decode_change(entry))

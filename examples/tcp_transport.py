@@ -1,8 +1,8 @@
-"""Three nodes in one process that talk over TCP, with a transport that has callbacks in place of a node.
+"""Three nodes in one process that talk over TCP, using a transport that reports to callbacks.
 
 python -m examples.tcp_transport
 
-In a new program, take `pyraft.io.Transport`, which calls the node itself: see docs/guide/own-loop.md.
+In a new program, use `pyraft.io.Transport`, which calls the node directly: see docs/guide/own-loop.md.
 """
 
 from __future__ import annotations
@@ -22,12 +22,11 @@ _TICK_SECONDS = 0.02
 
 
 class Transport:
-    """Sends to each peer over a connection of its own, and listens for what the peers send. It has no TLS, and does not
-    check who sends.
+    """A minimal TCP transport with one outgoing connection per peer. It has no TLS and does not authenticate senders.
 
-    A frame is four bytes of length, big end first, and an encoded message. What cannot be sent is dropped: Raft asks
-    again. `received` is called with each message that arrives, `sent` with each one that left, `failed` with each one
-    that was dropped.
+    A frame is a four-byte big-endian length followed by an encoded message. Messages that cannot be sent are dropped,
+    since Raft retries. `received` is called with each incoming message, `sent` with each sent one, and `failed` with
+    each dropped one.
     """
 
     def __init__(
@@ -46,12 +45,12 @@ class Transport:
         self._bridge: _Bridge | None = None
 
     async def listen(self, host: str) -> int:
-        """Accept connections; return the port."""
+        """Start accepting connections on a free port, and return the port."""
         self._server = await asyncio.start_server(self._serve, host or "0.0.0.0", 0)
         return int(self._server.sockets[0].getsockname()[1])
 
     def connect(self, peers: Mapping[int, tuple[str, int]]) -> None:
-        """Keep a connection to each of `peers`, by id."""
+        """Start a sender task for each of `peers`, which maps node IDs to (host, port)."""
         for id, (host, port) in peers.items():
             if id in self._senders:
                 self._senders[id].cancel()
@@ -59,7 +58,7 @@ class Transport:
             self._senders[id] = asyncio.create_task(self._send_all(queue, host, port))
 
     def send(self, m: Message) -> None:
-        """Send `m` when its turn comes; dropped if its receiver is unknown or too far behind."""
+        """Queue `m` for sending. Drop it if the recipient is unknown or its queue is full."""
         queue = self._queues.get(m.to)
         if queue is None or queue.full():
             self._failed(m)
@@ -67,7 +66,7 @@ class Transport:
             queue.put_nowait(m)
 
     async def close(self) -> None:
-        """End everything."""
+        """Stop listening, close all connections and stop the sender tasks."""
         if self._server is not None:
             self._server.close()
         for writer in self._accepted:
@@ -102,13 +101,13 @@ class Transport:
             finally:
                 answer.cancel()
                 writer.close()
-            if answer.done() and answer.result():  # only a peer of release 0.4 answers, to refuse these frames
+            if answer.done() and answer.result():  # only a release 0.4 peer replies, to reject this frame format
                 await self._open_bridge().send_all(m, queue, f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
             else:
                 self._failed(m)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Read frames until the peer closes the connection or sends what is none."""
+        """Read frames until the peer closes the connection or sends an invalid frame."""
         self._accepted.add(writer)
         try:
             with suppress(asyncio.IncompleteReadError, OSError, DecodeError):
@@ -129,8 +128,9 @@ class Transport:
 
 
 class _Bridge:
-    """The connections with peers of release 0.4, in which this example had the frames of `pyraft.io`. A copy of the
-    example can do without it.
+    """Compatibility with peers of release 0.4, where this example used the frame format of `pyraft.io`.
+
+    You can omit this class when you copy the example.
     """
 
     def __init__(
@@ -139,7 +139,7 @@ class _Bridge:
         sent: Callable[[Message], None],
         failed: Callable[[Message], None],
     ) -> None:
-        from pyraft.host import Limits  # both need POSIX, and the rest of the example does not
+        from pyraft.host import Limits  # imported here because only these two modules need POSIX
         from pyraft.io.network import Network
 
         async def deliver(m: Message) -> None:
@@ -168,11 +168,11 @@ class _Bridge:
 
     @staticmethod
     def is_hello(data: bytes) -> bool:
-        """Return True for the first frame of such a peer: a checksum and a kind, and then these words."""
+        """Return True if `data` is a release 0.4 greeting: a checksum, a frame kind, then the protocol name."""
         return data.startswith(b"pyraft.io 1\n", 5)
 
     async def send_all(self, m: Message, queue: asyncio.Queue[Message], address: str) -> None:
-        """Send `m` and what follows, until something is lost: the peer may have another release by then."""
+        """Send `m` and later messages until one fails, since the peer may then be running another release."""
         self._addresses[m.to] = address
         while m.to in self._addresses:
             self._network.send(m)
@@ -180,21 +180,21 @@ class _Bridge:
         self._failed(m)
 
     async def serve(self, first: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Join an accepted connection, from which `first` was read, to the port that knows its frames."""
+        """Proxy an accepted connection, including the bytes `first` already read, to the listener for old frames."""
         host, _, port = (await self._listening).rpartition(":")
         inner_reader, inner_writer = await asyncio.open_connection(host, int(port))
         inner_writer.write(first)
         await asyncio.gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
 
     async def close(self) -> None:
-        """End everything."""
+        """Close the listener and all connections to release 0.4 peers."""
         with suppress(OSError):
             await self._listening
         await self._network.close()
 
 
 async def _has_answered(reader: asyncio.StreamReader) -> bool:
-    """Return True when the other side writes, and False when it hangs up."""
+    """Wait for the peer, and return True if it sends data or False if it closes the connection."""
     with suppress(OSError):
         return bool(await reader.read(1))
     return False
@@ -220,16 +220,16 @@ class Server:
         self._wake = asyncio.Event()
 
     def propose(self, text: str) -> None:
-        """Ask for `text` to be replicated."""
+        """Propose `text` for replication."""
         self.node.propose(text.encode())
         self._wake.set()
 
     def leads(self) -> bool:
-        """True if this node takes itself for the leader."""
+        """Return True if this node believes that it is the leader."""
         return self.node.basic_status().soft_state.role is Role.StateLeader
 
     async def run(self) -> None:
-        """Pass time, and do what the node asks for."""
+        """Tick the node and handle its Readys until cancelled."""
         clock = asyncio.create_task(self._tick())
         try:
             while True:
@@ -280,7 +280,7 @@ class Server:
 
 
 async def run() -> dict[int, list[str]]:
-    """Three servers elect a leader and replicate two texts; what each has applied."""
+    """Run three servers that elect a leader and replicate two texts. Return the texts that each applied."""
     servers = {id: Server(id, [1, 2, 3]) for id in (1, 2, 3)}
     ports = {id: await server.transport.listen("127.0.0.1") for id, server in servers.items()}
     for id, server in servers.items():
@@ -305,7 +305,7 @@ async def run() -> dict[int, list[str]]:
 
 
 def main() -> None:
-    """Show that all three have applied the same."""
+    """Print what each of the three nodes applied."""
     for id, applied in asyncio.run(run()).items():
         print(f"node {id} applied: {', '.join(applied)}")
 

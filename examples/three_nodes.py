@@ -1,4 +1,4 @@
-"""Three nodes in one process: they elect a leader, replicate what is proposed, and survive its loss.
+"""Three nodes in one process: they elect a leader, replicate proposals, and survive the loss of the leader.
 
 python -m examples.three_nodes
 """
@@ -8,7 +8,7 @@ from raftpb.message import Entry
 
 
 def main() -> None:
-    """Write, cut the leader off, write again, bring it back."""
+    """Write a value, disconnect the leader, write another, and reconnect the old leader."""
     applied: dict[int, list[str]] = {1: [], 2: [], 3: []}
 
     def apply(id: int, entry: Entry) -> None:

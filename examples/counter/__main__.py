@@ -31,7 +31,7 @@ def arguments() -> Namespace:
 
 
 async def ask(given: Namespace) -> int:
-    """Send the request that was given; return the value."""
+    """Send the request from the command line, and return the counter's value."""
     client = CounterClient(given.servers)
     try:
         return await (client.add(given.amount) if given.request == "add" else client.get())

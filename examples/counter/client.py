@@ -1,7 +1,7 @@
-"""A client that finds the leader, stays with it, and asks again until it has an answer.
+"""A client that finds the leader, keeps using it, and retries each request until it gets a response.
 
-Its requests carry its session and a number, so that one that is sent twice, because its first answer was lost with a
-leader, is applied once.
+Each write carries a session ID and a sequence number, so it is applied only once even if it is resent because a failed
+leader lost the response.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from itertools import cycle
 from random import random
 
 ATTEMPT_SECONDS = 6.0
-"""After so long without an answer another server is asked; a server gives up after 5."""
+"""Timeout for one attempt, after which the client tries another server. A server itself gives up after 5 seconds."""
 
 
 class RefusedError(Exception):
-    """Asking again does not help; the text says why."""
+    """The server rejected the request, and retrying will not help. The message gives the reason."""
 
 
 class Client:
-    """A session with the group behind `servers`, each `host:port`. Requests of several tasks take turns."""
+    """A client session with the group served at `servers` (each `host:port`). Concurrent requests run one at a time."""
 
     def __init__(self, servers: Sequence[str], *, seconds: float = 30.0) -> None:
-        """Try each request for `seconds`."""
+        """Create a client that retries each request for up to `seconds`."""
         self._servers = cycle(servers)
         self._server = next(self._servers)
-        """The leader, as far as is known."""
+        """The address of the presumed leader."""
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._seconds = seconds
         self._session = ""
@@ -34,10 +34,10 @@ class Client:
         self._turn = asyncio.Lock()
 
     async def write(self, request: str) -> str:
-        """Have `request` applied once; return the reply.
+        """Apply `request` at most once, and return the reply.
 
-        Raises RefusedError; TimeoutError if nobody answers in time, so that it may have been applied, or may be yet. It
-        cannot be any more once a later request was.
+        Raises RefusedError, or TimeoutError if no server responds in time. After a timeout, the request may have been
+        applied, or may still be applied until a later request is.
         """
         async with self._turn:
             self._session = self._session or await self._ask("register")
@@ -45,7 +45,7 @@ class Client:
             return await self._ask(f"write {self._session} {self._number} {request}")
 
     async def read(self, question: str = "") -> str:
-        """Return the answer to `question`. Raises as `write`."""
+        """Return the result of the query `question`. Raises the same errors as `write`."""
         async with self._turn:
             return await self._ask(f"read {question}")
 
@@ -56,7 +56,7 @@ class Client:
             self._connection = None
 
     async def _ask(self, line: str) -> str:
-        """Send `line` to one server after the other, the leader if it is known, until one serves it."""
+        """Send `line` to the presumed leader, following redirects and trying other servers until one serves it."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds
         delay = 0.0  # the first redirection is followed at once
@@ -64,7 +64,7 @@ class Client:
             try:
                 async with asyncio.timeout(ATTEMPT_SECONDS):
                     kind, _, text = (await self._exchange(line)).partition(" ")
-            except OSError as error:  # a TimeoutError is one, too
+            except OSError as error:  # includes TimeoutError
                 kind, text = "lost", f"{self._server}: {error.strerror or error or 'no answer'}"
             if kind == "ok":
                 return text
@@ -79,7 +79,7 @@ class Client:
             delay = min(1.0, 2 * delay + 0.05 * random())
 
     async def _exchange(self, line: str) -> str:
-        """Send `line` and return the answer. The connection is kept only if no answer can be under way on it."""
+        """Send `line` and return the response. On any error, close the connection: a response may be in flight."""
         connection, self._connection = self._connection, None
         if connection is None:
             host, _, port = self._server.rpartition(":")
@@ -101,9 +101,9 @@ class CounterClient(Client):
     """A client of `examples.counter.server`."""
 
     async def add(self, amount: int) -> int:
-        """Add `amount`, once; return the sum. Raises as `write`."""
+        """Add `amount` once, and return the new value. Raises the same errors as `write`."""
         return int(await self.write(str(amount)))
 
     async def get(self) -> int:
-        """Return the value, with all that was added before. Raises as `read`."""
+        """Return the value, including all previously acknowledged additions. Raises the same errors as `read`."""
         return int(await self.read())

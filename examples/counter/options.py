@@ -1,4 +1,4 @@
-"""The command line of a node, for small clusters on one machine or several."""
+"""Command-line options of the example servers and clients, for small clusters on one or more machines."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyraft.host import DataDirectoryError, HostOptions
 from pyraft.user_input import argument, printable, typed_list, typed_members, typed_path, typed_text
 
 CANNOT_START = (DataDirectoryError, OSError, ValueError)
-"""The errors of a node with wrong options, without its directory, or without its port."""
+"""The errors that keep a node from starting: invalid options, or an unusable data directory or port."""
 
 CLUSTER = "1=127.0.0.1:9101,2=127.0.0.1:9102,3=127.0.0.1:9103"
 SERVERS = "127.0.0.1:8101,127.0.0.1:8102,127.0.0.1:8103"
@@ -48,7 +48,7 @@ def _servers(text: str) -> list[str]:
 
 @contextmanager
 def errors_in_a_line(name: str, *errors: type[Exception]) -> Iterator[None]:
-    """End the process with exit code 1 and one line for people if one of `errors` is raised."""
+    """If the block raises one of `errors`, print a one-line message and exit with status 1."""
     try:
         yield
     except errors as error:
@@ -56,7 +56,7 @@ def errors_in_a_line(name: str, *errors: type[Exception]) -> Iterator[None]:
 
 
 def host_options(given: Namespace, cluster: str) -> HostOptions:
-    """Return the options of a node. Raises ValueError."""
+    """Build a node's `HostOptions` from the parsed command line. Raises ValueError if they are invalid."""
     return HostOptions(
         cluster=cluster,
         node=given.id,

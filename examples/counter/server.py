@@ -1,15 +1,15 @@
-"""A replicated counter, and how clients reach it: one line of text for each request, one for each answer.
+"""A replicated counter and its client protocol, in which each request and each response is one line of text.
 
-    register                        a session for a client, once
-    write SESSION NUMBER REQUEST    the state machine applies REQUEST; a client numbers its requests from 1
-    read QUESTION                   the state machine answers, and shows all that was acknowledged before
+    register                        create a session; a client does this once
+    write SESSION NUMBER REQUEST    apply REQUEST to the state machine; a client numbers its requests from 1
+    read QUESTION                   query the state machine; the result reflects all acknowledged writes
 
-    ok REPLY          what the state machine said, or the number of the session
-    leader ADDRESS    ask there; no address if no leader is known
-    again REASON      not now; asking again does no harm
-    error REASON      asking again does not help
+    ok REPLY          the state machine's reply, or the session ID
+    leader ADDRESS    retry at ADDRESS, which is empty if no leader is known
+    again REASON      a temporary failure; it is safe to retry
+    error REASON      a permanent failure; retrying will not help
 
-The service knows nothing of counters: `examples.lock` uses it too.
+`Service` is not specific to counters: `examples.lock` uses it too.
 """
 
 from __future__ import annotations
@@ -37,34 +37,34 @@ logger = logging.getLogger(__name__)
 
 
 class Application(StateMachine, Protocol):
-    """A state machine that can be asked something, too."""
+    """A state machine that also answers read-only queries."""
 
     def answer(self, question: bytes) -> bytes:
-        """Look something up, and change nothing. Raises ValueError if the question makes no sense."""
+        """Answer a query without changing the state. Raises ValueError if the query is invalid."""
         ...
 
 
 class Counter:
-    """A number. A request adds to it, and is replied to with the sum."""
+    """A state machine that holds one number. Each request adds to it and gets the new value as its reply."""
 
     def __init__(self) -> None:
         self.value = 0
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """See `StateMachine`."""
+        """Add each request's amount, and reply with the new value or an error text."""
         return [self._add(request.data) for request in requests]
 
     def capture(self) -> Callable[[], bytes]:
-        """See `StateMachine`."""
+        """Return a function that encodes the current value for a snapshot."""
         value = self.value
         return lambda: b"%d" % value
 
     def install(self, data: bytes) -> None:
-        """See `StateMachine`."""
+        """Restore the value from a snapshot."""
         self.value = int(data)
 
     def answer(self, question: bytes) -> bytes:
-        """Return the value; there is only one question."""
+        """Return the counter's value, whatever the query."""
         return b"%d" % self.value
 
     def _add(self, amount: bytes) -> bytes:
@@ -82,13 +82,13 @@ class Service:
         self._application = application
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one client until it goes; for `asyncio.start_server`."""
+        """Serve one client until it disconnects. This is the callback for `asyncio.start_server`."""
         try:
             while (line := await reader.readline()).endswith(b"\n"):
                 writer.write(await self._answer(line[:-1]) + b"\n")
                 await writer.drain()
         except (ConnectionError, ValueError):
-            pass  # it is gone, or its line is longer than 64 KiB
+            pass  # the client disconnected, or sent a line longer than 64 KiB
         finally:
             writer.close()
 
@@ -98,7 +98,7 @@ class Service:
         except NotLeaderError as error:
             return b"leader " + error.client_address.encode()
         except RemovedError:
-            return b"leader "  # some other node serves it
+            return b"leader "  # this node was removed, so the client must try another
         except NotServedError as error:
             return b"again " + error.reason.encode()
         except (HostError, ValueError) as error:
@@ -110,7 +110,7 @@ class Service:
             return b"%d" % await self._group.register_client()
         if verb == b"write":
             session, number, request = rest.split(b" ", 2)
-            # The client asks one thing at a time, so that it does not wait for the replies before this one any more.
+            # A client sends one request at a time, so it no longer needs the replies to earlier ones (`low`).
             client = ClientNumber(int(session), int(number), low=int(number))
             return await self._group.propose(request, client=client, forward=False)
         if verb == b"read":
@@ -120,7 +120,7 @@ class Service:
 
 
 async def serve(host: Host, group: Group, application: Application) -> None:
-    """Serve clients at `HostOptions.client_address` until something fails, and raise that."""
+    """Serve clients at `HostOptions.client_address` until the host fails, then raise its error."""
     address, _, port = host.options.client_address.rpartition(":")
     server = await asyncio.start_server(Service(group, application).serve, address, int(port))
     logger.info("node %d serves clients at %s", host.node, host.options.client_address)

@@ -1,17 +1,17 @@
-"""Locks with an owner and a lease, as a state machine. No clock decides anything: time is in the log.
+"""A state machine for locks with owners and leases. Time is counted in logged steps, so expiry is deterministic.
 
-    lock NAME OWNER STEPS      the token of the new lock; 0 if somebody has it
-    renew NAME TOKEN STEPS     1, and the lease begins anew; 0 if that lock has ended
-    unlock NAME TOKEN          1; 0 if that lock has ended
+    lock NAME OWNER STEPS      returns the new lock's token, or 0 if the lock is held
+    renew NAME TOKEN STEPS     restarts the lease and returns 1, or 0 if that lock has ended
+    unlock NAME TOKEN          returns 1, or 0 if that lock has ended
 
-The leader proposes a step of time each second while there is a lock (`Clock`). All members see the steps between the
-same requests, so they agree on who has a lock, whatever their clocks say. A lease may last longer than its steps, since
-no time passes while nobody leads, nor while a step is being committed. It is never shorter: the first step after a
-request does not count, because most of it may have passed before.
+While any lock is held, the leader proposes one time step per second (`Clock`). All members see steps and requests in
+the same order, so they agree on who holds a lock regardless of their clocks. A lease may last longer than its steps,
+because no time is counted without a leader or while a step is being committed. It is never shorter: the first step
+after a request is not counted, because most of that second may have passed before the request.
 
-A token is higher than all before it. Whatever the lock protects has to refuse a token that is lower than one it has
-seen: see examples/lock/README.md. The tokens are a count in the state, so a restore or a recovery sets them back;
-those of `pyraft.service` go on rising.
+Each fencing token is higher than all earlier ones. The protected resource must reject a token lower than one it has
+already seen: see examples/lock/README.md. Tokens come from a counter in the state, so a restore or a recovery rolls
+them back. The tokens of `pyraft.service` keep increasing even then.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from pyraft.blocks import Leases, WhileLeading
 from pyraft.host import Host, HostError, HostOptions, Request
 
 STEP = b"\n"
-"""The request by which time passes. No client can send it: its line ends there."""
+"""The request that advances time by one step. Clients cannot send it, because a newline ends their request line."""
 
 MAX_STEPS = 86_400
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A lock that somebody has. It ends with the step after `steps_left` more."""
+    """A held lock. It survives `steps_left` more time steps and expires with the next."""
 
     owner: str
     token: int
@@ -57,21 +57,21 @@ class Locks:
 
     @property
     def held(self) -> dict[str, Held]:
-        """The locks as they are now."""
+        """The currently held locks, by name."""
         owners, leases = self._state.owners, self._state.leases
         return {name: Held(*owner, leases.left(name) - leases.has_begun(name)) for name, owner in owners.items()}
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Reply to each with a number, or with the reason why it makes no sense."""
+        """Apply each request, and reply with a number, or with an error text if the request is invalid."""
         return [self._apply(request.data) for request in requests]
 
     def capture(self) -> Callable[[], bytes]:
-        """Keep the locks."""
+        """Return a function that encodes the current locks for a snapshot."""
         held, token = self.held, self._state.last_token
         return lambda: json.dumps([token, *([name, *astuple(one)] for name, one in held.items())]).encode()
 
     def install(self, data: bytes) -> None:
-        """Take back what `capture` kept."""
+        """Restore the locks from a snapshot made by `capture`."""
         token, *rows = json.loads(data)
         state = _State({}, Leases(), token)
         for name, owner, its_token, steps_left in rows:
@@ -80,7 +80,7 @@ class Locks:
         self._state = state
 
     def answer(self, question: bytes) -> bytes:
-        """Return the owner of the lock that is asked for; nothing if it is free."""
+        """Return the owner of the lock named `question`, or empty bytes if it is free."""
         owner, _ = self._state.owners.get(question.decode(), ("", 0))
         return owner.encode()
 
@@ -123,7 +123,7 @@ class Locks:
 
 
 class Clock(WhileLeading):
-    """Puts time into the log of group `name` while this node leads it and there is a lock."""
+    """Proposes time steps to the group `name` while this node is its leader and any lock is held."""
 
     def __init__(self, host: Host, name: str, locks: Locks, step_seconds: float = 1.0) -> None:
         super().__init__()
@@ -133,11 +133,11 @@ class Clock(WhileLeading):
         self._step_seconds = step_seconds
 
     async def lead(self, term: int) -> None:
-        """Count."""
+        """Propose one time step every `step_seconds` while any lock is held."""
         while True:
             await asyncio.sleep(self._step_seconds)
             if self._locks.held:
-                # A step that comes late is one step all the same, and one of an earlier term is none.
+                # A late step still counts as only one step, and a step from an earlier term is not applied.
                 with suppress(HostError):
                     await self._host.groups[self._name].propose(STEP, term=term)
 

@@ -23,11 +23,11 @@ from .pending import TIMEOUT_SECONDS
 from .startup import running_node
 
 _GOODBYE_SECONDS: Final = 3.0
-"""A removed node runs on for so long, because members that have not applied its removal may need its vote."""
+"""How long a removed node keeps running, because members that have not applied its removal may need its vote."""
 
 
 def parse_flags() -> argparse.Namespace:
-    """Return the flags, with `cluster` as addresses by id."""
+    """Parse the command line, converting `cluster` to a dict of addresses by node ID."""
     parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
     add = parser.add_argument
     add("--cluster", default="http://127.0.0.1:9021", help="the addresses of nodes 1, 2, ..., separated by commas")

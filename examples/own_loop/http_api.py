@@ -1,4 +1,4 @@
-"""The HTTP API: the four routes of Go's raftexample. README.md lists the answers."""
+"""The HTTP API: the four routes of Go's raftexample. README.md lists the responses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .store import MAX_VALUE_BYTES
 
 
 def make_application(node: Node) -> web.Application:
-    """Return the routes for `node`."""
+    """Return the aiohttp application that serves the HTTP API of `node`."""
 
     async def put(request: web.Request) -> web.Response:
         value = await request.read()
@@ -55,12 +55,12 @@ async def _explain_errors(request: web.Request, handler: Handler) -> web.StreamR
 
 
 def _key(request: web.Request) -> bytes:
-    """As in Go's example, the key is the path with its query, exactly as it was sent."""
+    """Return the store key. As in Go's example, it is the path with its query string, exactly as sent."""
     return request.raw_path.encode(errors="surrogateescape")
 
 
 def _request_id(request: web.Request, value: bytes) -> bytes:
-    """The id covers the key and the value, so a header that is used again for another write does not hide that."""
+    """Hash the Idempotency-Key header with the key and value, so that a reused header cannot suppress another write."""
     header = request.headers.get("Idempotency-Key")
     if header is None:
         return b""
