@@ -59,7 +59,9 @@ _TUNED: Final[Mapping[str, tuple[float, float]]] = {
     "many": (1.0, 0.15),
     "check": (1.0, 0.3),
 }
-"""The faults of this simulator, and the common ones for which it has its own numbers. Seeds depend on the order."""
+"""The faults specific to this simulator, and the common faults whose rates it overrides. Reordering them changes what
+each seed does.
+"""
 _RESERVED: Final[Mapping[str, tuple[float, float]]] = {
     "stall": (0.6, 0.5),
     "joint": (0.6, 0.5),
@@ -207,7 +209,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
         faults |= {name: FAULTS[name][0] / 2 for name in Random(f"{seed} slow").sample(_SLOW, 3)}
     is_tiny = chance() < (
         0.2 if "check" in theme else 1.0 if "replay" in theme or "absence" in faults else 0.5
-    )  # Tiny snapshot intervals, since a long log is slow to replay.
+    )  # The `check` theme mostly keeps a long log, so that replaying it takes a while.
     # Use long timeouts, or connections would close before delayed responses arrive.
     is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8
     leases = chance() < 0.15

@@ -1,4 +1,4 @@
-"""For users: run your own Ready loop, unchanged, in one thread under virtual time and random faults.
+"""Public API to run your own Ready loop, unchanged, in one thread under virtual time and random faults.
 
 Describe your program in a subclass of `Program`, and pass an instance to `run`. To search many seeds, name the class in
 `python -m rafttest sim-loop module:Program`. One seed decides everything, so a failure can be repeated exactly.

@@ -1,4 +1,4 @@
-"""Finds the user's line behind a failure."""
+"""Finds the line of the user's code that caused a failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reloads: the coverage points for a process that starts with a snapshot, by the snapshot's kind, origin and size."""
+"""Coverage points for restarting from a snapshot, by the snapshot's kind, origin and size."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PIECES: Final = "restarts with a block that came in pieces"
 
 
 def reload_points(*kinds: str) -> dict[str, str]:
-    """Return the coverage points of a simulator with these kinds of state machines, and their meanings."""
+    """Return the restart coverage points for these kinds of state machine, each mapped to its explanation."""
     points = {_point(kind, origin): f"by a {_KINDS[kind]}" for kind in kinds for origin in ("made", "installed")}
     return {**points, _BLOCKS: "in the snapshot", _PIECES: "in a snapshot that was installed"}
 
@@ -26,18 +26,18 @@ def _point(kind: str, origin: str) -> str:
 
 
 class Reloads:
-    """Remembers where the snapshots of a run came from. `kind` is that of its state machines."""
+    """Records whether each snapshot of a run was taken locally or installed. `kind` is the state machines' kind."""
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self._origins: dict[tuple[VirtualDisk, int, int], str] = {}
 
     def note(self, disk: VirtualDisk, group: int, index: int, origin: str) -> None:
-        """Take note that the node with this disk has `made` or `installed` a snapshot."""
+        """Record a new snapshot on `disk`. `origin` is `made` or `installed`."""
         self._origins[disk, group, index] = origin
 
     def points_of_start(self, disk: VirtualDisk) -> dict[int, list[str]]:
-        """Return, by group, the points that a new process reaches by opening it from this disk."""
+        """Return, for each group, the coverage points that a new process reaches by opening the group from `disk`."""
         points = {}
         for group, snapshot in disk.snapshots().items():
             if origin := self._origins.get((disk, group, snapshot.metadata.index)):

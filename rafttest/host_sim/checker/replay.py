@@ -1,7 +1,7 @@
-"""Replays a run's requests on a user's state machine in two other processes, and lists what that cannot compare.
+"""Replays a run's requests on a user's state machine in two other processes, and reports what it cannot check.
 
-Simulated nodes share one hash seed and one clock, and in many runs no node installs a snapshot. The replay has neither
-gap.
+Simulated nodes share one hash seed and one clock, and in many runs no node installs a snapshot. The replay closes both
+gaps in coverage.
 """
 
 from __future__ import annotations
@@ -16,11 +16,14 @@ from rafttest.host_sim.simulation import Simulation
 logger = logging.getLogger("rafttest.host_sim.run")
 
 _WARNED: Final[set[type]] = set()
-"""The applications for which the log already says that no other process can import them."""
+"""Application classes that were already warned about because the worker processes cannot import them."""
 
 
 def replay_elsewhere(sim: Simulation) -> None:
-    """Report a violation of H1 if the two processes disagree. One of them restores a snapshot after each request."""
+    """Replay the run's requests in two other processes, and report a violation of H1 if they disagree.
+
+    One of the processes restores a snapshot after each request.
+    """
     cls, machine = type(sim.application), sim.last_machine
     name = type(machine).__name__
     if not isinstance(machine, HasDigest):

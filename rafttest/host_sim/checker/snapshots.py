@@ -1,7 +1,7 @@
-"""Snapshots: checks that each snapshot named in a log is there. A host without it gets another one, so no other law
-would notice.
+"""Checks that every snapshot that a log refers to is intact.
 
-In some seeds, a crash must interrupt each step of the work with a snapshot. `interrupted` finds out which step it was.
+No other invariant would notice a missing snapshot, because the host would simply get another. For coverage, each step
+of snapshot handling must be interrupted by a crash in some seed, and `interrupted` identifies the step.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from raftpb import Snapshot
 
 
 def find_damage(store: LogStore, snapshots: SnapshotStore) -> str:
-    """Return what is wrong with a snapshot that a log names; empty if nothing is."""
+    """Describe a damaged snapshot that a log refers to, or return "" if all are intact."""
     for number, record in store.groups.items():
         named = Snapshot() if record.is_destroyed else store.load(number).snapshot()
         try:
@@ -24,7 +24,7 @@ def find_damage(store: LogStore, snapshots: SnapshotStore) -> str:
 
 
 def interrupted(host: Host) -> list[str]:
-    """Return the coverage points that the end of `host` reaches now."""
+    """Return the coverage points that a crash of `host` would reach at this moment."""
     groups = [group.driver.applier.snapshots for group in host.groups.values()]
     saving = [group.driver.applier.owner for group in host.groups.values()]
     moving = [peer.snapshot_is_sent for peer in host.peers().values() if peer.snapshot_bytes]

@@ -1,4 +1,4 @@
-"""Waiting machines: watched machines with an `async def apply`, which waits when half of its requests are applied."""
+"""State machine wrappers with an `async def apply` that waits halfway through each batch of requests."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from rafttest.host_sim.checker.watched_machine import FileWatchedMachine, Watche
 
 
 class Waiting(Watched):
-    """An AsyncStateMachine around an application whose own `apply` is plain."""
+    """Wraps a state machine with a synchronous `apply` as an AsyncStateMachine."""
 
     captures_in_thread = False
     wait: Callable[[int], Awaitable[None]]
-    """Is awaited in the middle of each call, with the number of its requests."""
+    """Hook awaited in the middle of each `apply` call, with the number of requests in the batch."""
     on_cancel: Callable[[], None]
 
     async def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:  # type: ignore[override]
-        """As AsyncStateMachine."""
+        """Apply half of the requests, await `wait`, and then apply the rest."""
         half = len(requests) // 2
         replies = super().apply(requests[:half])
         self.is_in_call = True
@@ -32,23 +32,23 @@ class Waiting(Watched):
 
 
 class _Plain(Waiting, WatchedMachine):
-    """Its snapshot is one piece."""
+    """An async wrapper whose snapshot is a single byte string."""
 
 
 class _Files(Waiting, FileWatchedMachine):
-    """Its snapshots are files."""
+    """An async wrapper whose snapshots are files."""
 
 
 class _PlainWithDigest(_Plain, WithDigest):
-    """Its snapshot is one piece, and it has digests."""
+    """An async wrapper with a `digest` method, whose snapshot is a single byte string."""
 
 
 class _FilesWithDigest(_Files, WithDigest):
-    """Its snapshots are files, and it has digests."""
+    """An async wrapper with a `digest` method, whose snapshots are files."""
 
 
 def waiting_class(*, uses_files: bool, has_digest: bool) -> type[Waiting]:
-    """Return the class of this kind."""
+    """Return the `Waiting` subclass with the given snapshot format and digest support."""
     if uses_files:
         return _FilesWithDigest if has_digest else _Files
     return _PlainWithDigest if has_digest else _Plain

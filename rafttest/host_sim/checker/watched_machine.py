@@ -1,7 +1,7 @@
-"""Watched machines: an application's state machine, wrapped so that a History sees all its calls.
+"""Wrappers around an application's state machine that report its calls to a `History` and other checks.
 
-Each request begins with its number, and each snapshot with the number of its requests and the version in force. The
-application sees none of these, and no request that raises the version.
+Each request is prefixed with its number, and each snapshot with the count of applied requests and the active version.
+The wrapper hides these prefixes, and version upgrade requests, from the application.
 
 `DurableWatchedMachine` keeps the state on the virtual disk, as a DurableStateMachine does.
 """
@@ -23,12 +23,12 @@ _FILE: Final = "state"
 
 
 def numbered(number: int, data: bytes) -> bytes:
-    """Return what is proposed for a request."""
+    """Return the bytes to propose for a request: `data` prefixed with the request's number."""
     return number.to_bytes(_NUMBER) + data
 
 
 class Watched:
-    """The state machine of one member in one process."""
+    """Base class of the wrappers that observe one member's state machine during one process run."""
 
     versions = Versions(newest=3)
 
@@ -38,17 +38,17 @@ class Watched:
         """The number of requests that were applied."""
         self.version = 1
         self.is_in_call = False
-        """An `async def apply` is waiting."""
+        """True while an `async def apply` is suspended in the middle of a batch."""
         self.on_use: Callable[[str], None] = lambda _: None
-        """Is called with the name of each call of the host."""
+        """Hook called with the method's name whenever the host calls the state machine."""
         self.on_applied: Callable[[int], None] = lambda _: None
-        """Is called with the number of requests that the application has just applied."""
+        """Hook called after each batch, with the number of requests that the application applied."""
         self.on_upgrade: Callable[[], None] = lambda: None
         self._history = history
         self._process = process
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """As StateMachine."""
+        """Handle version upgrade requests, and pass all other requests to the wrapped state machine."""
         self.on_use("apply")
         raised = [self.versions.requested(request.data) for request in requests]
         if (version := max(filter(None, raised), default=0)) > self.version:
@@ -70,21 +70,21 @@ class Watched:
         return replies
 
     def keep(self) -> Callable[[], bytes]:
-        """Keep the present state; the function that is returned encodes it."""
+        """Capture the current state, and return a function that encodes it with its request count and version."""
         head, encode = self.place.to_bytes(_NUMBER) + self.version.to_bytes(1), self.inner.capture()
         return lambda: head + encode()
 
     def take(self, data: bytes) -> None:
-        """Replace the state by an encoded one."""
+        """Restore the state from bytes that `keep` encoded."""
         self.inner.install(data[_NUMBER + 1 :])
         self.place, self.version = int.from_bytes(data[:_NUMBER]), data[_NUMBER]
 
 
 class WatchedMachine(Watched):
-    """A StateMachine."""
+    """A wrapper that implements StateMachine, whose snapshot is a single byte string."""
 
     def capture(self) -> Callable[[], bytes]:
-        """As StateMachine."""
+        """Capture the state, reporting both this call and the later encoding to `on_use`."""
         self.on_use("capture")
         encode = self.keep()
 
@@ -95,7 +95,7 @@ class WatchedMachine(Watched):
         return write
 
     def install(self, data: bytes) -> None:
-        """As StateMachine."""
+        """Check the snapshot's version, then restore the state from it."""
         self.on_use("install")
         self.versions.check(data[_NUMBER])
         self.take(data)
@@ -105,12 +105,12 @@ class FileWatchedMachine(Watched):
     """A FileStateMachine whose state is in memory."""
 
     def capture(self) -> _Captured:
-        """As FileStateMachine."""
+        """Capture the state, to be written to a snapshot file later."""
         self.on_use("capture")
         return _Captured(self.keep(), self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As FileStateMachine."""
+        """Read the snapshot file, check its version, and restore the state from it."""
         self.on_use("install_files")
         with reader.open(_FILE) as file:
             data = file.read()
@@ -128,17 +128,17 @@ class DurableWatchedMachine(Watched):
         self._take_committed()
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """As StateMachine."""
+        """Check that the database may be used now, then apply the requests."""
         self._database.check_use("a request is applied")
         return super().apply(requests)
 
     def saved(self) -> bytes:
-        """As DurableStateMachine."""
+        """Return the `saved` value that was stored with the database's last commit."""
         self.on_use("saved")
         return self._database.saved
 
     def save(self, saved: bytes) -> None:
-        """As DurableStateMachine. A database undoes what it could not commit."""
+        """Commit the state to the database. If that fails, roll back to the last commit, as a real database does."""
         self.on_use("save")
         try:
             self._database.commit(saved, self.keep()())
@@ -150,19 +150,19 @@ class DurableWatchedMachine(Watched):
         self.take(self._database.state or self._new)
 
     def sync(self) -> None:
-        """As DurableStateMachine."""
+        """Flush the database to the virtual disk."""
         self.on_use("sync")
         self._database.sync()
 
     def capture(self) -> _Captured:
-        """As FileStateMachine."""
+        """Capture the database's committed state for a snapshot."""
         self._database.check_use("the state is captured")
         self.on_use("capture")
         state = self._database.state
         return _Captured(lambda: state, self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As FileStateMachine."""
+        """Replace the database's contents and the in-memory state with the snapshot's."""
         self.on_use("install_files")
         state = reader.read(_FILE)
         self._database.replace(reader.saved, state)
@@ -177,21 +177,21 @@ class _Captured:
         self._on_use = on_use
 
     def write(self, writer: SnapshotWriter) -> None:
-        """As Capture."""
+        """Encode the captured state into the snapshot's file."""
         self._on_use("Capture.write")
         with writer.open(_FILE) as file:
             file.write(self._encode())
 
     def close(self) -> None:
-        """As Capture."""
+        """Report the call to `on_use`. There is nothing to release."""
         self._on_use("Capture.close")
 
 
 class WithDigest(Watched):
-    """One whose application has digests."""
+    """Mixin that adds `digest` to a wrapper whose state machine has that method."""
 
     def digest(self) -> bytes:
-        """As HasDigest."""
+        """Return the digest of the wrapped state machine."""
         self.on_use("digest")
         assert isinstance(self.inner, HasDigest)
         return self.inner.digest()
@@ -212,7 +212,7 @@ class _DurableWithDigest(WithDigest, DurableWatchedMachine):
 def watch(
     inner: StateMachine, history: History, process: Process, database: Database | None, uses_files: bool = False
 ) -> WatchedMachine | FileWatchedMachine | DurableWatchedMachine:
-    """Return `inner` as `history` sees it; with a `database` it is durable. Raises UnsupportedMachineError."""
+    """Wrap `inner` so that it reports to `history`. A `database` makes it durable. Raises UnsupportedMachineError."""
     if is_async(inner):
         raise UnsupportedMachineError(
             f"{type(inner).__name__}.apply is `async def`, and the simulator cannot run what it awaits; "

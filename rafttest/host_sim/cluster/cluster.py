@@ -1,4 +1,4 @@
-"""Cluster: all nodes of a simulation, including removed ones and those that join later: the world of drawn calls."""
+"""The simulated cluster, which is the `World` that the random test actions run against."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from rafttest.virtual.process import PROCESS, Process
 T = TypeVar("T")
 
 _OUTSIDE: Final = 1000
-"""The number of the machine that has clients and no node."""
+"""Id of the simulated machine that runs remote clients and no node."""
 _LONG_SECONDS: Final = 0.2
-"""A latency is long from here on: a round trip takes about an election timeout."""
+"""Latency from which a link counts as slow: a round trip then takes about an election timeout."""
 _LAG_TIMEOUTS: Final = 3
-"""A node lags if it is so many election timeouts behind, and needs as long to catch up."""
+"""A node counts as lagging if it is this many election timeouts behind, and needs as long to catch up."""
 
 
 class Cluster(World):
-    """See the module."""
+    """All nodes of a simulation, including removed nodes and those that join later."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
@@ -38,24 +38,25 @@ class Cluster(World):
         self.histories = sim.histories
         self.cancel_share = 0.3 if "cancel" in sim.options.faults else 0.0
         self.has_quorum_reads = "quorum-reads" in sim.options.faults
-        self.staying = {1} if "move" in sim.options.faults else set()  # so that all find each other
+        # Node 1 keeps its address and stays a member, so that nodes that move can find each other.
+        self.staying = {1} if "move" in sim.options.faults else set()
         self._playing: dict[asyncio.Future[None], str] = {}
-        """The rows that are under way, with their kinds."""
+        """The test actions in flight: each one's completion future, mapped to its kind."""
         sim.on_transfer = self._note_transfer
         for id, address in founders.items():
             self.nodes[id] = Node(sim, self, id, Start(address=address, founders=founders))
 
     def new_address(self) -> str:
-        """Return an address that nobody has had."""
+        """Return a network address that has not been used before."""
         self._places += 1
         return f"10.0.{self._places // 250}.{self._places % 250 + 1}:7000"
 
     def up(self) -> list[Node]:
-        """Return the nodes that run."""
+        """Return the nodes whose process is running."""
         return [node for node in self.nodes.values() if node.process is not None]
 
     def serving(self) -> list[Node]:
-        """Return the nodes that a client may ask: they serve, and nobody has started them by mistake."""
+        """Return the nodes that clients may use: those that are ready and were not started by mistake."""
         return [node for node in self.nodes.values() if node.is_ready and not node.is_mistaken]
 
     def members(self) -> list[Node]:
@@ -70,20 +71,22 @@ class Cluster(World):
         return None
 
     def can_spare_one(self) -> bool:
-        """Tell whether a member may be lost for ever: the others are a quorum, in every configuration to come."""
+        """Return True if one member can be lost for good while the others keep a quorum in every upcoming
+        configuration.
+        """
         lost = [node for node in self.nodes.values() if node.is_mistaken and not node.is_retired]
         are_settled = self.allows_changes and all(facts.is_settled for facts in self.groups.values())
         return are_settled and not lost and len(self.sim.members.voters) >= 3
 
     def play(self, kind: str, at: tuple[Program, str] | None = None) -> asyncio.Future[None]:
-        """Begin a drawn row of this kind, as `calls.play`; the future is done when it has ended."""
+        """Start a random test action (row) of this kind with `calls.play`. Return a future for its completion."""
         sim, rows = self.sim, [row for row in ROWS if row.kind == kind]
         (row,) = sim.random.choices(rows, [row.weight for row in rows])
         choose = Choices.of(Random(sim.random.getrandbits(64)))
         return self.begin_row(kind, partial(play, self, row, choose, at))
 
     def begin_row(self, kind: str, work: Callable[[], Awaitable[None]]) -> asyncio.Future[None]:
-        """Begin calls that must end before the hosts are closed; the future is done when they have."""
+        """Start `work` as a test action that `close` waits for. Return a future for its completion."""
         ended: asyncio.Future[None] = self.sim.loop.create_future()
 
         async def run() -> None:
@@ -96,12 +99,16 @@ class Cluster(World):
         return ended
 
     async def wait_for_operators(self) -> None:
-        """Return once the rows have ended that are not the load of an application."""
+        """Wait for all test actions in flight, except ordinary application load."""
         for ended in [ended for ended, kind in self._playing.items() if kind not in ("load", "client")]:
             await ended
 
     def _note_transfer(self, group: Group, to: int) -> None:
-        """Check a leader that a host has chosen. A caller may name any, and a leader that leaves needs some."""
+        """Check that a host does not choose a lagging node for a leadership transfer.
+
+        Exempt are transfers that a caller requested, which may name any node, and those of a departing leader, which
+        needs some successor.
+        """
         sim, name, target = self.sim, group.name, self.nodes[to]
         sim.meet("transfer", name)
         if self.groups[name].transfers or group.is_removed or group.members.goal is not None:
@@ -111,7 +118,7 @@ class Cluster(World):
         if target.program is None or target.is_mistaken:
             return
         lacking = target.program.lacking(name)
-        # The leader knows what the target has said, which takes time; and what is quickly made up for is no lag.
+        # The leader learns of the target's progress with a delay, and a backlog that is applied quickly is not lag.
         known_since = max(lacking[0], sim.loop.late_until) if lacking else sim.loop.now
         if min(sim.loop.now - known_since, len(lacking) * target.apply_seconds) > _LAG_TIMEOUTS * sim.election_seconds:
             self.report(
@@ -121,7 +128,7 @@ class Cluster(World):
             )
 
     def note_states(self) -> None:
-        """Take note of those `feature_pairs.KINDS` that last for a while."""
+        """Record the active features of `feature_pairs.KINDS` that are lasting states rather than events."""
         sim = self.sim
         for node in self.up():
             if node.disk.slow_seconds:
@@ -139,7 +146,7 @@ class Cluster(World):
                     sim.meet("durable state", name)
 
     def describe(self, name: str) -> str:
-        """Say where the nodes are, for people."""
+        """Describe the state of the group `name` on every node, for failure messages."""
         parts = [f"{len(self.sim.history(name).applied)} requests applied, {self.groups[name].members}"]
         for node in self.nodes.values():
             if node.host is None or name not in node.host.groups:
@@ -158,7 +165,7 @@ class Cluster(World):
         return "\n    ".join(parts)
 
     async def close(self) -> None:
-        """Wait for the calls that are under way, and close all hosts."""
+        """Wait for the test actions in flight, and close all hosts."""
         for ended in list(self._playing):
             await ended
         for node in self.nodes.values():
@@ -171,14 +178,14 @@ class Cluster(World):
                     self.report("H15", f"node {site.id} is not closed after {self.longest_seconds:g} s")
                 await closing
 
-    # -- as a World
+    # -- the `World` interface
 
     def sites(self) -> list[Program]:
-        """As World."""
+        """Return the programs of the serving nodes."""
         return [node.program for node in self.serving() if node.program is not None]
 
     def new_node(self) -> tuple[int, str]:
-        """As World."""
+        """Create a node that soon starts and asks to join. Return its id and address."""
         id, others = max(self.nodes) + 1, sorted(self.needed())
         known = {*self.sim.random.sample(others, min(2, len(others))), *self.staying}
         join = tuple(self.nodes[one].given.address for one in sorted(known))
@@ -187,36 +194,36 @@ class Cluster(World):
         return id, node.given.address
 
     def retire(self, id: int) -> None:
-        """As World."""
+        """Shut down node `id` permanently."""
         self.nodes[id].retire()
 
     def report(self, law: str, detail: str) -> None:
-        """As World. What a process does after its death is nothing."""
+        """Report a violation, unless the report comes from a process that has already been killed."""
         if (process := PROCESS.get()) is None or process.is_alive:
             self.sim.report(law, detail)
 
     def count(self, what: str, many: int = 1) -> None:
-        """As World."""
+        """Add `many` to the counter of the coverage point `what`."""
         self.sim.count(what, many)
 
     def meet(self, kind: str, group: str) -> None:
-        """As World."""
+        """Record that the feature or fault `kind` is active in `group` now."""
         self.sim.meet(kind, group)
 
     def note(self, text: str) -> None:
-        """As World."""
+        """Add an event to the simulation's trace."""
         self.sim.note(text)
 
     def now(self) -> float:
-        """As World."""
+        """Return the current virtual time in seconds."""
         return self.sim.loop.now
 
     def next_number(self) -> int:
-        """As World."""
+        """Return a new unique request number."""
         return self.sim.next_number()
 
     async def run_client(self, work: Callable[[], Awaitable[T]]) -> T:
-        """As World."""
+        """Run `work` in a new client process, and check that it leaves no task, thread or socket behind."""
         process = Process(_OUTSIDE)
         result = await run_in(self.sim, process, work)
         if left := leftovers(self.sim, process):

@@ -1,4 +1,4 @@
-"""Node: one machine with its disk, and the host processes that run on it, one after the other."""
+"""One node of a simulated cluster of hosts."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ ProcessDiedError = SiteEndedError
 
 
 class NotUpError(Exception):
-    """No process runs, or it does not serve yet. The request was not sent."""
+    """The node is down or not yet serving, so the request was not sent."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Start:
-    """The configuration of a node: its address, and the founding members, or the members that it joins."""
+    """A node's startup configuration: its address, and either the initial members or the addresses to join through."""
 
     address: str
     founders: Mapping[int, str]
@@ -48,7 +48,7 @@ class Start:
 
 
 class Node:
-    """See the module."""
+    """One simulated machine with its disk, on which host processes run one after another."""
 
     def __init__(self, sim: Simulation, world: World, id: int, start: Start) -> None:
         self.world = world
@@ -56,23 +56,23 @@ class Node:
         self.id = id
         self.given = start
         self.host: Host | None = None
-        """The host, once it runs."""
+        """The running host, or None while the node is down or still opening it."""
         self.program: Program | None = None
-        """The application around the host."""
+        """The application that runs the host, or None while there is no host."""
         self.has_workable_options = True
         self.is_held = False
-        """It is not started for now."""
+        """While True, the node is kept down and not restarted."""
         self.is_retired = False
-        """It never runs again."""
+        """True once the node has been shut down permanently."""
         self.starts_left: int | None = None
-        """With an old copy of its directory: the starts until it has as many as the original, and looks like it.
-        None: it has its own.
+        """For a node running on an old copy of its directory: the starts left before its start count would match the
+        original's, making the copy undetectable. None if it uses its own directory.
         """
         self.lives = 0
         self.apply_seconds = 0.0
-        """The time that its state machines take for a request."""
+        """Simulated time that this node's state machines take to apply one request."""
         self.newest = 1 if "versions" in sim.options.faults and not sim.is_calm else NEWEST_VERSION
-        """The newest version that the program of its next process knows."""
+        """The newest state machine version that the node's next process will support."""
         self._down_seconds = 0.0
         self._random = Random(f"{sim.options.seed} node {id}")
         has_own_clock = "clocks" in sim.options.faults
@@ -80,35 +80,35 @@ class Node:
         self.vm = HostMachine(sim.network, id, self.make_disk(), self._random, clock_rate)
         self.vm.on_death = self._after_death
         self.backup: VirtualDisk | None = None
-        """A copy of the directory from an earlier life."""
+        """A copy of the data directory from an earlier process run, or None."""
 
     @property
     def process(self) -> Process | None:
-        """The process that runs, if any."""
+        """The node's running process, or None if it is down."""
         return self.vm.process if self.vm.is_up else None
 
     @property
     def disk(self) -> VirtualDisk:
-        """The data directory."""
+        """The virtual disk that holds the node's data directory."""
         return self.vm.disk
 
     @property
     def files(self) -> FilesOfProcess | None:
-        """The snapshots, as the process has them."""
+        """The current process's view of the snapshot files."""
         return self.vm.files
 
     @property
     def is_ready(self) -> bool:
-        """Tell whether its process has opened its groups, and has not closed its host."""
+        """True if the node's process has opened its groups and has not yet closed its host."""
         return self.program is not None and self.program.is_ready
 
     @property
     def is_mistaken(self) -> bool:
-        """Tell whether nobody may listen to it."""
+        """True if the node has a wrong configuration or data directory, so that other nodes must ignore it."""
         return self.id in self.sim.mistaken
 
     def make_disk(self) -> VirtualDisk:
-        """Return an empty disk, for what it is given now."""
+        """Return an empty disk for the node's current startup configuration."""
         sim = self.sim
         disk = make_disk(sim.loop, self._random, "sim", self.id, self.given.founders)
         disk.reads_back = sim.options.reads_back
@@ -125,10 +125,10 @@ class Node:
         for records in commits:
             self._note_writes(records)
 
-    # -- its life
+    # -- process lifecycle
 
     def start(self) -> None:
-        """Begin another life, unless one goes on."""
+        """Start a new process, unless one is running or the node must stay down."""
         if self.process is not None or self.is_retired or self.is_held or self.starts_left == 0:
             return
         if self.starts_left is not None:
@@ -206,7 +206,7 @@ class Node:
         return core
 
     def _watch_messages(self, host: Host, observer: HostObserver) -> None:
-        """Let `observer` see what members of the main group send."""
+        """Report each message that this host sends for the main group to `observer`."""
         send, main = host._network.send, group_number(GROUP)
 
         def watch(group: int, message: Message, delay: float = 0.0) -> None:
@@ -217,7 +217,10 @@ class Node:
         host._network.send = watch  # type: ignore[method-assign]
 
     def _lose_notes(self, host: Host) -> None:
-        """Lose notes, as a connection does whose buffer is full; few beats, or no group would stay at rest."""
+        """Randomly drop the host's control messages (notes), as a connection with a full buffer does.
+
+        Few heartbeat notes are dropped, or no group would stay quiescent.
+        """
         sim, transport = self.sim, host._transport
         send, random = transport.send_note, Random(f"{sim.options.seed} notes {self.id} {self.lives}")
         shares = {BEAT: 0.05, WAKE: Random(f"{sim.options.seed} notes").choice((0.3, 1.0, 1.0))}
@@ -231,32 +234,32 @@ class Node:
         transport.send_note = lose_some  # type: ignore[method-assign]
 
     def client_address(self) -> str:
-        """Return where it serves clients from elsewhere."""
+        """Return the address of the node's client port."""
         return f"{self.given.address.rpartition(':')[0]}:8000"
 
     def give(self, start: Start) -> None:
-        """Let its next life begin with other options and an empty directory."""
+        """Make the node's next process start with the configuration `start` and an empty data directory."""
         self.given = start
         self.vm.disk = self.make_disk()
         self.sim.logs.forget(self.id)
 
     def move(self, address: str) -> None:
-        """Let its next life be somewhere else."""
+        """Make the node's next process listen on `address`."""
         self.given = replace(self.given, address=address)
 
     def kill(self, *, loses_power: bool = False, down_seconds: float = 0.0) -> None:
-        """End the process in the midst of whatever it does. `down_seconds`: until the next starts; 0: a drawn time."""
+        """Kill the process abruptly. The node restarts after `down_seconds`, or after a random delay if that is 0."""
         if self.process is not None:
             self._down_seconds = down_seconds
             self.vm.kill(loses_power=loses_power)
 
     def retire(self) -> None:
-        """Switch it off for ever."""
+        """Shut down the node permanently."""
         self.is_retired = True
         self.kill()
 
     def _after_death(self) -> None:
-        """Clean up after a life that has ended; the next one begins by itself."""
+        """Record the crash, clean up after the dead process, and schedule the restart."""
         sim = self.sim
         sim.note(f"crash {self.id}{' with the power' if self.vm.process.loses_power else ''}")
         sim.count("crashes")
@@ -265,7 +268,7 @@ class Node:
         if self.host is not None and not self.is_mistaken:
             for name, group in self.host.groups.items():
                 if (leadership := group.driver.leadership).leader == self.id:
-                    sim.lead(name, leadership.term, self.id)  # what it has sent may still arrive
+                    sim.lead(name, leadership.term, self.id)  # Messages that it sent as leader may still arrive.
         for point in interrupted(self.host) if self.host is not None else ():
             sim.count(point)
         if self.host is not None and any(group.driver.is_resting for group in self.host.groups.values()):
@@ -276,20 +279,20 @@ class Node:
         sim.later(self._down_seconds or (0.05 if sim.is_calm else sim.soon(0.3)), self.start)
         self._down_seconds = 0.0
 
-    # -- what it says
+    # -- inspection
 
     def machine(self, group: str) -> Watched | None:
-        """Return the state machine of a group that is open here."""
+        """Return the state machine of `group`, or None if the group is not open on this node."""
         return self.program.machine(group) if self.program is not None else None
 
     def meet(self, kind: str) -> None:
-        """Take note that something of `feature_pairs.KINDS` happens in each group of which it is a member."""
+        """Record that the feature or fault `kind` is active in every group of which this node is a member."""
         for name, facts in self.world.groups.items():
             if self.id in facts.members.ids:
                 self.sim.meet(kind, name)
 
     def find_excess(self, name: str) -> str:
-        """Return what it keeps of an idle group beyond its bounds; empty if nothing."""
+        """Describe what this node keeps for the idle group `name` beyond its limits, or return "" if nothing."""
         group = self.host.groups.get(name) if self.host is not None else None
         if group is None or group.closed or self.disk.has_failed:
             return ""
@@ -297,7 +300,7 @@ class Node:
         return find_excess(group, self.disk.read(number), self.disk.files.names(str(number)), self.sim.used)
 
     def check(self) -> None:
-        """Look at what the node says of its groups and of the others."""
+        """Check the status that the node reports for its groups and peers against the invariants."""
         if self.host is None or self.is_mistaken:
             return
         for name, group in self.host.groups.items():
@@ -313,10 +316,13 @@ class Node:
             if not peer.connected and not peer.problem:
                 self.sim.report("H9", f"node {self.id} does not reach node {id}, and does not say why")
 
-    # -- what others ask of it
+    # -- calls from the test
 
     def ask(self, work: Callable[[Host], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
-        """Have the process do something; the future is done when it has, or when it has died. Raises NotUpError."""
+        """Run `work` in the node's process. The future completes with it, or fails if the process dies.
+
+        Raises NotUpError.
+        """
         program = self.program
         if program is None or not program.is_ready:
             raise NotUpError

@@ -1,4 +1,4 @@
-"""Program: the application in one simulated process. It keeps its groups open, and closes a host that has failed."""
+"""The application that runs in each simulated process."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ T = TypeVar("T")
 _REOPEN_SECONDS: Final = 0.3
 _RETRY_SECONDS: Final = 0.25
 _LINGER_SECONDS: Final = 5.0
-"""After `close`, the calls that were under way have so long to end."""
+"""Time that calls in flight get to finish after the host is closed."""
 _EXCLUSIVE: Final = frozenset({"capture", "install", "install_files", "save"})
-"""While a thread does one of these, nothing is applied."""
+"""State machine methods during which `apply` must not be called, when they run in a worker thread."""
 _ON_A_COPY: Final = frozenset({"the function of capture", "Capture.write", "Capture.close"})
-"""These work on what was captured, so they may run during a call of `apply`."""
+"""Calls that work on a captured copy of the state, and so may run during a call of `apply`."""
 
 
 class Program(Site):
-    """See the module."""
+    """The application in one simulated process. It keeps its groups open, and closes the host if that fails."""
 
     def __init__(
         self,
@@ -56,23 +56,25 @@ class Program(Site):
     ) -> None:
         super().__init__(world, host, settings, host.options.client_address)
         self.is_ready = False
-        """It has opened its groups, and has not closed its host."""
+        """True from when the groups are open until the host is closed."""
         self.raises_in_apply = False
-        """The next `apply` raises."""
+        """If True, the next call of `apply` raises an injected error."""
         self.stuck: set[str] = set()
-        """The groups whose `async def apply` waits, as for a database that is down."""
+        """Groups whose `async def apply` is blocked, as if waiting for a database that is down."""
         self.process = process
         self.newest = newest
-        """The newest version of the state machines that it knows."""
+        """The newest state machine version that this program supports."""
         self._apply_seconds = apply_seconds
         self._was_slow = False
         self._sim = sim
         self._disk = disk
         self._files = files
         self._heard_members: dict[str, Members] = {}
-        """By group, the last members of which its listener has heard."""
+        """For each group: the membership last reported to its listener."""
         self._jobs: dict[Watched, list[tuple[str, Job]]] = {}
-        """For each state machine that is not released, the jobs of threads that have called it, and the call."""
+        """For each unreleased state machine: the worker-thread jobs that have called it, as (method name, job)
+        pairs.
+        """
 
     @property
     def _is_mistaken(self) -> bool:
@@ -103,12 +105,12 @@ class Program(Site):
         self._sim.begin(self.close(), self.process)
 
     def is_disk_failure(self, error: BaseException) -> bool:
-        """As Site."""
+        """Return True if an injected fault of this node's disk explains `error`."""
         is_broken = self._disk.has_failed or self._disk.has_refused
         return is_broken and isinstance(error, LogError | OSError | RuntimeError)
 
     def is_expected(self, error: BaseException) -> bool:
-        """As Site."""
+        """Return True if a disk fault, or this program being too old for the state, explains `error`."""
         return self.is_disk_failure(error) or self._is_too_old(error)
 
     def _is_too_old(self, error: BaseException) -> bool:
@@ -117,23 +119,23 @@ class Program(Site):
         return is_newer and self.newest < NEWEST_VERSION
 
     def founders_of(self, name: str) -> Collection[int] | None:
-        """As Site; a founder with a wrong list believes it."""
+        """Return the `founders` argument for a group. An initial member uses its own list, even if that is wrong."""
         return None if name == GROUP and self.host.options.founders else super().founders_of(name)
 
     # -- calls from outside
 
     def ask(self, work: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
-        """Have the process do something; the future is done when it has, or when it has died."""
+        """Run `work` in this process. The future completes with it, or fails if the process dies."""
         return run_in(self._sim, self.process, work)
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """As Site."""
+        """Run `work` in this process and return its result. Raises SiteEndedError if the process dies."""
         return await self.ask(work)
 
     # -- state machines
 
     def make_machine(self, name: str) -> Watched:
-        """As Site."""
+        """Create the application's state machine for a group, in the wrapper that this run's faults require."""
         sim = self._sim
         history = History(lambda *_: None) if self._is_mistaken else sim.history(name)
         database = None
@@ -165,7 +167,9 @@ class Program(Site):
         return machine
 
     async def _wait_in_apply(self, name: str, requests: int) -> None:
-        """Wait for a drawn time. A state machine that is slowed down waits for that too, and blocks nobody."""
+        """Wait for a random time inside `apply`. Any injected slowness is added to the wait, and blocks nothing
+        else.
+        """
         sim, group = self._sim, self.host.groups.get(name)
         if name in self.stuck:
             self._was_slow = True
@@ -205,7 +209,8 @@ class Program(Site):
             sim.loop.work(requests * seconds)
             self._was_slow = True
         if sim.options.reads_back:
-            sim.loop.call_soon(self._check_snapshot, name)  # before the turn in which one would begin
+            # Check before the loop iteration that would start a snapshot.
+            sim.loop.call_soon(self._check_snapshot, name)
 
     def _check_snapshot(self, name: str) -> None:
         group = self.host.groups.get(name)
@@ -213,7 +218,10 @@ class Program(Site):
             self._report("H25", f"in group {name}, {problem}")
 
     def lacking(self, name: str) -> list[float]:
-        """Return when each request was first applied that a group here has yet to apply, also while it is opened."""
+        """Return, for each request that this node has yet to apply in a group, when any node first applied it.
+
+        This also works while the group is still being opened.
+        """
         machine = self._machines.get(name)
         return self._sim.applied_at.get(name, [])[machine.place :] if machine is not None else []
 
@@ -239,13 +247,13 @@ class Program(Site):
             raise DrawnFailureError("apply fails this once")
 
     def look(self, machine: Watched, query: bytes) -> tuple[int, bytes]:
-        """As Site."""
+        """Check that the state may be read now, then return its request count and its answer to `query`."""
         self._check_version(machine, "answers from")
         self._check_between_calls(machine, "a read or a query sees the state")
         return machine.place, self._sim.application.answer(machine.inner, query)
 
     def release(self, machine: Watched) -> None:
-        """As Site."""
+        """Check that no `apply` call or worker thread still uses the state machine of a closed group."""
         if machine.is_in_call:
             self._report("H17", "a group is closed, and a call of its apply is still running")
         for call, job in self._jobs.pop(machine):
@@ -258,7 +266,7 @@ class Program(Site):
     # -- events
 
     def heard(self, name: str, event: str, *arguments: Any) -> None:
-        """As Site."""
+        """Check a listener event against the invariants, count it for coverage, and pass it to the fault hooks."""
         if not self.process.is_alive:
             return
         sim = self._sim
@@ -284,7 +292,8 @@ class Program(Site):
 
     def _follow(self, group: str, leader: int, term: int) -> None:
         sim = self._sim
-        is_news = (group, term) not in sim.leaders  # what a node said before it was lost may still arrive
+        # Messages that a node sent before it lost its directory may still arrive.
+        is_news = (group, term) not in sim.leaders
         if leader != self.id and (self._is_mistaken or (is_news and leader in sim.mistaken)):
             sim.report("H12", f"node {self.id} follows node {leader}; there by mistake: {sorted(sim.mistaken)}")
         if not self._is_mistaken:
@@ -317,16 +326,16 @@ class Program(Site):
     def _check_installed(self, name: str, index: int) -> None:
         sim = self._sim
         problem = find_wrong_state(index, self._machines[name].place, sim.history(name))
-        if (group := self.host.groups.get(name)) is not None:  # the host does not show a group that it still opens
+        if (group := self.host.groups.get(name)) is not None:  # `host.groups` omits a group that is still being opened.
             problem = problem or sim.members_histories[name].find_difference(index, group.members)
             problem = problem or find_unnoticed_members(self.host, group, self._heard_members[name])
         if problem:
             self._report("H29", f"group {name} has installed a snapshot at index {index}, and {problem}")
 
-    # -- the end
+    # -- shutdown
 
     def ended(self) -> None:
-        """As Site."""
+        """Check that the closed host has left nothing behind, and let the process exit."""
         self.is_ready = False
         self._sim.note(f"closed {self.id}")
         self._sim.count("nodes stopped in good order")
@@ -338,7 +347,7 @@ class Program(Site):
         self._sim.begin(self._exit(), self.process)
 
     async def _exit(self) -> None:
-        """End the process, once the calls that were under way have ended."""
+        """End the process once its calls in flight have finished."""
         for _ in range(round(_LINGER_SECONDS / 0.05)):
             await asyncio.sleep(0.05)
             if len(self._sim.loop.tasks_of(self.process)) == 1:
@@ -349,14 +358,14 @@ class Program(Site):
 
 
 def leftovers(sim: Simulation, process: Process) -> list[str]:
-    """Describe the tasks, threads and sockets that the library has in a process."""
+    """List the tasks, threads and sockets that pyraft still has in `process`."""
     tasks = [task for task in sim.loop.tasks_of(process) if task.get_name() != OWN_TASK]
     names = [f"the task {getattr(task.get_coro(), '__qualname__', '')}" for task in tasks]
     return names + sim.loop.threads_of(process) + sim.network.sockets_of(process)
 
 
 def run_in(sim: Simulation, process: Process, work: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
-    """Run `work` in `process`. The future raises SiteEndedError if that dies first."""
+    """Run `work` in `process`. The returned future raises SiteEndedError if the process dies first."""
     answer: asyncio.Future[T] = sim.loop.create_future()
 
     def fail(error: Exception) -> None:

@@ -1,4 +1,4 @@
-"""WatchedCore: the core of a node, whose read requests and messages a simulation sees."""
+"""Wraps a node's Raft core so that the simulation can observe its reads, leadership transfers and messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _CALLS: Final = [name for name, kind in vars(RawNode).items() if callable(kind) 
 
 
 class _WatchedCore:
-    """Has the methods of its RawNode as its own: calling them costs nothing more."""
+    """A proxy for a RawNode. It stores the node's bound methods as attributes, so calls have no overhead."""
 
     def __init__(self, raw: RawNode) -> None:
         self.raw = raw
@@ -28,9 +28,11 @@ def watch_core(
     uses_lease: Callable[[bytes], None],
     steps: Callable[[Message], None] | None = None,
 ) -> NodeProxy:
-    """Return a core. `asks` is given the context of each read that it asks for, `transfers` the target of each
-    transfer that it begins, `steps` each message that it takes. `uses_lease` is given the context before it
-    answers a read, its own or another member's, by its lease.
+    """Return a Raft core that reports to the given callbacks.
+
+    `asks` receives the context of each ReadIndex request that the node makes, `transfers` the target of each leadership
+    transfer that it starts, and `steps` each incoming message. `uses_lease` receives the context just before the node
+    answers a local or forwarded read from its lease.
     """
     raw = RawNode(config)
     core: Any = _WatchedCore(raw)

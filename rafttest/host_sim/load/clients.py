@@ -1,4 +1,4 @@
-"""Clients: programs that keep making drawn calls, in the processes of the hosts and elsewhere."""
+"""Simulated clients that keep making random calls, both inside the hosts' processes and over the network."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.simulation import GROUP
 
 _PAUSE: Final = {"load": 0.12, "client": 0.3}
-"""Seconds between two rows of a client, on average."""
+"""Mean seconds between two test actions of a client, by kind of action."""
 _PATIENCE: Final = 0.2
-"""A client goes on after so many seconds, also without an answer."""
+"""Seconds that a client waits for an action to finish before it moves on to the next."""
 _SILENT: Final = 4.0
-"""Seconds without any request."""
+"""Length in seconds of the period without requests that the `silence` fault causes."""
 
 
 class Clients:
@@ -29,7 +29,7 @@ class Clients:
         self._sim = cluster.sim
 
     def begin(self) -> None:
-        """Let them ask until faults are over."""
+        """Start the clients, which send requests until the fault phase ends."""
         options = self._sim.options
         for kind in ["load"] * options.clients + ["client"] * options.remote_clients:
             self._sim.begin(self._ask_on(kind))
@@ -39,20 +39,20 @@ class Clients:
         while True:
             await asyncio.sleep(sim.soon(_PAUSE[kind]))
             since = sim.loop.now - sim.options.faults.get("silence", inf)
-            if 0 <= since < _SILENT:  # so that groups come to rest
+            if 0 <= since < _SILENT:  # Stay silent so that the groups quiesce.
                 await asyncio.sleep(_SILENT - since)
             if sim.is_calm:
                 return
             await asyncio.wait([self._cluster.play(kind)], timeout=_PATIENCE)
 
     async def read(self, node: Node, name: str = GROUP) -> bool:
-        """Make a plain read on `node`; return whether that was possible."""
+        """Read on `node` with default arguments, and return True if the read succeeded."""
         with suppress(CallFailedError):
             return await requests.read(self._turn(node, name))
         return False
 
     async def propose(self, node: Node, name: str = GROUP) -> bool:
-        """Make a plain request on `node`; return whether it was answered."""
+        """Propose a request on `node` with default arguments, and return True if it was answered."""
         with suppress(CallFailedError):
             await requests.propose(self._turn(node, name))
             return True

@@ -1,8 +1,8 @@
-"""Group faults: faults that look at a group, to meet it in a state that lasts only a moment by chance.
+"""Faults that watch a group in order to hit short-lived states, which random faults would seldom reach.
 
-stall      a leader stands still with calls in flight, and takes new calls before it notices the time
-joint      voters change, and every joint configuration lasts
-absence    a member is away while the members change and the leader shortens its log
+stall      a leader is paused with calls in flight, and accepts new calls before it notices the elapsed time
+joint      the voters change, and every joint configuration is prolonged
+absence    a member is cut off while the membership changes and the leader compacts its log
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from rafttest.host_sim.options import promises_nothing
 _Act = Callable[[Turn], Awaitable[object]]
 
 _PASSES_TO_CALL: Final = 12
-"""Passes of the event loop within which a drawn call has reached the core."""
+"""Number of event loop iterations within which a new call reaches the Raft core."""
 _LOOK_SECONDS: Final = 0.1
 
 
 class GroupFaults:
-    """See the module."""
+    """Injects the `stall`, `joint` and `absence` faults, which are timed by the state of a group."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._sim = cluster.sim
         self._random = Random(f"{cluster.sim.options.seed} group faults")
         self._one_away = asyncio.Lock()
-        """Held by a stall or an absence. With two members away, the others could seldom go on."""
+        """Allows one stall or absence at a time. With two members away, the others could seldom make progress."""
 
-    # -- a leader that stands still
+    # -- a stalled leader
 
     async def stall(self) -> None:
-        """Pause a leader amid some calls: for a drawn time, or until the others have gone on without it."""
+        """Pause a leader with calls in flight, for a random time or until the others have a new leader."""
         async with self._one_away:
             await self._stall()
 
@@ -67,8 +67,8 @@ class GroupFaults:
         else:
             await self._wait_for_successor(leader, name)
         if random.random() < 0.9:
-            # A process that was held up within a step ends that step first. So the calls that the application makes
-            # in it come before the ticks and messages that have waited.
+            # A process that was paused within a step finishes that step first. The application's calls in that step
+            # therefore run before the queued ticks and messages.
             process.is_paused = False
             for _ in range(random.randint(1, 3)):
                 self._call(random.choice((requests.read, requests.read, requests.propose)), leader, name)
@@ -76,7 +76,7 @@ class GroupFaults:
         sim.loop.resume(process)
 
     async def _wait_for_successor(self, leader: Node, name: str) -> None:
-        """Make requests on the other members until one is applied in a later term, or a few elections have failed."""
+        """Propose on the other members until a request is applied in a later term, for up to 4 election timeouts."""
         sim, applied = self._sim, self._sim.history(name).applied
         term = max((term for group, term in sim.leaders if group == name), default=0)
         end = sim.loop.now + 4 * sim.election_seconds
@@ -86,7 +86,7 @@ class GroupFaults:
     # -- joint configurations
 
     async def change_voters(self) -> None:
-        """Let some voters leave or become learners, and some learners or a new node become voters, in one change."""
+        """In one membership change, remove or demote some voters, and promote the learners or add a new node."""
         cluster, random = self._cluster, self._random
         name = random.choice(list(cluster.groups))
         leader = await self._wait_for_leader(name)
@@ -94,7 +94,7 @@ class GroupFaults:
             return
         members = cluster.groups[name].members
         candidates = sorted(members.voters - cluster.staying)
-        # Operators often replace just the nodes that have other options.
+        # Operators often replace exactly the nodes whose options differ.
         outgoing = [id for id in candidates if promises_nothing(self._sim.options, id)]
         if not outgoing or random.random() < 0.1:
             outgoing = random.sample(candidates, min(len(candidates), random.choice((1, 2))))
@@ -110,13 +110,13 @@ class GroupFaults:
         await self._call(change, leader, name, is_plain=True)
 
     def prolong_joint(self, name: str, members: Members) -> None:
-        """Hold up the entry that ends a joint configuration, by slow disks or by cuts in one of its halves."""
+        """Delay the entry that leaves a joint configuration, by slowing disks or by cutting off nodes of one half."""
         sim, random, state = self._sim, self._random, members.conf_state
         if sim.is_calm:
             return
         seconds = random.uniform(0.5, 2.5)
         half = random.choice((state.voters, state.voters_outgoing))
-        if random.random() < 0.8:  # heartbeats are still answered, so the leader stays and renews its lease
+        if random.random() < 0.8:  # Heartbeats are still answered, so the leader stays and renews its lease.
             for id in random.choice((half, sorted(members.voters))):
                 disk = self._cluster.nodes[id].disk
                 sim.note(f"slow {id} disk={seconds:.2f}")
@@ -124,7 +124,7 @@ class GroupFaults:
                 sim.later(seconds, partial(setattr, disk, "slow_seconds", 0.0))
             sim.loop.note_delay(2 * seconds)
         else:
-            for id in random.sample(half, (len(half) + 1) // 2):  # the rest of this half is no majority
+            for id in random.sample(half, (len(half) + 1) // 2):  # Leave this half without a majority.
                 sim.later(seconds, partial(sim.network.open, self._cut_off(id)))
         sim.begin(self._read_while_joint(name))
 
@@ -137,7 +137,7 @@ class GroupFaults:
             await asyncio.sleep(_LOOK_SECONDS)
         sim.count("joint configurations that lasted", int(sim.loop.now - began > sim.election_seconds))
 
-    # -- a member that is away
+    # -- an absent member
 
     async def keep_away(self) -> None:
         """Cut a follower off while requests are applied, the members change and the leader makes a snapshot."""
@@ -159,13 +159,15 @@ class GroupFaults:
         if not sim.is_calm and (leader := cluster.leader_of(name)) is not None:
             await asyncio.wait([self._call(operating.snapshot, leader, name)], timeout=0.5)
         if not sim.is_calm:
-            sim.network.break_some(1.0)  # or the entries that wait at the cut would arrive
+            sim.network.break_some(1.0)  # Otherwise the entries buffered at the partition would still arrive.
         sim.network.open(directions)
 
-    # -- parts of all three
+    # -- shared helpers
 
     async def _wait_for_leader(self, name: str) -> Node | None:
-        """Return a leader that is not paused; None once the faults are over."""
+        """Wait for the group to have a leader that is not paused, and return it. Return None once the faults are
+        over.
+        """
         while not self._sim.is_calm:
             leader = self._cluster.leader_of(name)
             if leader is not None and not leader.vm.is_paused:
@@ -174,14 +176,14 @@ class GroupFaults:
         return None
 
     async def _write_without(self, absent: Node, name: str, seconds: float) -> None:
-        """Make requests on the other members for so long, or until the faults are over."""
+        """Keep proposing on members other than `absent` for `seconds`, or until the faults are over."""
         end = self._sim.loop.now + seconds
         while self._sim.loop.now < end and not self._sim.is_calm:
             self._call_on_any(requests.propose, name, self._cluster.groups[name].members.ids - {absent.id})
             await asyncio.sleep(_LOOK_SECONDS)
 
     def _cut_off(self, id: int) -> set[tuple[int, int]]:
-        """Let nothing pass between this node and the others; return the directions."""
+        """Partition node `id` from all other nodes, and return the blocked (from, to) pairs."""
         outwards = {(id, other) for other in self._cluster.nodes if other != id}
         directions = outwards | {(other, one) for one, other in outwards}
         self._sim.note(f"cut {sorted(directions)}")
@@ -193,8 +195,9 @@ class GroupFaults:
             self._call(act, self._random.choice(nodes), name)
 
     def _call(self, act: _Act, node: Node, name: str, *, is_plain: bool = False) -> asyncio.Future[None]:
-        """Begin a call on `node`, if that serves; the future is done when it has ended. `is_plain`: with the usual
-        arguments instead of drawn ones.
+        """Start the action `act` on `node` if it is serving, and return a future for its completion.
+
+        With `is_plain`, the action uses default arguments instead of random ones.
         """
         choose = Choices.from_tape(()) if is_plain else Choices.of(Random(self._random.getrandbits(64)))
 
@@ -207,6 +210,6 @@ class GroupFaults:
 
 
 async def _pass_loop(passes: int) -> None:
-    """Let the event loop run so many passes, in which no time goes by."""
+    """Yield to the event loop `passes` times, without advancing virtual time."""
     for _ in range(passes):
         await asyncio.sleep(0)

@@ -1,12 +1,12 @@
-"""Liveness phase: the faults end, and each group of which a quorum runs must serve.
+"""The liveness phase: after the faults end, every group with a running quorum must serve.
 
     in some seeds a rolling restart (`status_check`), then:
     a minority stays down ─> check ─> all nodes start ─> check ─> all members have the same state ─> idle
-    check:   a leader, though nobody asks ─> a write and a read through a Client ─> the same on each member
-    idle:    `status --check` passes ─> each member keeps no more than its options allow
+    check:   a leader emerges without requests ─> a write and a read through a Client ─> the same on each member
+    idle:    `status --check` passes ─> each member stays within its configured limits
     in some seeds, last: the leader's `apply` is stuck ─> a write and a read through a Client ─> it catches up
 
-The order matters, because a local call wakes a group that rests, and so may hide that it would never wake by itself.
+The order matters: a local call wakes a quiescent group, which could hide that the group would never wake by itself.
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP
 
 _SECONDS: Final = 40.0
-"""The time that a group has for each step."""
+"""Time limit for a group to complete each step of the liveness phase."""
 _LOOK_SECONDS: Final = 0.05
 _IDLE_LOOK_SECONDS: Final = 0.25
 _SLOW_SECONDS: Final = 3.0
-"""State machines stay slow for so long, while nodes start and catch up."""
+"""How long state machines stay slow after the faults end, while nodes start and catch up."""
 _REST_SECONDS: Final = 2.5
 
 
 def _majorities(members: Members) -> list[tuple[int, ...]]:
-    """Return the sets of voters of which a majority is needed, now or on the way to the goal."""
+    """Return the voter sets that each need a majority, now or during the pending membership change."""
     state = members.conf_state
     sets = [state.voters, state.voters_outgoing, members.goal.voters if members.goal is not None else ()]
     return [tuple(voters) for voters in sets if voters]
 
 
 class LivenessPhase:
-    """See the module."""
+    """Ends the faults, and checks that every group with a running quorum serves and converges."""
 
     def __init__(self, cluster: Cluster, clients: Clients, operator: Operator) -> None:
         self._cluster = cluster
@@ -53,10 +53,10 @@ class LivenessPhase:
         self._sim = cluster.sim
         self._law = "H10"
         self._closed: set[tuple[int, str]] = set()
-        """Members that stay closed on nodes that run."""
+        """The (node id, group name) pairs for groups that are deliberately kept closed on running nodes."""
 
     async def run(self) -> None:
-        """End all faults, and see what follows."""
+        """End all faults, and run the liveness checks."""
         sim, nodes = self._sim, self._cluster.nodes
         sim.note("heal")
         sim.is_calm = True
@@ -98,7 +98,7 @@ class LivenessPhase:
             await self._check_stuck_leader()
 
     async def _check_idle(self) -> None:
-        """Expect that healthy groups pass the check, and that members keep no more than they may."""
+        """Check that healthy groups pass `status --check`, and that idle members stay within their limits."""
         sim, cluster = self._sim, self._cluster
         await cluster.wait_for_operators()
         end = sim.loop.now + _SECONDS
@@ -121,7 +121,9 @@ class LivenessPhase:
                     await asyncio.sleep(_IDLE_LOOK_SECONDS)
 
     async def _check_stuck_leader(self) -> None:
-        """Let `apply` hang on the leader of a group, and on some other voters but not on all. Expect service."""
+        """Block `apply` on a group's leader and on some, but not all, other voters. Check that the group still
+        serves.
+        """
         sim, cluster = self._sim, self._cluster
         random = Random(f"{sim.options.seed} stuck members")
         names = [name for name in self._healthy() if len(cluster.groups[name].members.voters) > 1]
@@ -149,7 +151,7 @@ class LivenessPhase:
         sim = self._sim
         sim.network.heal()
         sim.network.no_descriptors = 0.0
-        sim.network.link_seconds.clear()  # for all at once, since the kills below send resets
+        sim.network.link_seconds.clear()  # Reset all links first, because the kills below send TCP resets.
         for node in self._cluster.nodes.values():
             node.vm.heal()
             node.disk.fails_after = None
@@ -162,7 +164,7 @@ class LivenessPhase:
             node.start()
 
     def _hold_minority(self) -> list[Node]:
-        """Switch off as many nodes as the groups can spare, a leader first."""
+        """Stop as many nodes as possible without any group losing its quorum, starting with a leader. Return them."""
         cluster, random = self._cluster, self._sim.random
         owed = [name for name in cluster.groups if self._has_quorum(name)]
         nodes = [cluster.nodes[id] for id in sorted(cluster.needed() - cluster.staying)]
@@ -178,7 +180,7 @@ class LivenessPhase:
         return down
 
     async def _close_minority(self) -> None:
-        """Close one group, once it may rest, on as many nodes as it can spare, its leader first."""
+        """Let one group quiesce, then close it on as many nodes as its quorum allows, starting with its leader."""
         cluster, random = self._cluster, self._sim.random
         await asyncio.sleep(_REST_SECONDS if "silence" in self._sim.options.faults else 0.0)
         name = random.choice(list(cluster.groups))
@@ -193,13 +195,15 @@ class LivenessPhase:
             site.process.context.copy().run(site.handles[name].abandon)
         await asyncio.sleep(_LOOK_SECONDS)
 
-    # -- who has to serve
+    # -- which groups and nodes must serve
 
     def _is_lost(self, id: int) -> bool:
         return self._cluster.nodes[id].is_mistaken or self._cluster.nodes[id].is_retired
 
     def _able(self, name: str) -> set[int]:
-        """Return the nodes that run, or start soon, and have not destroyed the group or keep it closed."""
+        """Return the nodes available to a group: running or about to start, with the group not destroyed or kept
+        closed.
+        """
         ids = {id for id, node in self._cluster.nodes.items() if not (node.is_held or self._is_lost(id))}
         return {id for id in ids if (id, name) not in self._closed} - self._cluster.groups[name].destroyed
 
@@ -207,7 +211,9 @@ class LivenessPhase:
         return sorted(self._able(name) & self._cluster.groups[name].members.ids)
 
     def _has_quorum(self, name: str) -> bool:
-        """Tell whether a quorum is able in the newest configuration, and in each that an able member still has."""
+        """Return True if a quorum is available in the newest configuration and in each one that an available member
+        still uses.
+        """
         facts, able = self._cluster.groups[name], self._able(name)
         sets = _majorities(facts.members) if facts.members.version > len(facts.founders) else [facts.founders]
         for id in self._members_of(name):
@@ -217,21 +223,21 @@ class LivenessPhase:
         return all(2 * len(able.intersection(voters)) > len(voters) for voters in sets)
 
     def _is_whole(self, name: str) -> bool:
-        """Tell whether all nodes are able that the group may need."""
+        """Return True if all current and prospective members of the group are available."""
         return self._cluster.groups[name].needed <= self._able(name)
 
     def _is_owed(self, name: str) -> bool:
         return self._is_whole(name) or self._has_quorum(name)
 
     def _healthy(self) -> list[str]:
-        """Return the groups of which all members, and all that may become members, are able."""
+        """Return the groups whose current and prospective members are all available."""
         groups = self._cluster.groups
         return [name for name in groups if self._is_whole(name) and groups[name].members.ids <= self._able(name)]
 
     # -- the steps
 
     async def _check_service(self) -> int:
-        """Return how many groups have served."""
+        """Check that each group with a quorum elects a leader and serves requests. Return the number of such groups."""
         cluster = self._cluster
         for name in list(cluster.groups):
             await self._until(name, "has a quorum and no leader", partial(self._has_leader, name))
@@ -265,7 +271,7 @@ class LivenessPhase:
         await self._retry(name, complaint, attempt)
 
     async def _retry(self, name: str, complaint: str, attempt: Callable[[], Awaitable[bool]]) -> None:
-        """Return once an attempt succeeds, or the group has no quorum."""
+        """Retry `attempt` until it succeeds or the group has no quorum. Report a violation after `_SECONDS`."""
         sim = self._sim
         end = sim.loop.now + _SECONDS
         while self._is_owed(name) and not await attempt():

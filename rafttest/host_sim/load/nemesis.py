@@ -1,4 +1,4 @@
-"""Nemesis: the fault loop of the simulation, with the faults that only hosts can have."""
+"""The fault injector (nemesis) of the host simulator."""
 
 from __future__ import annotations
 
@@ -25,13 +25,15 @@ _EVENTS: Final = (
     *("leader_started", "leader_stopped", "following_started", "members_changed"),
     *("snapshot_made", "snapshot_installed", "failed", "closed", "job"),
 )
-"""Those of a listener, and `job`: a thread calls the state machine, or its `apply` begins to wait."""
+"""Events that can trigger a fault: the listener's events, and `job`, when a thread calls the state machine or its
+`apply` starts to wait.
+"""
 _AIM_PAUSE_SECONDS: Final = 0.3
-"""The least time between two faults that aim at events."""
+"""Minimum time between two faults that are triggered by events."""
 
 
 class Nemesis(FaultLoop):
-    """See the module."""
+    """Injects faults into a simulated cluster: the common faults of `FaultLoop`, and those specific to hosts."""
 
     def __init__(self, cluster: Cluster, operator: Operator, clients: Clients) -> None:
         super().__init__(cluster.sim.network, cluster.sim.random)
@@ -40,7 +42,7 @@ class Nemesis(FaultLoop):
         self._operator = operator
         self._sim = cluster.sim
         self._targets: list[str] = []
-        """The events at which faults aim."""
+        """The names of the events that trigger faults in this run."""
         self._aimed_at = 0.0
         self._is_replaying = False
         self._group_faults = GroupFaults(cluster)
@@ -67,14 +69,15 @@ class Nemesis(FaultLoop):
             self.add(name, cause)
 
     def start(self) -> None:
-        """Cause faults until they are over."""
+        """Start injecting faults, which continues until the liveness phase."""
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
             self._mistake_founders()
         elif "many" in self._sim.options.faults:
-            has_long_promises = {"timings", "options"} & self._sim.options.faults.keys()  # each opening waits for one
+            # Opening each group waits out a lease promise, so use fewer groups if promises can be long.
+            has_long_promises = {"timings", "options"} & self._sim.options.faults.keys()
             for number in range(2, 1 + self._random.choice((4, 4, 4 if has_long_promises else 18))):
                 self._cluster.groups[f"group-{number}"] = GroupFacts(self._cluster.nodes)
-        elif "notes" in self._sim.options.faults:  # most notes are about groups that share their hosts
+        elif "notes" in self._sim.options.faults:  # Most control messages (notes) concern groups that share hosts.
             self._cluster.groups[SIDE] = GroupFacts(self._cluster.nodes)
         if "aim" in self._sim.options.faults:
             self._targets = self._random.sample(_EVENTS, self._random.choice((2, 4, len(_EVENTS))))
@@ -87,31 +90,31 @@ class Nemesis(FaultLoop):
         faults = self._sim.options.faults
         self.begin(faults.keys(), mean_seconds=faults)
 
-    # -- for the fault loop
+    # -- the `FaultLoop` interface
 
     def machines(self) -> list[VirtualMachine]:
-        """As FaultLoop. A node starts again by itself."""
+        """Return the virtual machines of all nodes. Each node restarts by itself after a crash."""
         return [node.vm for node in self._cluster.nodes.values()]
 
     def note(self, text: str) -> None:
-        """As FaultLoop."""
+        """Add an event to the simulation's trace."""
         self._sim.note(text)
 
     def count(self, point: str) -> None:
-        """As FaultLoop."""
+        """Count one occurrence of a coverage point."""
         self._sim.count(point)
 
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """As FaultLoop."""
+        """Start `work` as a task outside any simulated process."""
         return self._sim.begin(work)
 
     def leader(self) -> VirtualMachine | None:
-        """As FaultLoop: the leader of any group."""
+        """Return the machine that leads a randomly chosen group, or None if that group has no leader."""
         node = self._cluster.leader_of(self._random.choice(list(self._cluster.groups)))
         return None if node is None else node.vm
 
     def is_over(self) -> bool:
-        """As FaultLoop. The liveness phase ends the faults."""
+        """Return True once the liveness phase has ended the faults."""
         return self._sim.is_calm
 
     def _some_node(self) -> Node | None:
@@ -124,7 +127,7 @@ class Nemesis(FaultLoop):
         self._cluster.play(kind)
 
     def _aim(self, id: int, group: str, event: str) -> None:
-        """Let a fault or a call follow an event closely, on its node or on the leader of its group."""
+        """Sometimes inject a fault or a call right after an event, on the event's node or on its group's leader."""
         sim, random = self._sim, self._random
         if sim.is_calm or event not in self._targets or sim.loop.now < self._aimed_at + _AIM_PAUSE_SECONDS:
             return
@@ -153,7 +156,7 @@ class Nemesis(FaultLoop):
             node.program.raises_in_apply = True
 
     def _slow_apply(self) -> None:
-        """Let the state machines of one node or of all take long for each request, for a while or until faults end."""
+        """Slow down the state machines of one node or of all nodes, for a while or until the faults end."""
         random, nodes = self._random, list(self._cluster.nodes.values())
         seconds, is_lasting = random.choice((0.005, 0.03, 0.08, 0.15)), random.random() < 0.6
         self._sim.count("state machines slowed down")
@@ -164,7 +167,7 @@ class Nemesis(FaultLoop):
                 self._sim.later(self._sim.soon(2.0), partial(setattr, node, "apply_seconds", 0.0))
 
     async def _burst(self, requests: int) -> None:
-        """Make many requests in a short time, most in entries of their own, so that a slow node falls behind."""
+        """Send many requests in quick succession, mostly one per entry, so that a slow node falls behind."""
 
         async def propose(node: Node) -> None:
             await self._clients.propose(node)
@@ -175,8 +178,9 @@ class Nemesis(FaultLoop):
             await asyncio.sleep(0.01)
 
     async def _replay(self) -> None:
-        """Start a node with a long log and slow state machines; it is one with a priority, if there is any. While it
-        is down, its leader goes on, and may shorten its own log.
+        """Restart a node with a long log and slow state machines, preferring a node that has a priority.
+
+        While the node is down, the leader continues and may compact its own log.
         """
         sim, cluster, node = self._sim, self._cluster, self._some_node()
         if node is None or self._is_replaying or not sim.history(GROUP).applied:
@@ -199,7 +203,7 @@ class Nemesis(FaultLoop):
         self._is_replaying = False
 
     def _interrupt(self) -> None:
-        """Kill a process at one of its next steps with the files of a snapshot: it makes, sends or takes one."""
+        """Kill a process during one of its next snapshot file operations, as it takes, sends or receives a snapshot."""
         node = self._some_node()
         if node is not None and node.process is not None and node.files is not None:
             node.process.loses_power = self._random.random() < 0.3
@@ -221,7 +225,7 @@ class Nemesis(FaultLoop):
     # -- disks
 
     def _fail_disk(self) -> None:
-        """Let one of the next writes of a node fail, of its log or of a durable state machine."""
+        """Make one of a node's next writes fail, either to its log or to a durable state machine."""
         node = self._some_node()
         if node is not None:
             count = self._random.randint(0, 8)
@@ -232,17 +236,17 @@ class Nemesis(FaultLoop):
                 node.disk.fails_after = count
 
     def _fill_disk(self) -> None:
-        """Let a node have no space for snapshots for a while, neither for its own nor for those that arrive."""
+        """Make a node's disk too full for snapshots for a while, both its own and those that it receives."""
         node = self._some_node()
         if node is not None and (files := node.files) is not None:
             files.is_full = True
             self._sim.count("disks without space for snapshots")
             self._sim.later(self._sim.soon(1.0), lambda: setattr(files, "is_full", False))
 
-    # -- operators, right and wrong
+    # -- operator actions and mistakes
 
     def _move(self) -> None:
-        """Give a node another address. The first one stays where it is, so that all find each other."""
+        """Move a random node to a new address. Node 1 never moves, so that the nodes can find each other."""
         node = self._some_node()
         if node is not None and node.id != 1 and not node.is_mistaken:
             node.move(self._cluster.new_address())
@@ -251,7 +255,7 @@ class Nemesis(FaultLoop):
             node.kill()
 
     def _mistake_founders(self) -> None:
-        """Start a founder with a list that is not that of the others; later, empty its directory and correct it."""
+        """Start one initial member with a different member list. Later, wipe its directory and correct the list."""
         sim, node = self._sim, self._random.choice(list(self._cluster.nodes.values()))
         right = node.given
         founders = dict(right.founders)
@@ -273,7 +277,7 @@ class Nemesis(FaultLoop):
         sim.later(sim.soon(1.0), correct)
 
     def _lose(self) -> None:
-        """Start a member with an empty directory, or with an old copy of its own: all others have to refuse it."""
+        """Restart a member with an empty directory or an old copy of its own, which all other nodes must refuse."""
         node = self._some_node()
         if node is None or node.id not in self._sim.members.voters or not self._cluster.can_spare_one():
             return
@@ -283,7 +287,7 @@ class Nemesis(FaultLoop):
         if any(_known(other, node.id)[0] != node.disk.directory for other in others):
             return
         for other in others:
-            other.disk.sync()  # whom they know, they still know after a power cut
+            other.disk.sync()  # Make their records of known nodes survive a power loss.
         self._sim.note(f"lose {node.id}")
         node.kill()
         self._sim.mistaken.add(node.id)
@@ -296,12 +300,12 @@ class Nemesis(FaultLoop):
             node.vm.disk = node.make_disk()
             self._sim.count("directories emptied")
         self._sim.logs.forget(node.id)
-        self._cluster.allows_changes = False  # with one node less, the others may be no quorum of other members
+        self._cluster.allows_changes = False  # With one node lost, a changed membership might have no quorum.
         self._sim.begin(self._operator.replace(node))
 
 
 def _known(other: Node, id: int) -> tuple[int, int]:
-    """Return the directory of node `id`, and how often it was opened, as the disk of `other` has it."""
+    """Return the directory id and the open count that the disk of `other` records for node `id`, or (0, 0)."""
     text = other.disk.nodes
     known = {row[0]: (row[3], row[4]) for row in json.loads(text)["nodes"]} if text else {}
     return known.get(id, (0, 0))

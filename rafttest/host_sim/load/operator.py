@@ -1,4 +1,4 @@
-"""Operator: replaces programs, and a node whose directory is lost. All other changes of members are drawn calls."""
+"""The simulated operator. Membership changes other than replacing a lost node come from the random test actions."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from rafttest.host_sim.simulation import GROUP
 
 
 class Operator:
-    """See the module."""
+    """Upgrades and downgrades the nodes' programs, and replaces a node that has lost its data directory."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._sim = cluster.sim
         self._version = 1
-        """The newest that the program of the last rolling restart knows."""
+        """The newest state machine version supported by the program of the latest rolling restart."""
         self._is_rolling = False
 
     def replace_programs(self) -> None:
@@ -58,7 +58,8 @@ class Operator:
 
         while not sim.is_calm:
             await asyncio.sleep(0.2)
-            with suppress(HostError, ProcessDiedError, NotUpError, ValueError):  # ValueError: a small limit of requests
+            # ValueError: the request size limit may be too small.
+            with suppress(HostError, ProcessDiedError, NotUpError, ValueError):
                 await sim.random.choice(list(self._cluster.nodes.values())).ask(upgrade)
                 break
             if sim.random.random() < 0.1:
@@ -66,7 +67,9 @@ class Operator:
         self._is_rolling = False
 
     async def replace(self, lost: Node) -> None:
-        """Replace a node in the main group, until it is done. Other groups go on without it."""
+        """Replace the node `lost` with a new one in the main group, retrying until done. Other groups go on without
+        it.
+        """
         cluster = self._cluster
         id, address = cluster.new_node()
         cluster.groups[GROUP].needed.add(id)

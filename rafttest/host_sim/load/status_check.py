@@ -1,8 +1,8 @@
-"""Status check: what `pyraft status --check` says of simulated hosts, and the rolling restart that relies on it.
+"""Runs `pyraft status --check` against simulated hosts, and a rolling restart that relies on its result.
 
-    the check passes ─> one node stops ─> each group of three or more voters serves ─> the node starts ─> again
+    the check passes ─> one node stops ─> each group of three or more voters serves ─> the node starts ─> repeat
 
-State machines stay as slow as they were, and one that starts is as slow as any: it has to replay for a while.
+Slow state machines stay slow, and a restarted node becomes as slow as the slowest, so its log replay takes a while.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from rafttest.host_sim.cluster.node import Node, ProcessDiedError
 from rafttest.host_sim.load.clients import Clients
 
 IS_INSTALLED: Final = find_spec("msgspec") is not None
-"""`pyraft.admin` needs it. Without it there is no check."""
+"""True if msgspec, which `pyraft.admin` needs, is installed. Otherwise the status check is skipped."""
 
 _LOOK_SECONDS: Final = 0.05
 _ASK_SECONDS: Final = 0.2
 _GREEN_SECONDS: Final = 30.0
-"""The restart is given up if the check does not pass for so long."""
+"""The rolling restart is abandoned if the status check does not pass within this time."""
 _ELECTION_TIMEOUTS: Final = 16
-"""The time for a leader to be found. One election takes up to two, and votes may be split several times."""
+"""Election timeouts allowed for electing a leader. One election takes up to two, and votes may split several times."""
 _ROUND_TRIPS: Final = 8
 _REQUESTS: Final = 4
-"""Of each group, that a member may have to apply before it answers."""
+"""Number of requests per group that a member may have to apply before it answers."""
 
 
 async def problems(cluster: Cluster, names: Sequence[str]) -> list[str]:
-    """Return what the command says against these groups; nothing if the check passes."""
+    """Return the problems that `status --check` reports for these groups. An empty list means that it passes."""
     from pyraft.admin.errors import AdminError
     from pyraft.admin.state import describe
     from pyraft.admin.status import summarize
@@ -52,7 +52,10 @@ async def problems(cluster: Cluster, names: Sequence[str]) -> list[str]:
 
 
 class RollingRestart:
-    """See the module. `healthy` returns the groups whose members all run, or start soon."""
+    """Restarts nodes one at a time, whenever `status --check` passes, and checks that the groups keep serving.
+
+    `healthy` returns the groups whose members are all running or about to start.
+    """
 
     def __init__(self, cluster: Cluster, clients: Clients, healthy: Callable[[], list[str]]) -> None:
         self._cluster = cluster
@@ -79,7 +82,11 @@ class RollingRestart:
         return len(self._cluster.groups[name].members.voters) >= 3
 
     async def _restart(self, names: Sequence[str], crashes: int) -> None:
-        """`crashes`: the count with this stop. A process that was doomed before may die, too: then two are stopped."""
+        """Stop one voter, check that the groups in `names` still serve, and start it again.
+
+        `crashes` is the expected crash count including this stop. A higher count means that an earlier fault has killed
+        a second node, so service is not required.
+        """
         sim, cluster = self._sim, self._cluster
         if not names:
             return
@@ -100,7 +107,7 @@ class RollingRestart:
         node.start()
 
     async def _expect_service(self, name: str, stopped: Node, is_alone: Callable[[], bool]) -> None:
-        """Report it unless a leader is found in time, and all other voters serve soon after."""
+        """Report a violation unless a leader is elected in time and all remaining voters serve soon afterwards."""
         sim, cluster = self._sim, self._cluster
         voters = [cluster.nodes[id] for id in sorted(cluster.groups[name].members.voters - {stopped.id})]
         timeout, served = sim.election_seconds, set[int]()

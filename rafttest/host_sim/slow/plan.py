@@ -1,4 +1,4 @@
-"""Plan: what is slow in one run, and what is asked of the cluster."""
+"""The parameters of a slow run: which components are slow, and what load the cluster gets."""
 
 from __future__ import annotations
 
@@ -7,37 +7,37 @@ from random import Random
 from typing import Final
 
 _BUSY_SECONDS: Final = 8.0
-"""The requests of a run keep its slowest link, or state machine, busy for about so long."""
+"""Approximate time for which a run's requests keep its slowest link or state machine busy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """One run. Nodes are numbered from 1; node 1 leads when it begins, unless it is slow from the start."""
+    """The parameters of one slow run. Node ids start at 1, and node 1 leads first unless `is_slow_from_start`."""
 
     seed: int = 0
     nodes: int = 3
     groups: int = 1
     sync_seconds: dict[int, float] = field(default_factory=dict)
-    """By node, the time of a commit to its log."""
+    """For each node with a slow disk: how long one commit to its log takes."""
     bytes_per_second: dict[int, int] = field(default_factory=dict)
-    """By node, what its link carries."""
+    """For each node with a slow link: the link's bandwidth."""
     is_outgoing: bool = False
-    """The links are slow for what leaves these nodes, and not for what reaches them."""
+    """If True, the bandwidth limits apply to outgoing traffic. If False, they apply to incoming traffic."""
     apply_seconds: dict[int, float] = field(default_factory=dict)
-    """By node, the time that its state machines take for a request."""
+    """For each node with slow state machines: how long they take to apply one request."""
     is_slow_from_start: bool = False
     rounds: int = 2
-    """Times that each member, and a Client, proposes a burst to the first group, and waits for the replies."""
+    """How many times each member, and a Client, proposes a burst to the first group and waits for the replies."""
     burst: int = 1
     is_spread: bool = False
-    """The requests of a member's burst go to all groups in turn."""
+    """If True, each member spreads its burst over all groups, round-robin."""
     request_bytes: int = 16
     snapshot_entries: int = 10_000
     lease_reads: bool = False
 
 
 def draw(seed: int) -> Plan:
-    """Return the plan of a seed."""
+    """Generate the random plan for `seed`."""
     random = Random(f"{seed} slow")
     nodes = random.choice((3, 3, 3, 5))
     kinds = random.sample(("disk", "link", "apply"), random.choice((1, 1, 1, 2, 3)))

@@ -1,4 +1,4 @@
-"""Run: a cluster of real hosts under one `Plan`, and the laws that slowness must not break."""
+"""Runs a cluster of real hosts under one `Plan`, and checks the invariants that must hold despite slowness."""
 
 from __future__ import annotations
 
@@ -39,29 +39,36 @@ LAWS: Final = {
     "H21": "On average, retries put at most three copies of a request into the log, plus one for each new term.",
     "H22": "Writes and reads complete on every member, and through a `Client`, if the caller waits long enough.",
 }
-"""Besides H2, H3, H4 and H8 of `rafttest.host_sim.checker.invariants`."""
+"""The invariants specific to slow runs, which also check H2, H3, H4 and H8 of
+`rafttest.host_sim.checker.invariants`.
+"""
 
 _WAIT_SECONDS: Final = 300.0
-"""The time of each call."""
+"""Timeout of each call."""
 _MOST_TERMS: Final = 5
-"""New terms of a group after its first reply. One is right if the leader alone has a slow disk; the others are for
-elections that are split, and for a first burst that meets a slow state machine before it was measured."""
+"""Maximum number of new terms in a group after its first reply.
+
+One is expected if only the leader has a slow disk. The rest allow for split votes, and for a first burst that hits a
+slow state machine before its speed has been measured.
+"""
 _MOST_COPIES: Final = 3
-"""Copies of a request in the log, on average, and one more for each new term: the back-off may end once or twice."""
+"""Maximum average number of copies of a request in the log, plus one per new term. The retry back-off may expire once
+or twice.
+"""
 _CLIENT: Final = 99
-"""The machine of the Client."""
+"""Id of the virtual machine that runs the Client."""
 _NAME_BYTES: Final = 8
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run has shown."""
+    """The measurements and the result of one slow run."""
 
     terms: int = 0
-    """New terms after the first reply, in the group that had most."""
+    """Highest number of new terms that any group started after its first reply."""
     requests: int = 0
     logged: int = 0
-    """Requests in entries that were written anywhere, copies included."""
+    """Number of requests in the log entries written on any node, counting retried copies."""
     sent_bytes: int = 0
     reads: int = 0
     seconds: float = 0.0
@@ -71,35 +78,35 @@ class Outcome:
 
 
 class _Names:
-    """A state machine that keeps the names with which its requests begin, and takes its time."""
+    """A slow state machine that records the name at the start of each request."""
 
     def __init__(self, work: Callable[[int], None]) -> None:
         self.names: list[bytes] = []
         self._work = work
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """As StateMachine."""
+        """Spend the simulated work time, then record the requests' names and return them as replies."""
         self._work(len(requests))
         names = [request.data[:_NAME_BYTES] for request in requests]
         self.names += names
         return names
 
     def capture(self) -> Callable[[], bytes]:
-        """As StateMachine."""
+        """Copy the names, and return a function that concatenates them."""
         return partial(b"".join, self.names.copy())
 
     def install(self, data: bytes) -> None:
-        """As StateMachine."""
+        """Restore the names from a snapshot."""
         self.names = [data[at : at + _NAME_BYTES] for at in range(0, len(data), _NAME_BYTES)]
 
 
 class _Log(MemoryLog):
-    """A log that shows each commit to `watch`, in its thread."""
+    """An in-memory log that passes each commit to `watch`, in the committing thread."""
 
     watch: Callable[[Sequence[Record]], None]
 
     def commit(self, records: Sequence[Record]) -> None:
-        """As LogStore."""
+        """Pass `records` to `watch`, then commit them."""
         self.watch(records)
         super().commit(records)
 
@@ -123,7 +130,7 @@ class _Run:
         self._is_slow = False
 
     async def play(self) -> None:
-        """Raises Violation."""
+        """Start the hosts, run the plan's load, and check the invariants. Raises Violation."""
         for vm in self._vms.values():
             vm.start()
         if self.plan.is_slow_from_start:
@@ -132,7 +139,7 @@ class _Run:
         for name in self._names:
             await self._on(1, self._begin(self._hosts[1].groups[name]))
         before = self._terms()
-        await asyncio.sleep(self._random.choice((0.0, 0.5, 4.0)))  # the groups may rest
+        await asyncio.sleep(self._random.choice((0.0, 0.5, 4.0)))  # Sometimes give the groups time to quiesce.
         self._slow_down()
         await asyncio.gather(self._on_all(self._use_member), self._on(_CLIENT, self._use_client()))
         await self._on_all(self._read_all)
@@ -193,7 +200,7 @@ class _Run:
         if self._is_slow and id in self.plan.apply_seconds:
             self.loop.work(requests * self.plan.apply_seconds[id])
 
-    # -- their callers
+    # -- the clients
 
     async def _begin(self, group: Group) -> None:
         await self._write(group.name, group.propose, _NAME_BYTES)
@@ -214,7 +221,7 @@ class _Run:
         await asyncio.gather(*(self._write(name, propose, self.plan.request_bytes) for name, propose in chosen))
 
     async def _use_member(self, id: int) -> None:
-        """Propose bursts; beside each, write a little to any group, and read it."""
+        """Propose bursts on node `id`. Alongside each, send one small write and one read to a random group."""
         groups = self._hosts[id].groups
         proposers: dict[str, Callable[[bytes], Any]] = {
             name: groups[name].propose for name in self._names[: None if self.plan.is_spread else 1]
@@ -244,7 +251,7 @@ class _Run:
         for name in self._names:
             await self._read(id, name)
 
-    # -- the laws
+    # -- the invariants
 
     def _judge(self) -> None:
         outcome = self.outcome

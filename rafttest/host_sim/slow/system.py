@@ -1,4 +1,4 @@
-"""A loop whose processes can be kept busy, and a network whose links carry so many bytes a second."""
+"""A virtual event loop that models CPU time, and a virtual network with limited bandwidth."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ _PIECE_BYTES: Final = 8 << 10
 
 
 class BusyLoop(VirtualLoop):
-    """A VirtualLoop on which a step can take time."""
+    """A VirtualLoop on which a process's step can consume virtual time."""
 
     def __init__(self, thread_seconds: Callable[[], float] = lambda: 0.0) -> None:
         super().__init__(thread_seconds)
         self._busy_until: dict[Process | None, float] = {}
 
     def work(self, seconds: float) -> None:
-        """Let the running process spend so long: its clock goes on, and it does nothing else meanwhile."""
+        """Keep the current process busy for `seconds`: its clock advances, and it runs nothing else meanwhile."""
         process = PROCESS.get()
         assert process is not None
         self._busy_until[process] = max(self.now, self._busy_until.get(process, 0.0)) + seconds
@@ -44,7 +44,7 @@ class BusyLoop(VirtualLoop):
 
 
 class _Link:
-    """What waits for one slow link, by connection; None is the end of one."""
+    """The data queued on one slow link, per connection. A None item marks the end of a connection."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self.bytes_per_second = bytes_per_second
@@ -61,11 +61,11 @@ class ShapedNetwork(VirtualNetwork):
         self._out_of: dict[int, _Link] = {}
 
     def slow_down(self, machine: int, bytes_per_second: int, *, is_outgoing: bool) -> None:
-        """Limit what reaches a machine, or what leaves it, from now on."""
+        """Limit the bandwidth into `machine`, or out of it if `is_outgoing`, from now on."""
         (self._out_of if is_outgoing else self._into)[machine] = _Link(bytes_per_second)
 
     def carry(self, end: End, data: bytes | None) -> None:
-        """As VirtualNetwork."""
+        """Queue `data` in pieces if it crosses a slow link, and otherwise deliver it normally."""
         link = self._out_of.get(end.machine) or self._into.get(end.other.machine)
         if link is None:
             super().carry(end, data)
@@ -83,7 +83,7 @@ class ShapedNetwork(VirtualNetwork):
         pieces = link.waiting.pop(end)
         piece = pieces.popleft()
         while piece is not None and len(piece) < _PIECE_BYTES and pieces and pieces[0] is not None:
-            piece += pieces.popleft() or b""  # a stream does not keep the ends of writes
+            piece += pieces.popleft() or b""  # Merge small writes: a stream has no write boundaries.
         if pieces:
             link.waiting[end] = pieces
         at = self.loop.now + len(piece or b"") / link.bytes_per_second
