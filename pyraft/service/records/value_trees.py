@@ -16,21 +16,21 @@ _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 Contents = dict[int, Any]
-"""By identity, what objects held at one time: a copy of a dict, the items of a collection, the values of a record."""
+"""A shallow copy of objects' contents, by object id: a dict's entries, a collection's items or a record's values."""
 
 
 class Part:
-    """A record or a dict has `fields`, and a collection of them has `items`. Anything else has neither.
+    """A node in the tree of a value. A record or dict has `fields`, a collection of them has `items`, a leaf neither.
 
-    A part does not refer to its object, so that it can be kept for as long as the object lives.
+    A part does not refer to its object, so keeping the part does not keep the object alive.
     """
 
     __slots__ = ("fields", "items", "kind", "names", "plain", "signature")
 
     def __init__(self, value: object, plain: Any, objects: dict[Part, object], then: Contents | None = None) -> None:
-        """`plain` is what `value` is encoded as. `objects` gets the object of each part.
+        """Build the tree of `value`, whose untyped MessagePack form is `plain`. Adds each node's object to `objects`.
 
-        `then`: the contents of `value` when it was encoded, if it may have changed since.
+        `then` has the contents of `value` at encoding time, if it may have changed since.
         """
         if getattr(value, "__pydantic_root_model__", False):
             value = then[id(value)][0] if then else value.root  # type: ignore[attr-defined]
@@ -39,12 +39,12 @@ class Part:
         self.kind: type = type(value)
         self.plain = plain
         self.fields: dict[Hashable, Part] | None = None
-        """By attribute; in a dict, by key."""
+        """Child nodes by attribute name, or by key for a dict; None for other values."""
         self.names: dict[Hashable, Any] = {}
         """For each of `fields`, its key or its position in `plain`."""
         self.items: list[Part] | None = None
         self.signature: Hashable
-        """Equal for equal values, in whatever order their sets are, and whatever names their fields have."""
+        """A hashable form that is equal for equal values, regardless of set order and field aliases."""
 
         if (inner := _fields_in(value, held, plain)) is not None:
             self.names = {field: name for field, name, _ in inner}
@@ -61,18 +61,18 @@ class Part:
             self.signature = plain if isinstance(plain, Hashable) else encode(plain)
 
     def children(self) -> list[Part]:
-        """Return the parts that lie directly within this one."""
+        """Return the direct child nodes."""
         return list(self.fields.values()) if self.fields is not None else self.items or []
 
     def records(self) -> Iterator[Part]:
-        """Yield this part and all within it, as far as they have fields."""
+        """Yield every node in this subtree that is a record or a dict."""
         if self.fields is not None:
             yield self
         for child in self.children():
             yield from child.records()
 
     def pairs(self, other: Part) -> Iterator[tuple[Part, Part]]:
-        """Yield each part within this one, with the same part of `other`, which is an equal value."""
+        """Yield each descendant paired with its counterpart in `other`, the tree of an equal value."""
         if self.fields is not None and other.fields is not None:
             pairs = [(part, other.fields[name]) for name, part in self.fields.items() if name in other.fields]
         elif issubclass(self.kind, set | frozenset):
@@ -90,7 +90,7 @@ class Part:
         return None if inner is None else inner.signature
 
     def likeness(self, other: Part) -> float:
-        """Return the share of the fields of two records that are equal."""
+        """Return the fraction of fields that are equal in this record and `other`."""
         mine, others = self.fields or {}, other.fields or {}
         equal = sum(mine[field].signature == others[field].signature for field in mine.keys() & others.keys())
         return equal / max(len(mine), len(others), 1)
@@ -112,7 +112,7 @@ def containers_in(value: object) -> list[object]:
 
 
 def contents_of(value: object) -> Contents:
-    """Return what `value` and the objects within it hold now. That costs much less than a `Part`."""
+    """Return shallow copies of the contents of `value` and its nested objects. Much cheaper than building a `Part`."""
     contents: Contents = {}
     objects = [value]
     for one in objects:  # the list grows meanwhile
@@ -201,7 +201,7 @@ def _name_in(plain: dict[Any, Any], field: Field) -> Any:
     for name in field.names:
         if name in plain:
             return name
-    # A dataclass takes its aliases from the model around it.
+    # A dataclass inherits its aliases from the enclosing model.
     return next((name for name in plain if spelling(name) == spelling(field.attribute)), None)
 
 

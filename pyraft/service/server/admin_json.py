@@ -15,14 +15,14 @@ from msgspec.msgpack import Ext, decode
 from pyraft.service.encoding.value_types import check_depth
 
 VALUE_BYTES: Final = 32 << 10
-"""A larger value is not decoded."""
+"""Stored values larger than this are not decoded; only their first bytes are shown."""
 _HEAD_BYTES: Final = 256
 _EXACT: Final = 2**53
-"""Many readers of JSON round whole numbers beyond that."""
+"""Many JSON parsers round integers larger than this."""
 
 
 def json_form(data: bytes) -> object:
-    """Return what stands for a value in JSON. Never raises."""
+    """Return the JSON representation of a stored value. Never raises."""
     if len(data) > VALUE_BYTES:
         return {"$large": _base64(data[:_HEAD_BYTES])}
     try:

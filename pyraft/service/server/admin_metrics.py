@@ -16,7 +16,7 @@ from pyraft.service.store.state import MAX_BYTES, PartsState
 
 _PREFIX: Final = "pyraft_service_"
 _MOST_JOBS: Final = 100
-"""With more jobs than that, none has series of its own."""
+"""With more jobs than this, no per-job metrics are exported."""
 _LABEL_CHARACTERS: Final = 100
 
 
@@ -64,13 +64,13 @@ _OF_A_JOB: Final[tuple[Row[JobRow], ...]] = (
 
 
 class PartsMetrics(Collector):
-    """The metrics of the state that `state` returns."""
+    """Prometheus collector for the keys, locks and jobs in the state that `state()` returns."""
 
     def __init__(self, state: Callable[[], PartsState]) -> None:
         self._state = state
 
     def collect(self) -> Iterator[Metric]:
-        """See Collector."""
+        """Yield the totals, and per-job metrics unless there are too many jobs."""
         state = self._state()
         yield from metric_families(_PREFIX, _SUMS, (), {(): state})
         if len(state.turns) <= _MOST_JOBS:

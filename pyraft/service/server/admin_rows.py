@@ -23,25 +23,25 @@ JOB_PREFIX: Final = "job:"
 _NAME_CHARACTERS: Final = 1000
 _WAITERS: Final = 10
 _PAGE_BYTES: Final = 64 << 10
-"""A page with values ends with the one that reaches this size."""
+"""A page of keys ends once its values reach this size."""
 
 _Outcome = Literal["running", "done", "failed", "cancelled", "lost"]
 _OUTCOMES: Final[dict[Ending, _Outcome]] = {Ending.DONE: "done", Ending.FAILED: "failed", Ending.CANCELLED: "cancelled"}
 
 
 class Rows:
-    """A `pyraft.admin.data.ServiceData`. `state` returns the state as it is now: a snapshot replaces it."""
+    """Implements `pyraft.admin.data.ServiceData`. `state` is a function because a snapshot replaces the state."""
 
     def __init__(self, group: Group, state: Callable[[], PartsState]) -> None:
         self.group = group
         self._state = state
 
     def hints(self) -> list[str]:
-        """See `pyraft.admin.data.HasHints`."""
+        """Return a warning for `pyraft status` if the fencing tokens are far ahead of this node's clock."""
         return clock_hints(self._state())
 
     def keys(self, wanted: Wanted, *, has_values: bool) -> tuple[list[KeyRow], str | None]:
-        """See `ServiceData`."""
+        """Return a page of keys, and the next page's cursor or None."""
         state = self._state()
         names, rows, size = state.keys.keys, [], 0
         first, end = names.bisect_left(wanted.first) + wanted.skip, names.bisect_left(wanted.prefix + b"\xff")
@@ -60,7 +60,7 @@ class Rows:
         return rows, cursor_of(start, following - names.bisect_left(start))
 
     def locks(self, wanted: Wanted) -> tuple[list[LockRow], str | None]:
-        """See `ServiceData`."""
+        """Return a page of locks, and the next page's cursor or None."""
         state, rows = self._state(), []
         names, cursor = wanted.among(map(str.encode, state.queues))
         for name in map(bytes.decode, names):
@@ -69,7 +69,7 @@ class Rows:
         return rows, cursor
 
     def jobs(self, wanted: Wanted, *, has_errors: bool) -> tuple[list[JobRow], str | None]:
-        """See `ServiceData`."""
+        """Return a page of jobs, and the next page's cursor or None."""
         state = self._state()
         names, cursor = replace(wanted, prefix=JOB_PREFIX.encode() + wanted.prefix).among(map(str.encode, state.turns))
         return [job_row(state, name.decode(), has_errors=has_errors) for name in names], cursor
@@ -80,7 +80,7 @@ def job_row(state: PartsState, name: str, *, has_errors: bool) -> JobRow:
     queue, last, failure = state.queues.get(name, []), None, None
     if (note := state.notes.jobs.get(name)) is not None:
         noted = _turn(note.last, queue, has_errors)
-        last = noted if noted.number == state.turns[name] else None  # else an older program has had a turn since
+        last = noted if noted.number == state.turns[name] else None  # else a client without metadata ran it since
         if noted.outcome in ("failed", "lost"):
             failure = noted
         elif note.failed is not None:
@@ -108,7 +108,7 @@ def _claimant(state: PartsState, name: str, token: int) -> Claimant:
 
 
 def _seconds_left(state: PartsState, lease: tuple[int, str, int]) -> float:
-    """Steps can be a minute apart, so the time since the last one is taken from this node's clock."""
+    """Return a lease's remaining time. Adds the local time since the last clock step, which can be a minute old."""
     leases = state.leases if lease[0] == _KEY else state.holds
     passed = state.clock.measure()[0] if leases.has_begun(lease) else 0
     return max(0, leases.left(lease) - passed) / 1000

@@ -28,13 +28,13 @@ _SCAN: Final = "parts.scan"
 NOT_SERVING: Final = "the leader does not serve calls yet; if this lasts, its /-/ready says why"
 _COMMIT: Final = "parts.commit"
 OF_TABLES: Final = (_COMMIT, "parts.read")
-"""They have no substitute at level 1, so they wait while a new cluster is about to raise it."""
+"""The table requests. Protocol version 1 has no fallback for them, so they wait for a new cluster's upgrade."""
 _TOO_MANY: Final = f"more than {MAX_ANSWER_BYTES >> 20} MiB; read the keys in pages, by items(prefix, after=, limit=)"
 _HOLD_SECONDS: Final = 5.0
 
 
 def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
-    """At the client: return the error that a node's refusal of a call stands for."""
+    """On the client, convert a node's refusal of a call to the exception that the caller gets."""
     if not isinstance(refusal, RequestRefusedError):
         return ArgumentError(str(refusal))
     if refusal.code == "too_long":
@@ -45,8 +45,10 @@ def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
 
 
 class Port:
-    """The `check`, the `query` and the `hold` of a port for clients. `is_ready`: this node leads, and the state has
-    begun here. `is_founding`: the cluster is new, and waits for a founder to raise its level.
+    """The `check`, `query` and `hold` callbacks of the client port.
+
+    `is_ready()` is true if this node is the leader and the state is initialized. `is_founding()` is true while a new
+    cluster waits for its initial members before raising its protocol version.
     """
 
     def __init__(
@@ -68,11 +70,11 @@ class Port:
         self._is_founding = is_founding
         self._numbers = count()
         self._held: dict[int, tuple[asyncio.TimerHandle, Callable[[], None], Callable[[], None]]] = {}
-        """By number: the timer of a held query, what removes it from the waiters, and what answers it."""
+        """Pending long polls by number: (timeout handle, function to unregister the waiter, function to answer)."""
 
     def check(self, request: bytes) -> None:
-        """Raise ValueError for a command that must not reach the log; NotServedError while that cannot be known."""
-        if self._group.leader != self._node:  # the client is sent to the leader, whose program may be newer
+        """Raise ValueError for a command that must not reach the log, or NotServedError if it is too early to tell."""
+        if self._group.leader != self._node:  # the client is redirected to the leader, whose code may be newer
             return
         if not (self._is_ready() and self._gate.is_logged):
             raise NotServedError(NOT_SERVING, may_still_happen=False)
@@ -96,7 +98,7 @@ class Port:
         return any(method.name in OF_TABLES and request.startswith(head) for head, method in methods)
 
     def query(self, request: bytes) -> bytes:
-        """Return the reply to a query; nothing if the client is to ask again. Raises ValueError."""
+        """Return the reply to a query, or empty bytes if the client should retry. Raises ValueError."""
         if not self._machine.cluster or self._is_early(request):
             return b""
         method = self._method_of(request)
@@ -107,12 +109,15 @@ class Port:
         return self._machine.answer(request)
 
     def hold(self, request: bytes, answer: Callable[[], None]) -> Callable[[], None] | None:
-        """See `pyraft.host.connected_client.Hold`. Raises ValueError."""
+        """Long-poll a query: call `answer` after a change or a timeout. Raises ValueError.
+
+        Return a function that answers early, or None if the query cannot wait (`pyraft.host.connected_client.Hold`).
+        """
         method = self._method_of(request)
         if not method.part or not self._is_ready():
             return None
         number = next(self._numbers)
-        release = partial(self._release, number)  # A closure that names itself would leave a cycle for each read.
+        release = partial(self._release, number)  # A self-referencing closure would leave a cycle for each read.
         remove = self._waiters.add(method.name.partition(".")[2], method.arguments(request), release)
         if remove is None:
             return None
@@ -121,7 +126,7 @@ class Port:
         return release
 
     def _release(self, number: int) -> None:
-        """Answer a held query, unless it has been answered."""
+        """Answer a pending long poll, unless it was answered already."""
         if number in self._held:
             timer, remove, answer = self._held.pop(number)
             timer.cancel()
@@ -129,7 +134,7 @@ class Port:
             answer()
 
     def release_all(self) -> None:
-        """Answer the queries that are held, so that their clients go to the next leader."""
+        """Answer all pending long polls, so that their clients move to the next leader."""
         for number in list(self._held):
             self._release(number)
 
@@ -141,7 +146,7 @@ class Port:
             raise RequestRefusedError("version", f"node {self._node} does not know the call: {error}") from None
         except ArgumentError:
             raise
-        except Exception as error:  # of the `__post_init__` of an argument
+        except Exception as error:  # raised by an argument's `__post_init__`
             raise RequestRefusedError("argument", f"an argument cannot be made: {error!r}") from None
         try:
             self._gate.check(method, request)

@@ -64,7 +64,7 @@ _EPOCHS_SKIPPED: Final = 1_000_000
 _LISTINGS: Final = ("parts.scan", "parts.page")
 _LARGE_BYTES: Final = 64 << 10
 _REST_SECONDS: Final = 0.002
-"""The pause after a large listing of keys, in which the group does its work."""
+"""Pause after a large key listing, so that the Raft group gets time on the event loop."""
 
 
 class Node(AsyncParts):
@@ -93,12 +93,12 @@ class Node(AsyncParts):
         machine.loop = self._loop
         self._process = os.getpid()
         self._thread = get_ident()
-        """Cheaper to compare than the loop. In a forked child the group refuses the call."""
+        """The event loop's thread id, which is cheaper to check than the loop. In a forked child, the group refuses."""
         self._version = 0
-        """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
+        """An application version known to be active; 0 until the state is known to be initialized in this cluster."""
         self._known_cluster = ""
         self._is_founding = host.node in host.options.founders and not host.founding_of(GROUP)
-        """True on a founder with an empty directory, until it has seen to the level."""
+        """True on an initial member that started empty, until the new cluster's protocol version is settled."""
         self._template: Template | None = None
         self._tls = host.options.tls if isinstance(settings.tls, Secret) else settings.tls
         self._term = 0
@@ -108,7 +108,7 @@ class Node(AsyncParts):
         self._started_count = 0
         """How many of the `while_running` tasks have been started."""
         self._context = copy_context()
-        """A task that is added later gets these context variables, and not those of the code that adds it."""
+        """The context variables for tasks added later, which must not inherit those of the code that adds them."""
         self._changed = asyncio.Event()
         self.waiters = Waiters(lambda: self.state(PartsState))
         self._port: Port | None = None
@@ -161,7 +161,7 @@ class Node(AsyncParts):
         return method(cast(S, self.machine.states["parts"]), *args, **kwargs)
 
     def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
-        """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""
+        """Return an awaitable for the reply. Not a coroutine, since each layer costs a few percent per command."""
         if method not in self._gate.open_commands or get_ident() != self._thread or method.gives_token:
             return self._prepare_and_send(method, request)
         return self.group.propose(request)
@@ -178,7 +178,7 @@ class Node(AsyncParts):
         return self.machine.answer(request)
 
     async def _list(self, request: bytes) -> bytes:
-        """Answer a query for keys. Many large ones in one turn of the loop would hold up the heartbeats."""
+        """Answer a key listing, one at a time: many large ones in a single loop iteration would delay heartbeats."""
         await self.group.read()
         async with self._listing:
             reply = self.machine.answer(request)
@@ -293,7 +293,7 @@ class Node(AsyncParts):
         return version
 
     async def _prepare(self, method: Method, request: bytes) -> None:
-        """Return once `method` may be called. Raises VersionError."""
+        """Wait until `method` may be called. Raises VersionError."""
         self._check_loop()
         if method.since > self._version:
             await self._look_up_version()
@@ -302,13 +302,13 @@ class Node(AsyncParts):
         try:
             self._gate.check(method, request)
         except VersionError:
-            await self._look_up_version()  # this node may only be behind
+            await self._look_up_version()  # this node may just be lagging
             if method.name in OF_TABLES:
                 await self._wait_for_founders(method.level)
             self._gate.check(method, request)
 
     async def _wait_for_founders(self, level: int) -> None:
-        """A new cluster raises its level when the last founder connects. Raises NotServedError."""
+        """Wait for the last initial member, so that a new cluster reaches protocol `level`. Raises NotServedError."""
         end = self._loop.time() + _FOUNDING_SECONDS
         while self._is_founding and self.level < level:
             if self._loop.time() > end:
@@ -353,20 +353,22 @@ class Node(AsyncParts):
         return self._has_begun() and (self._template is None or self._template.may_serve(has_begun=True))
 
     def _check_calls_again(self) -> None:
-        """Forget that calls may be served, so that the next ones ask `_may_serve`."""
+        """Clear the cached permission to serve, so that the next calls check `_may_serve`."""
         self._version = 0
         self._gate.open_commands.clear()
 
     def _cluster(self) -> str:
-        """Return the id under which the state begins here; empty while a joiner does not know it. A recovery of the
-        group alone keeps the id of the cluster, and may have lost tokens all the same.
+        """Return the cluster id for the state's BEGIN entry; empty while a joining node does not know it.
+
+        It includes the group's bootstrap number, because recovering only the group keeps the host's cluster id, but may
+        still lose fencing tokens.
         """
         if not self._known_cluster and self.host.cluster_id and (founding := self.host.founding_of(GROUP)):
             self._known_cluster = f"{self.host.cluster_id}-{founding:x}"
         return self._known_cluster
 
     def _begin_request(self) -> bytes:
-        """A new cluster begins at the newest version of the founders that are there."""
+        """Build the BEGIN entry. A new cluster starts at the newest version that all reporting members support."""
         status = self.group.version_status()
         assert status is not None
         version = min(filter(None, status.members.values()), default=status.newest)
@@ -380,12 +382,12 @@ class Node(AsyncParts):
                 epoch,
             )
         if epoch <= self.machine.epoch and self.machine.epoch - clock > TOLERATED_SECONDS:
-            # Each restore of this state would begin the very next epoch. Even a wrong clock tells them apart.
+            # Two restores of this state would get the same next epoch. Even a wrong clock tells them apart.
             epoch = self.machine.epoch + 1 + clock % _EPOCHS_SKIPPED
         return begin(self._cluster(), epoch, version)
 
     async def _finish_founding(self) -> None:
-        """Have the level raised when the last founder connects, also if nobody calls."""
+        """Raise a new cluster's protocol version when the last initial member connects, even without any calls."""
         while self._is_founding:
             await asyncio.sleep(self.settings.tick_seconds)
             if self.group.leader and self.group.supported(self.machine.versions.name):
@@ -496,7 +498,7 @@ class Node(AsyncParts):
         self._start_new_tasks()
 
     def _check_founders(self) -> None:
-        """Refuse to go on alone beside founders that would elect a leader of their own, and take writes too."""
+        """Raise SettingsError if this is a single-node cluster whose listed peers would bootstrap a second one."""
         options, members = self.host.options, self.group.members
         strangers = sorted(options.founders.keys() - members.ids - members.removed)
         if strangers and members.ids == {self.id}:
@@ -570,7 +572,7 @@ class Node(AsyncParts):
                     task.cancel()
 
     def _lead(self, term: int) -> None:
-        """Take note that this node leads `term`; 0: that it does not lead."""
+        """Record that this node leads in `term` (0: not the leader), and restart the leader's tasks."""
         self._term = term
         if self._port is not None:
             self._port.release_all()
@@ -581,12 +583,12 @@ class Node(AsyncParts):
         self._start_new_tasks()
 
     def _notice_new_tasks(self) -> None:
-        """Have the tasks started that were added to the service. Any thread may call this."""
+        """Schedule the start of tasks that were added to the service. Any thread may call this."""
         if self._is_serving and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._start_new_tasks, context=self._context)
 
     def _start_new_tasks(self) -> None:
-        """Start each task that has not been started on this node, or in the term that it leads."""
+        """Start the tasks that have not been started yet, including the leader's tasks for the current term."""
         if not self._is_serving:
             return
         for task in self.tasks.running_tasks[self._started_count :]:
@@ -599,7 +601,7 @@ class Node(AsyncParts):
 
 
 async def _begin_as_leader(node: Node, term: int) -> None:
-    """Have the state begin in this cluster, which clients wait for."""
+    """Initialize the state in this cluster by logging BEGIN, which clients wait for."""
     while not node._has_begun():
         with suppress(NotServedError):
             await node.version()
@@ -608,7 +610,7 @@ async def _begin_as_leader(node: Node, term: int) -> None:
 
 
 async def _raise_floor_as_leader(node: Node, term: int) -> None:
-    """Raise the floor of tokens, which clients wait for, as soon as the state has begun and the level has a floor."""
+    """Raise the minimum fencing token, which clients wait for, once the state and protocol version allow it."""
     while not node.group.closed:
         try:
             while node.level < FLOOR_LEVEL or not node._has_begun():
@@ -627,7 +629,7 @@ async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: obje
     while True:
         try:
             await task(*arguments)
-        except (Exception, asyncio.CancelledError):  # it may have awaited something that another has cancelled
+        except (Exception, asyncio.CancelledError):  # it may have awaited a future that other code cancelled
             if this is not None and this.cancelling():
                 return
             name = getattr(task, "__qualname__", task)

@@ -17,16 +17,16 @@ from pyraft.service.store.token_floor import FLOOR_LEVEL, MAX_CLOCK
 logger = logging.getLogger("pyraft.service.tokens")
 
 TOLERATED_SECONDS: Final = 60
-"""A clock that is further behind the tokens is wrong, or an earlier one was."""
+"""If the wall clock lags the fencing tokens by more than this, this clock or an earlier one is wrong."""
 
 
 def has_floor(machine: Machine, term: int) -> bool:
-    """Return True if tokens may be given in `term`, as far as the log is applied here."""
+    """Return True if fencing tokens may be issued in `term`, according to this node's applied state."""
     return machine.format_level < FLOOR_LEVEL or _parts(machine).floor.term >= term
 
 
 def clock_hints(state: PartsState) -> list[str]:
-    """Return what `pyraft status` says if the tokens are far ahead of this node's clock."""
+    """Return a warning for `pyraft status` if the fencing tokens are far ahead of this node's clock."""
     ahead = state.token // 1_000_000 - int(WALL_CLOCK.get()())
     if ahead <= TOLERATED_SECONDS:
         return []
@@ -37,7 +37,9 @@ def clock_hints(state: PartsState) -> list[str]:
 
 
 async def raise_floor(group: Group, machine: Machine, term: int) -> None:
-    """Log this node's clock in `term`, unless `has_floor`. Raises TermChangedError, NotServedError, RemovedError."""
+    """Raise the minimum token to the wall clock, once per term. Raises TermChangedError, NotServedError,
+    RemovedError.
+    """
     if has_floor(machine, term):
         return
     clock = min(max(0, int(WALL_CLOCK.get()() * 1_000_000)), MAX_CLOCK)
@@ -56,8 +58,9 @@ async def raise_floor(group: Group, machine: Machine, term: int) -> None:
 
 
 async def propose_above_floor(group: Group, machine: Machine, request: bytes) -> bytes:
-    """Propose a command that gives a token, so that it takes effect only in a term that has its floor. Return the
-    reply. Raises as `Group.propose`.
+    """Propose a command that issues a fencing token, and return the reply. Raises as `Group.propose`.
+
+    The command takes effect only in a term whose minimum token has been raised.
     """
     if machine.format_level < FLOOR_LEVEL:
         return await group.propose(request)

@@ -23,7 +23,7 @@ def assignments(code: CodeType) -> dict[int, str]:
         return {}
     found: dict[int, str] = {}
     augmented: set[str] = set()
-    """Those that `+=` has loaded from `self`, and not stored yet."""
+    """Attributes that a `+=` has loaded from `self` and not stored yet."""
     for earlier, before, step in zip([steps[0], *steps], steps, steps[1:], strict=False):
         if step.opname == "LOAD_ATTR" and before.opname == "COPY" and _loads(earlier, own):
             augmented.add(step.argval)
@@ -35,7 +35,7 @@ def assignments(code: CodeType) -> dict[int, str]:
 
 
 def can_return(code: CodeType, failing: Container[int]) -> bool:
-    """Return True if the function has a way to its end although the instructions at these offsets raise."""
+    """Return True if the function can still return when the instructions at the `failing` offsets raise."""
     bytecode = dis.Bytecode(code)
     handlers = cast(Any, bytecode).exception_entries
     steps = list(bytecode)
@@ -59,7 +59,7 @@ def can_return(code: CodeType, failing: Container[int]) -> bool:
 
 
 def _loads(step: dis.Instruction, name: str) -> bool:
-    """From Python 3.13 on, one instruction may load two variables; the second is on top."""
+    """Return True if `step` leaves variable `name` on top of the stack. Python 3.13 can load two at once."""
     variable = step.argval[-1] if isinstance(step.argval, tuple) and step.argval else step.argval
     return step.opname.startswith(_LOADS) and variable == name
 

@@ -23,7 +23,7 @@ _FIELDS: Final = (type(msgspec.field()), dataclasses.Field)
 
 
 def check_declarations(cls: type[State]) -> Iterator[str]:
-    """Yield the warnings about a class that `Schema` has taken. Raises TypeError."""
+    """Yield warnings about a class that `Schema` has accepted. Raises TypeError if none of its commands can work."""
     members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
     annotated = {name for base in cls.__mro__ for name in annotated_in(base)}
     failures: dict[str, str] = {}
@@ -49,7 +49,7 @@ def check_declarations(cls: type[State]) -> Iterator[str]:
 
 
 def _is_hashable(value: object) -> bool:
-    """What cannot be hashed usually can be changed. A `Struct` has `__hash__` in either case."""
+    """Return True if `hash` works, which suggests immutability. Even an unhashable `Struct` has `__hash__`."""
     try:
         hash(value)
     except Exception:
@@ -58,7 +58,7 @@ def _is_hashable(value: object) -> bool:
 
 
 def _why_it_always_fails(cls: type[State], title: str, method: Any, members: dict[str, Any]) -> str:
-    """Return why a marked method cannot run; empty if it may. Another decorator may have copied the mark."""
+    """Return why a command or query can never run, or an empty string. `method` may be a decorator's wrapper."""
     if is_lazy(method):
         return f"{title} must run to its end at once: no decorator with `async def` or `yield`"
     if hasattr(method, "cache_info") and not _is_hashable(cls()):
@@ -77,7 +77,7 @@ def _why_it_always_fails(cls: type[State], title: str, method: Any, members: dic
 
 
 def _failing_assignments(cls: type[State], method: Any, members: dict[str, Any]) -> dict[int, str]:
-    """Return what `method` cannot assign, by the offset of the instruction."""
+    """Return a description of each assignment in `method` that would fail, by instruction offset."""
     function = inspect.unwrap(method)
     if isinstance(method, staticmethod) or not inspect.isfunction(function):
         return {}
@@ -86,7 +86,7 @@ def _failing_assignments(cls: type[State], method: Any, members: dict[str, Any])
 
 
 def _why_fixed(cls: type[State], name: str, members: dict[str, Any]) -> str:
-    """Return the attribute, and why it cannot be assigned; empty if it can, or may."""
+    """Describe why `self.<name>` cannot be assigned; return an empty string if the assignment may work."""
     member = members.get(name)
     if inspect.isfunction(members["__setattr__"]):
         return ""

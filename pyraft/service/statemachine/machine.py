@@ -4,8 +4,8 @@
                 a member's program (`capabilities`), or BEGIN | cluster, epoch, version
     snapshot    see `snapshot_file`
 
-BEGIN is logged once for each cluster that the state lives in: after the bootstrap, and after each restore or recovery.
-No call is proposed before it.
+BEGIN initializes the state in a cluster. It is logged once after the bootstrap, and once after each restore or
+recovery. No call is proposed before it.
 """
 
 from __future__ import annotations
@@ -45,26 +45,26 @@ logger = logging.getLogger("pyraft.service.machine")
 
 BEGIN: Final = b"\0"
 _OWN: Final = "own"
-"""The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
+"""The snapshot's name for the user's state when its own `capture` encoded it. Otherwise the name is ""."""
 _SERVICE: Final = "service"
-"""The name of one more part in a snapshot from level 2 on: the level, the index of the last request, the programs."""
+"""An extra snapshot section, from protocol version 2 on: that version, the last request's index, and the programs."""
 _CAPTURE_ON_LOOP: Final = "%s.capture has failed in a thread (%r), so it runs on the event loop, and holds that up"
 _MADE_UP: Final = (
     "%s gets another value each time that this snapshot is loaded, so members will differ: give a new field a fixed "
     "default, and fill it in a command"
 )
 _ENTRIES_A_WINDOW: Final = 1024
-"""The host takes a digest after so many."""
+"""The host takes a digest after this many entries, so the sampled window advances at the same rate."""
 
 
 def begin(cluster: str, epoch: int, version: int) -> bytes:
-    """Return the request that begins the state's life in a cluster. `version` counts only for a new state."""
+    """Return the BEGIN entry that initializes the state in a cluster. `version` applies only to a new state."""
     return BEGIN + encode((cluster, epoch, version))
 
 
 @dataclass(slots=True)
 class _Contents:
-    """All that is replicated."""
+    """The complete replicated state of a service."""
 
     cluster: str
     epoch: int
@@ -72,12 +72,12 @@ class _Contents:
     states: dict[str, State]
     level: int = 1
     index: int = 0
-    """That of the last request. It says which window the digest covers."""
+    """Log index of the last applied request. It selects the sample that the digest covers."""
     programs: Programs = field(default_factory=Programs)
 
 
 class Machine:
-    """A `pyraft.host.FileStateMachine` with versions, levels and a digest."""
+    """A service's `pyraft.host.FileStateMachine`, with application versions, protocol versions and a digest."""
 
     captures_in_thread = True
 
@@ -88,16 +88,16 @@ class Machine:
         commands = [method for method in schema.by_head.values() if not (method.part or method.is_query)]
         self.program = Program.of(schema.versions.newest, commands)
         self.allows_loss = False
-        """Make snapshots that change the state, also from level 2 on."""
+        """Whether to allow snapshots that do not restore the state exactly, as protocol version 1 always does."""
         self.snapshot_problem = ""
         self.has_partial_digest = False
         self.digest_version = digest_version(schema.classes[""])
         self.on_apply: Callable[[], None] = lambda: None
         """Called after requests were applied."""
         self.on_programs: Callable[[], None] = lambda: None
-        """Called after a request has changed the level, the version or the programs."""
+        """Called after a request changes the protocol version, the application version or the members' programs."""
         self.loop: asyncio.AbstractEventLoop | None = None
-        """That of the node, for a `capture` of the application that cannot do without it."""
+        """The node's event loop, for an application's `capture` that fails in another thread."""
         self._needs_loop = False
         self._new_context = _context_maker()
         self._snapshots = {
@@ -107,37 +107,37 @@ class Machine:
         cls = schema.classes[""]
         self._digesters = None if has_own_snapshot(cls) else (CopyDigester(cls), Digester(cls))
         self._methods: dict[bytes, Method] = {}
-        """Those that mean here what the log means by them, whatever the number of arguments."""
+        """By request prefix, the methods whose parameters agree with the logged programs for every argument count."""
         self._take(_Contents("", 0, 1, {name: self._isolated(self._load, name, None) for name in schema.classes}))
 
     @property
     def version(self) -> int:
-        """The version in force."""
+        """The active application version."""
         return self._contents.version
 
     @property
     def format_level(self) -> int:
-        """The level in force."""
+        """The active protocol version."""
         return self._contents.level
 
     @property
     def cluster(self) -> str:
-        """The id of the cluster in which the state has begun last; empty for a new state."""
+        """The cluster id of the latest BEGIN entry; empty for a new state."""
         return self._contents.cluster
 
     @property
     def epoch(self) -> int:
-        """A number that is higher in each cluster that the state has lived in."""
+        """A number that increases with each bootstrap, restore or recovery of the cluster."""
         return self._contents.epoch
 
     @property
     def states(self) -> dict[str, State]:
-        """The states by name; that of the user is named ""."""
+        """The states by name. The user's state has the name ""."""
         return self._contents.states
 
     @property
     def programs(self) -> Programs:
-        """The programs that the members have logged."""
+        """The descriptions of their commands that the members have logged."""
         return self._contents.programs
 
     def _isolated(self, work: Callable[..., T], *arguments: object) -> T:
@@ -146,15 +146,17 @@ class Machine:
     # -- requests
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """See `StateMachine`. Raises NewerVersionError, and what a command raises and does not declare; from level 2 on
-        that comes within a FailedRequestError.
+        """Apply committed requests, and return their replies.
+
+        Raises NewerVersionError, and a command's undeclared exception, which is wrapped in a FailedRequestError from
+        protocol version 2 on.
         """
         replies: list[bytes] = []
         contents = self._contents
         try:
             for request in requests:
                 data = request.data
-                try:  # `Schema.method_of`, without the cost of its call
+                try:  # `Schema.method_of`, inlined for speed
                     method = self._methods[data[: 2 + data[1]]]
                 except LookupError:
                     method = None
@@ -180,15 +182,15 @@ class Machine:
         return any(data.startswith(head) and not method.part for head, method in self.schema.by_head.items())
 
     def make_new(self) -> Machine:
-        """See `pyraft.host.machine.CanSkip`."""
+        """Return a new, empty machine with the same schema (`pyraft.host.machine.CanSkip`)."""
         return self._isolated(Machine, self.schema)
 
     def undo(self, twin: Machine) -> None:
-        """See `pyraft.host.machine.CanSkip`. A command of the user's changes only the user's state."""
+        """Undo a failed command by taking the user's state from `twin`. A user's command changes nothing else."""
         self._contents.states[""] = twin.states[""]
 
     def skip(self, request: Request) -> bytes:
-        """See `pyraft.host.machine.CanSkip`."""
+        """Pass over a failed request without running it, and return its reply (`pyraft.host.machine.CanSkip`)."""
         self._contents.index = request.index
         self.on_apply()
         return SKIPPED
@@ -220,7 +222,7 @@ class Machine:
         return method.run(contents.states[method.part], request, contents.level)
 
     def _take(self, contents: _Contents) -> None:
-        """Go on with `contents`, and with what follows from its level and programs."""
+        """Make `contents` current, and update what depends on its protocol version and programs."""
         for name, state in contents.states.items():
             if name:
                 setattr(state, "level", contents.level)  # noqa: B010
@@ -236,7 +238,7 @@ class Machine:
         if not contents.cluster:
             self._upgrade(self.versions.check(version, "a cluster founded with"))
         contents.cluster, contents.epoch = cluster, max(contents.epoch + 1, epoch)
-        contents.programs = Programs()  # the ids may be those of other nodes now
+        contents.programs = Programs()  # the member ids may belong to other nodes in this cluster
         for state in contents.states.values():
             if (hook := _hook(state, "begin_epoch")) is not None:
                 hook(contents.epoch)
@@ -249,7 +251,7 @@ class Machine:
         contents.version = max(contents.version, to)
 
     def answer(self, request: bytes) -> bytes:
-        """Return the reply to a query, from the state as it is. Raises ValueError if the request is no query."""
+        """Run a query on the local state, and return the reply. Raises ValueError if the request is not a query."""
         method = self.schema.method_of(request)
         if not method.is_query:
             raise ValueError(f"{method.title} is a command here, and no query")
@@ -264,7 +266,7 @@ class Machine:
     # -- digests and snapshots
 
     def digest(self, *, is_whole: bool = False) -> bytes:
-        """See `HasDigest`. From level 2 on it covers a window of a large state, unless it `is_whole`."""
+        """Return the state's digest. From protocol version 2 on, a large state is sampled unless `is_whole`."""
         contents, self.has_partial_digest = self._contents, False
         whole = blake2b(encode((contents.cluster, contents.epoch, contents.version)), digest_size=16)
         for name in contents.states:
@@ -286,12 +288,12 @@ class Machine:
                 return self._digesters[0].digest(state)
             turn = None if is_whole else contents.index // _ENTRIES_A_WINDOW
             data, self.has_partial_digest = self._digesters[1].digest(state, turn)
-        except Exception:  # the next snapshot reports it
+        except Exception:  # the next snapshot reports the error
             return b""
         return data
 
     def capture(self) -> CapturedFile:
-        """See `FileStateMachine`. Writing raises OSError to refuse one; `snapshot_problem` says why."""
+        """Capture all states for a snapshot. Writing raises OSError if it is refused; `snapshot_problem` says why."""
         kept, users = replace(self._contents), _OWN if has_own_snapshot(self.schema.classes[""]) else ""
         encoders = {name: self._capture(name, state) for name, state in kept.states.items()}
 
@@ -310,8 +312,9 @@ class Machine:
         return CapturedFile(encode_all)
 
     def _capture(self, name: str, state: State) -> Callable[[], Encoded]:
-        """Capture one state in this thread. Up to release 0.3 that was the thread of the event loop, so the
-        application's own `capture` gets another try there.
+        """Capture one state in this thread. If the application's own `capture` fails, retry on the event loop.
+
+        Up to release 0.3, `capture` ran on the event loop, and applications may depend on that.
         """
         capture = self._snapshots[name].capture
         if name or self.loop is None or not has_own_snapshot(type(state)) or _is_in(self.loop):
@@ -329,7 +332,7 @@ class Machine:
         return asyncio.run_coroutine_threadsafe(on_loop(), self.loop).result()
 
     def _judge(self, encoded: Encoded, level: int) -> str:
-        """Return what is wrong with a snapshot that is made all the same. Raises UnfitError for one that is not."""
+        """Return a warning if the snapshot is lossy, or an empty string. Raises UnfitError if loss is not allowed."""
         if encoded.loss and level > 1 and not self.allows_loss:
             raise UnfitError(
                 f"a snapshot would change the state: {encoded.loss}. None is made, and the log grows, until the "
@@ -346,7 +349,7 @@ class Machine:
         self.snapshot_problem = problem
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """See `FileStateMachine`. Raises NewerVersionError, ValueError."""
+        """Replace the state with the snapshot in `reader`. Raises NewerVersionError, ValueError."""
         if snapshot_file.NAME not in reader.names:
             raise ValueError("these files are no snapshot of a pyraft.service")
         [size] = [file.size for file in reader.manifest.files if file.name.endswith(f"/{snapshot_file.NAME}")]
@@ -396,7 +399,7 @@ class Machine:
         return state
 
     def _load(self, name: str, data: bytes | None) -> State:
-        """Return a state from its snapshot, or a new one. That is decoded too, so a default of 0 becomes 0.0."""
+        """Load a state from `data`, or create one if None. A new state is decoded too, so that 0 becomes 0.0."""
         cls, snapshots = self.schema.classes[name], self._snapshots[name]
         try:
             state: State = snapshots.load(snapshots.new() if data is None else data)
@@ -415,7 +418,7 @@ class Machine:
 
 
 def _is_in(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return True if this thread runs `loop`, or nobody does: then waiting for it would never end."""
+    """Return True if this thread runs `loop` or the loop is stopped, so that waiting on it would deadlock."""
     try:
         return asyncio.get_running_loop() is loop or not loop.is_running()
     except RuntimeError:
@@ -423,11 +426,11 @@ def _is_in(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 def _context_maker() -> Callable[[], Context]:
-    """Return a function that copies the present context. The application's code runs in such a copy each time, so that
-    neither a caller nor an earlier command has a say.
+    """Return a function that copies the current `contextvars` context.
 
-    The settings of `decimal` are an object that can change, so each copy needs its own. If they are the default ones,
-    `decimal` makes that object when it is first used, and other commands do not pay for it.
+    Application code always runs in a fresh copy, so that neither a caller nor an earlier command can influence it. The
+    `decimal` context is mutable, so each copy needs its own. With default settings, `decimal` creates it on first use,
+    so other commands do not pay for it.
     """
     context, decimals = Context(), decimal.getcontext().copy()
     for variable, value in copy_context().items():
@@ -443,12 +446,12 @@ def _context_maker() -> Callable[[], Context]:
 
 
 def _read_service(data: bytes) -> tuple[int, int, Programs]:
-    LEVELS.check(decode(decode(data, type=list[Raw])[0], type=int))  # a later level may have more
+    LEVELS.check(decode(decode(data, type=list[Raw])[0], type=int))  # check first: later versions may add fields
     return decode(data, type=tuple[int, int, Programs])
 
 
 def _as_own_snapshot(cls: type[State], data: bytes) -> bytes:
-    """Convert a snapshot that was made of the fields, before the class had `capture`. Raises ValueError."""
+    """Convert a field-based snapshot, made before the class had `capture`, to its own format. Raises ValueError."""
     try:
         state = decode(data, type=cls)
         if not (losses := LostFields(cls).find(state, data)):
@@ -463,7 +466,7 @@ def _as_own_snapshot(cls: type[State], data: bytes) -> bytes:
 
 
 def _check_fields(state: State, data: bytes) -> None:
-    """Raise ValueError if a field seems renamed. One that is only missing here is normal on a node that goes back."""
+    """Raise ValueError if a stored field seems renamed. Only warn if it is just missing, as after a rollback."""
     for name, dropped, added, _ in LostFields(type(state)).find(state, data):
         if type(state) is State:
             raise ValueError(

@@ -4,8 +4,8 @@
     reply      0 | the result          1 | a declared exception          2 | why there is no result, as text
                3 | text: the command was skipped
 
-Arguments are stored by position, up to the last one that was given. Both directions go through bytes on the caller's
-own node too, so neither an argument nor a result shares an object with the state.
+Arguments are stored by position, up to the last one that was given. Requests and replies are encoded even on the
+caller's own node, so neither an argument nor a result shares an object with the state.
 """
 
 from __future__ import annotations
@@ -51,17 +51,18 @@ _FAILED: Final = b"\2"
 SKIPPED: Final = b"\3has raised an exception that it does not declare, and has no effect; see the log of a node"
 """The reply to a command that has failed on every member. Release 0.3 shows its text in a ResultError."""
 _ARRAY: Final = 0x90
-"""MessagePack's first byte of an empty array; up to 15 items are added to it."""
+"""The first byte of an empty MessagePack array. Adding the item count (up to 15) gives a short array's header."""
 _MOST_ARGUMENTS: Final = 15
 _MOST_NAME_BYTES: Final = 255
 _encode: Final = Encoder().encode
 _IMMUTABLE: Final = (type(None), type, int, float, str, bytes, Enum)
-"""Defaults that need no copy; a parameter without one has a class in its place."""
+"""Types of defaults that need no copy. `type` covers `Parameter.empty`, the marker for no default."""
 
 
 class Method:
-    """A command or query of the state `part`; that of the user is named "". Raises TypeError for a method whose
-    arguments or result cannot be replicated.
+    """A command or query of the state named `part`, which is "" for the user's state.
+
+    Raises TypeError for a method whose arguments or result cannot be replicated.
     """
 
     def __init__(self, part: str, name: str, function: Callable[..., Any], mark: Mark, owner: type) -> None:
@@ -76,7 +77,7 @@ class Method:
         if len(encoded := self.name.encode()) > _MOST_NAME_BYTES:
             raise TypeError(f"the name of {title} has more than {_MOST_NAME_BYTES} bytes")
         self.head = bytes((FORMAT, len(encoded))) + encoded
-        """The bytes that its requests begin with."""
+        """The prefix of all requests for this method."""
         self._start = len(self.head)
         self._function = function
         self._raises = mark.raises
@@ -116,7 +117,7 @@ class Method:
         return request[self._start] - _ARRAY
 
     def describe_defaults(self) -> list[bytes]:
-        """Return bytes for the default of each parameter, which other programs share if they have the same."""
+        """Return a digest of each parameter's default, for comparison with other members' code."""
         described = []
         for default, kind in zip(self._defaults, self._types, strict=True):
             try:
@@ -153,9 +154,10 @@ class Method:
     def _compare(
         self, given: object, arrived: object, name: str, kind: Any, *, is_result: bool = False, is_strict: bool = False
     ) -> str:
-        """Return what a value of the type `kind` loses on its way; empty if nothing. A conversion, as of a tuple to a
-        list, is only logged, once for each place. So are a change that does no harm, and a result of a subclass: its
-        annotation may be meant to hide fields. `is_strict`: a change that does no harm counts as a loss.
+        """Describe what encoding as type `kind` has lost from `given`; return an empty string if nothing.
+
+        Some differences are only logged, once each: conversions (such as tuple to list), harmless changes, and a result
+        of a subclass, whose annotation may be meant to hide fields. With `is_strict`, harmless changes are losses.
         """
         if is_surely_same(given, arrived):
             return ""
@@ -184,7 +186,9 @@ class Method:
         return text
 
     def result(self, reply: bytes) -> Any:
-        """Return the result in a reply. Raises the exception in it, CommandError or ResultError."""
+        """Decode and return the result in a reply. Raises the method's declared exception, CommandError or
+        ResultError.
+        """
         if reply[0]:
             if reply.startswith(_RAISED):
                 raise decode_raised(reply[1:], self._raises, self.title)
@@ -196,10 +200,10 @@ class Method:
         except NOT_ENCODED as error:
             raise ResultError(f"{self.title} has run, but its result does not fit its annotation: {error}") from None
 
-    # -- at the state
+    # -- at the state machine
 
     def arguments(self, request: bytes) -> tuple[Any, ...]:
-        """Return the arguments in a request. Raises NewerVersionError if they are not those of this program."""
+        """Decode the arguments in a request. Raises NewerVersionError if they do not fit this code's parameters."""
         try:
             arguments: tuple[Any, ...] = self._decoders[request[self._start]](request[self._start :])
         except (LookupError, *NOT_ENCODED) as error:
@@ -214,8 +218,9 @@ class Method:
         )
 
     def check_request(self, request: bytes) -> None:
-        """Raise NewerVersionError unless this program takes all of a client's arguments; ArgumentError if they are
-        nested too deep.
+        """Validate a client's request.
+
+        Raises NewerVersionError unless this code accepts all arguments, and ArgumentError if they nest too deeply.
         """
         arguments, data = self.arguments(request), request[self._start :]
         if self._has_any_depth:
@@ -229,7 +234,7 @@ class Method:
             raise self._not_taken(problem)
 
     def _made_up(self, args: tuple[Any, ...], request: bytes) -> str:
-        """Return the field that a request lacks and that gets another default each time, as from `uuid4`."""
+        """Describe a field that the request omits and whose default varies, as with `uuid4`; empty if there is none."""
         if _encode(args) == request[self._start :]:
             return ""
         for name, one, other in zip(self.parameters, args, self.arguments(request), strict=False):
@@ -239,13 +244,13 @@ class Method:
         return ""
 
     def _call(self, state: object, args: tuple[Any, ...]) -> object:
-        """Call the method with keywords, and with copies of its defaults: it may keep one in the state."""
+        """Call the method with its keyword-only arguments, and with copies of its defaults, which it might store."""
         args += deepcopy(self._defaults[len(args) :])
         named = dict(zip(self.parameters[self._positional :], args[self._positional :], strict=True))
         return self._function(state, *args[: self._positional], **named)
 
     def _check_fields(self, args: tuple[Any, ...], request: bytes) -> None:
-        """Raise NewerVersionError if a field seems renamed. One that is only missing here is normal in a deployment."""
+        """Raise NewerVersionError if a field seems renamed. Only warn if it is just missing, as during a deploy."""
         for loss in self._lost.find(args, request[self._start :]):
             if loss.added and loss.has_other_values:
                 raise self._not_taken(f"{_lack(loss)}; was it renamed to {loss.added[0]}?")
@@ -254,10 +259,11 @@ class Method:
                 logger.warning("calls of %s have a value that is dropped here: %s", self.title, _lack(loss))
 
     def run(self, state: object, request: bytes, level: int) -> bytes:
-        """Call the method, and return the reply that `level` has for it. Raises what it raises and does not declare;
-        NewerVersionError.
+        """Run the method, and return the encoded reply for protocol version `level`.
+
+        Raises the method's undeclared exceptions, and NewerVersionError.
         """
-        try:  # `arguments`, without the cost of its call
+        try:  # `arguments`, inlined for speed
             args = self._decoders[request[self._start]](request[self._start :])
         except Exception:
             args = self.arguments(request)
@@ -287,12 +293,12 @@ class Method:
         return _RESULT + data
 
     def _check_result(self, result: object, data: bytes, level: int) -> str:
-        # Members compare the replies to commands, and level 2 refuses a result that is only normalised.
+        # Members compare replies, so protocol version 2 must keep refusing a result that is merely normalised.
         is_strict = level < 3 and not self.is_query
         try:
             arrived = self._decode_result(data)
             return self._compare(result, arrived, "result", self._result_type, is_result=True, is_strict=is_strict)
-        except Exception:  # the caller meets the same when it decodes the reply
+        except Exception:  # the caller gets the same error when it decodes the reply
             return ""
 
 
@@ -302,7 +308,7 @@ def failure(text: str) -> bytes:
 
 
 def _kept_types(decode: Callable[[bytes], object]) -> set[type]:
-    """Return the plain types whose values a decoder gives back as they are, if it takes them."""
+    """Return the scalar types whose values `decode` returns without conversion."""
     kept: set[type] = set()
     for sample in (None, True, 1, 0.5, "a", b"a"):
         with suppress(*NOT_ENCODED):

@@ -1,7 +1,7 @@
 """The formats of protocol version 1, at which nodes of release 0.3 may be members. They must not change.
 
-The digest is made of a decoded copy of the whole state. Members announce their commands as a Bloom filter in 32 levels,
-which lets more mistakes through the more types and enum values the commands have.
+The digest is computed from a decoded copy of the whole state. Members announce their commands as a Bloom filter that is
+split over 32 announced numbers ("levels"). Its false positives increase with the number of types and enum values.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from pyraft.service.encoding.value_types import default_of, records_in
 from pyraft.service.statemachine.method import Method
 
 _COMPLETE: Final = "service.calls"
-"""Announced after the levels of the filter, which have a number after this name."""
+"""Announced last, to mark the Bloom filter as complete. The filter's words have this name plus a number."""
 _LEVELS: Final = 32
 _LEVEL_BITS: Final = 63
 _HASHES: Final = 3
 
 
 class CopyDigester:
-    """Makes the bytes that members compare. Fields that have their default are left out, at every depth."""
+    """Computes the state's digest at protocol version 1, omitting default-valued fields at every depth."""
 
     def __init__(self, cls: type) -> None:
         records = records_in(cls)
@@ -39,7 +39,7 @@ class CopyDigester:
         self._cls = cls
         self._load: Callable[[bytes], Any] = Decoder(cls).decode
         self._flat = {field.name for field in structs.fields(cls) if not records_in(field.type)}
-        """Fields of the state without records in them, which are not walked."""
+        """The state's fields that contain no records, and so need no traversal."""
 
     def digest(self, state: object) -> bytes:
         """Return the same bytes as a node that has loaded this state from a snapshot."""
@@ -60,7 +60,7 @@ class CopyDigester:
 
 
 def make_filter(commands: Iterable[Method]) -> dict[str, int]:
-    """Return the levels to announce, in this order."""
+    """Return the Bloom filter of `commands` as named numbers, in the order in which to announce them."""
     levels: dict[str, int] = {}
     for method in commands:
         for form in [*map(method.form, method.counts), *(_form(method, use) for use in method.argument_types.allowed)]:
@@ -70,14 +70,14 @@ def make_filter(commands: Iterable[Method]) -> dict[str, int]:
 
 
 class Filter:
-    """What a member has announced. It may say that the member takes a call which it does not take."""
+    """A member's announced Bloom filter of commands. It can wrongly report that the member accepts a call."""
 
     def __init__(self, levels: Mapping[str, int]) -> None:
         self.is_complete = _COMPLETE in levels
         self._levels = levels
 
     def takes(self, method: Method, count: int) -> bool:
-        """Return True if it has the command with `count` arguments."""
+        """Return True if the member seems to have the command `method` with `count` arguments."""
         return self._has(method.form(count))
 
     def unknown(self, method: Method) -> list[Use]:
@@ -93,7 +93,7 @@ def _form(method: Method, use: Use) -> bytes:
 
 
 def _places(form: bytes) -> Iterator[tuple[str, int]]:
-    """Yield the names of the levels that stand for a form of a call, each with its bit."""
+    """Yield (announcement name, bit mask) for each Bloom filter bit of `form`."""
     number = int.from_bytes(blake2b(form, digest_size=8).digest())
     for _ in range(_HASHES):
         number, place = divmod(number, _LEVELS * _LEVEL_BITS)

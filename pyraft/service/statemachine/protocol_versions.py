@@ -7,8 +7,8 @@
     3    tokens rise to the clock in each term (`pyraft.service.store.token_floor`); a command may return a result
          that its declared type only normalises
 
-Whatever changes an entry, a logged result, a snapshot or the digest waits for a protocol version. `Group.upgrade`
-raises it. A new cluster does so itself, as soon as every initial member has announced its newest.
+Any change to an entry, a logged result, a snapshot or the digest needs a new protocol version, which `Group.upgrade`
+activates. A new cluster upgrades itself as soon as every initial member has announced the newest that it supports.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ LEVELS: Final = Versions(3, name="service.level", prefix=b"\xfflevel")
 
 
 async def raise_at_founding(group: Group) -> bool:
-    """On a founder with an empty directory: put the highest level into force that all members have announced. Return
-    False while one has not connected yet. Raises as `Group.propose`.
+    """In a new cluster, activate the highest protocol version that all members have announced.
+
+    Return False while an initial member has not connected yet. Raises as `Group.propose`.
     """
     levels, versions = group.level_status(), group.version_status()
     assert levels is not None
@@ -30,7 +31,7 @@ async def raise_at_founding(group: Group) -> bool:
     if levels.current == levels.newest:
         return True
     if silent := levels.lacking(1):
-        return any(versions.members[id] for id in silent)  # it runs a release without levels, so the operator decides
+        return any(versions.members[id] for id in silent)  # a release without protocol versions: the operator decides
     if (level := min(levels.members.values(), default=0)) > levels.current:
         await group.propose(LEVELS.request(level))
     return bool(levels.members)

@@ -17,18 +17,19 @@ from pyraft.service.statemachine.method import FORMAT, Method
 from pyraft.util.signatures import signature_of
 
 GROUP: Final = "service"
-"""The name of a service's group."""
+"""The name of the Raft group that a service uses."""
 
 
 class Schema:
-    """`state`: the user's class, if there is one; `parts`: the library's own states, by name. Raises TypeError for a
-    class that cannot be replicated.
+    """The states, methods and versions of a service. Raises TypeError for a class that cannot be replicated.
+
+    `state` is the user's class, or None. `parts` has the built-in states by name.
     """
 
     def __init__(self, state: type[State] | None, parts: Mapping[str, type[State]]) -> None:
         self.classes: dict[str, type[State]] = {"": State if state is None else state, **parts}
         self.migrations: list[tuple[int, Callable[[Any], object]]] = []
-        """Those of the user's state with their versions, in the order in which they run."""
+        """The user's migrations as (version, function), in the order in which they run."""
         self.by_head: dict[bytes, Method] = {}
         """The methods, by the bytes that their requests begin with."""
         self._by_function: dict[object, Method] = {}
@@ -69,7 +70,7 @@ class Schema:
         return method
 
     def method_of(self, request: bytes) -> Method:
-        """Return the method that a request calls. Raises NewerVersionError if this program has none."""
+        """Return the method that a request calls. Raises NewerVersionError if this code lacks the method."""
         head = request[: 2 + request[1]] if len(request) > 1 else request
         method = self.by_head.get(head)
         if method is None:
@@ -92,16 +93,16 @@ def has_own_snapshot(cls: type[State]) -> bool:
 
 
 def has_hook(cls: type[State], name: str) -> bool:
-    """Return True if the class has a plain method of that name. A field, a command or a query may have it by chance."""
+    """Return True if the class has a plain method `name`, rather than a field, command or query of that name."""
     function = getattr(cls, name, None)
     return callable(function) and mark_of(function) is None
 
 
 def digest_version(cls: type[State]) -> int:
-    """Return a number for the code that makes the class's digest; 0 if the library makes it.
+    """Return a checksum of the code that computes the class's digest; 0 if pyraft computes the digest.
 
-    A rollout may change that code, or the fields that it reads. Its first replica would then seem to differ from the
-    others and never be ready, so members compare only digests of the same code.
+    A rollout may change that code, or the fields that it reads. The first updated replica would then seem to diverge
+    and never become ready, so members compare only digests from the same code.
     """
     name = "digest" if has_hook(cls, "digest") else "capture"
     if name == "capture" and not has_own_snapshot(cls):
@@ -128,7 +129,7 @@ def _check_state(cls: type[State]) -> None:
 
 
 def _check_own_snapshot(cls: Any) -> None:
-    """Make a snapshot of a new state, and load it."""
+    """Check `capture` and `from_snapshot` by a round trip of a new state. Raises TypeError."""
     name = cls.__name__
     if not has_hook(cls, "capture"):
         raise TypeError(f"{name} has from_snapshot, and so needs capture")

@@ -1,4 +1,4 @@
-"""The one file of a service's snapshot. It is written and read in pieces.
+"""The format of the single file in a service's snapshot, which is streamed in chunks.
 
 MAGIC | FORMAT | cluster, epoch, version, and the bytes of each state by name, as MessagePack
 """
@@ -21,20 +21,20 @@ _FIELDS: Final = 4
 
 
 class CapturedFile(Pieces):
-    """A `pyraft.host.Capture` of the file."""
+    """A `pyraft.host.Capture` that writes the service's snapshot file."""
 
     def write(self, writer: SnapshotWriter) -> None:
-        """See `Capture`."""
+        """Write the file into the snapshot, chunk by chunk."""
         with writer.open(NAME) as file:
             for piece in self:
                 file.write(piece)
 
     def close(self) -> None:
-        """See `Capture`."""
+        """Do nothing: this capture has no resources to release."""
 
 
 def pieces_of(cluster: str, epoch: int, version: int, states: Mapping[str, bytes | Pieces]) -> Iterator[bytes]:
-    """Yield the file. A state in pieces is encoded twice, because its length comes first."""
+    """Yield the snapshot file in chunks. A streamed state is encoded twice, because its length comes first."""
     yield MAGIC + bytes((FORMAT,)) + head(ARRAY, _FIELDS) + encode(cluster) + encode(epoch) + encode(version)
     yield head(MAP, len(states))
     for name, state in states.items():
@@ -45,7 +45,7 @@ def pieces_of(cluster: str, epoch: int, version: int, states: Mapping[str, bytes
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where the bytes of a state are in the file."""
+    """The byte range of one state within the snapshot file."""
 
     open: Callable[[], IO[bytes]]
     start: int
@@ -61,7 +61,7 @@ class Place:
 def read(
     open: Callable[[], IO[bytes]], size: int, streamed: Container[str]
 ) -> tuple[str, int, int, dict[str, bytes], dict[str, Place]]:
-    """Return the cluster, the epoch, the version, the bytes of states, and the places of those named in `streamed`.
+    """Return the cluster, epoch, version, each state's bytes, and for the states in `streamed` their byte ranges.
 
     Raises NewerVersionError, ValueError.
     """

@@ -1,9 +1,9 @@
 """Serializes a `State` for a snapshot, and verifies that loading the bytes restores the same values.
 
-    applying is paused    encode, and take the fingerprint of the live state
-    applying goes on      load the bytes, and compare the fingerprint of that
+1. While applying is paused: encode the live state, and take its fingerprint.
+2. After applying has resumed: load the bytes, and compare the fingerprints.
 
-Both run in threads. msgspec holds the GIL for a whole call, so a large dict or list among the fields is taken in
+Both steps run in threads. msgspec holds the GIL for a whole call, so large dict and list fields are processed in
 slices, and the event loop runs in between.
 """
 
@@ -30,14 +30,14 @@ _HEADS: Final[dict[type, Kind]] = {list: ARRAY, dict: MAP}
 
 
 class Encoded(NamedTuple):
-    """The bytes of a state. `loss`: the first value that they do not give back, for people; empty if there is none."""
+    """An encoded state. `loss` describes the first value that would not be restored; empty if there is none."""
 
     data: bytes | Pieces
     loss: str = ""
 
 
 class UnfitError(OSError):
-    """A state cannot be encoded, or not be loaded again. As an OSError it makes the host keep the log."""
+    """A state cannot be encoded, or cannot be loaded again. Being an OSError, it makes the host keep the log."""
 
 
 class _Piece(NamedTuple):
@@ -48,12 +48,12 @@ class _Piece(NamedTuple):
 
 
 class FieldSnapshots:
-    """Snapshots of a state that are made of its fields."""
+    """Creates and loads snapshots by encoding the fields of a state."""
 
     def __init__(self, cls: type[State]) -> None:
         self.load = Decoder(cls).decode
         self._cls = cls
-        fields = () if hasattr(cls, "__post_init__") else msgspec.structs.fields(cls)  # that would need all at once
+        fields = () if hasattr(cls, "__post_init__") else msgspec.structs.fields(cls)  # the hook needs the whole state
         self._sliced = {field.name: Decoder(field.type).decode for field in fields if _has_any_length(field.type)}
 
     def new(self) -> bytes:
@@ -74,7 +74,7 @@ class FieldSnapshots:
                 if problem is not None:
                     raise problem
                 losses = [loss for piece in pieces if (loss := _first_loss(piece))]
-            except Exception as error:  # also of a `__post_init__`
+            except Exception as error:  # including errors from a `__post_init__`
                 raise UnfitError(
                     f"the state does not fit the annotations of {self._cls.__name__} ({error}); the log is kept, and "
                     "grows until the value or the annotation is corrected"
@@ -84,7 +84,7 @@ class FieldSnapshots:
         return check
 
     def _encode(self, state: State, pieces: list[_Piece]) -> bytes:
-        """Return what `encode(state)` would, and add the pieces that it consists of."""
+        """Return the same bytes as `encode(state)`, and append the slices to verify to `pieces`."""
         title, rest, whole = self._cls.__name__, copy(state), copy(state)
         for name, load in self._sliced.items():
             if type(value := getattr(state, name)) in _HEADS and len(value) > _SLICE:
@@ -102,7 +102,7 @@ class FieldSnapshots:
 
 
 class OwnSnapshots:
-    """Snapshots of a state that has `capture` and `from_snapshot`. If it has `digest`, that says which are equal."""
+    """Creates and loads snapshots with a state's own `capture` and `from_snapshot`; verifies by `digest` if defined."""
 
     def __init__(self, cls: Any, *, is_checked: bool = True) -> None:
         self.load = cls.from_snapshot
@@ -114,11 +114,11 @@ class OwnSnapshots:
         return self.encode(self._cls())
 
     def encode(self, state: Any) -> bytes:
-        """Return a snapshot that is not checked. Raises UnfitError."""
+        """Encode a snapshot without verifying it. Raises UnfitError."""
         return self._as_bytes(state.capture()())
 
     def capture(self, state: Any) -> Callable[[], Encoded]:
-        """Keep the state; return the function that encodes and checks it, which raises UnfitError."""
+        """Capture the state; return a function that encodes and verifies it, and may raise UnfitError."""
         encoder, name = state.capture(), self._cls.__name__
         if isinstance(encoder, Pieces):  # the built-in keys, which need no check
             return lambda: Encoded(encoder)
@@ -155,7 +155,7 @@ def _slices(value: Any) -> Iterator[Any]:
     items = iter(value.items() if type(value) is dict else value)
     while some := type(value)(islice(items, _SLICE)):
         yield some
-        time.sleep(0)  # the event loop gets the GIL now, and not after 5 ms
+        time.sleep(0)  # yield the GIL to the event loop now rather than after 5 ms
 
 
 def _first_loss(piece: _Piece) -> str:

@@ -25,7 +25,7 @@ _PROGRAM: Final = "service.program"
 
 
 class Gate:
-    """The methods that can be called in one group. Making it announces those of this program."""
+    """Checks that all members can apply a call. Creating a Gate announces this node's commands to the group."""
 
     def __init__(self, host: Host, group: Group, machine: Machine) -> None:
         self.open_commands: set[Method] = set()
@@ -46,16 +46,16 @@ class Gate:
 
     @property
     def is_logged(self) -> bool:
-        """True if the log has this member's program, or is not to have it."""
+        """True if the log has this member's command description (program), or does not need to have it."""
         members = self._machine.programs.members
         is_current = members.get(self._host.node) == self._id and self._group.members.removed.isdisjoint(members)
         return is_current or self._is_too_large or self._machine.format_level == 1
 
     async def log_program(self) -> None:
-        """Return once `is_logged`. Raises as `Group.propose`."""
+        """Propose this member's command description unless `is_logged`. Raises as `Group.propose`."""
         async with self._logging:
             if not self.is_logged:
-                await self._group.read()  # a program that cannot apply the log stops first, and so refuses no call
+                await self._group.read()  # catch up first: code that cannot apply the log must not block calls
             if not self.is_logged:
                 alike = [id for id, levels in self._group.announcements().items() if levels.get(_PROGRAM) == self._id]
                 request = self._machine.program.request(self._host.node, alike, self._group.members.removed)
@@ -68,7 +68,7 @@ class Gate:
                     logger.warning("the commands cannot be logged (%s), so give each change of them since=", error)
 
     async def keep_logged(self) -> None:
-        """Log the program whenever that is needed, until cancelled."""
+        """Propose this member's command description whenever the log lacks it, until cancelled."""
         while True:
             self._changed.clear()
             try:
@@ -104,7 +104,7 @@ class Gate:
             )
         if method.is_query:
             return
-        others = {} if method.part else self._others()  # the level says who has the library's commands
+        others = {} if method.part else self._others()  # built-in commands are covered by the protocol version
         self._check_meaning(method, method.count_in(request), others)
         alike = self._alike()
         _check_known(method, request, {id: one for id, one in others.items() if id not in alike})
@@ -112,7 +112,7 @@ class Gate:
             self.open_commands.add(method)
 
     def _others(self) -> dict[int, Program | Filter]:
-        """Return what the other members take. Those whose program is too old for the version stop before any call."""
+        """Return the calls that each other member accepts. Skip members too old for the version, which stop anyway."""
         machine, found = self._machine, {}
         for id, levels in self._group.announcements().items():
             known: Program | Filter | None = machine.programs.of(id, machine.version)
@@ -123,7 +123,7 @@ class Gate:
         return found
 
     def _alike(self) -> set[int]:
-        """Return the members that run this very program now, though they may not have logged it yet."""
+        """Return the reachable members that announce the same commands as this node, even if not logged yet."""
         announced = self._group.announcements().items()
         return {id for id, levels in announced if levels.get(_PROGRAM) == self._id} & self._host.reachable()
 

@@ -1,7 +1,7 @@
 """The commit request of a transaction, its limits, and how a replica validates it. All are stored formats.
 
 A key is unchanged if it has the revision that was read. A range is unchanged if it has as many keys and the same newest
-revision: a write raises that, and a deletion lowers the count. Revisions are compared only within one epoch.
+revision: a write raises that revision, and a deletion lowers the count. Revisions are compared only within one epoch.
 """
 
 from __future__ import annotations
@@ -23,29 +23,31 @@ MAX_FENCES: Final = 100
 MAX_RANGE_KEYS: Final = 10_000
 MAX_COMMIT_BYTES: Final = 2 << 20
 HOT: Final = "tx:"
-"""What the lock of a hot key or prefix is named with."""
+"""Name prefix of the lock for which transactions queue at a contended ("hot") key or key prefix."""
 _ITEM_BYTES: Final = 32
-"""Counted for each read, write and fence, besides its text and value."""
+"""Overhead in bytes that each read, write and fence adds to a transaction's size."""
 _MOST_PARTS: Final = 3
 _MOST_CHANGED: Final = 1000
 _LONGEST_TTL: Final = 1000 * 100 * 365 * 86_400
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
 Range = tuple[str, str | None, str | None, Count, Count]
-"""A prefix; the key after which it begins, and its last key, if it is a page; its count and its newest revision."""
+"""A range read: (prefix, exclusive start key, last key, key count, newest revision). The keys bound a page."""
 Reads = tuple[Count, dict[str, Count], list[Range]]
-"""The epoch, or 0 if nothing was read; the revisions of keys, 0 for one that is absent; ranges."""
+"""A transaction's reads: (epoch, or 0 if nothing was read; revision by key, 0 if absent; ranges)."""
 Write = tuple[bytes | None, Annotated[int, msgspec.Meta(ge=0, le=_LONGEST_TTL)], Count]
-"""A value, or None to delete; its ttl, or 0; the length of the table's prefix in the key."""
+"""A write: (value, or None to delete; ttl, or 0; length of the table's prefix in the key)."""
 Fences = list[tuple[str, Count]]
-"""Names of locks, each with the token that must hold it."""
+"""The locks that a transaction requires, as (lock name, token that must hold it)."""
 Page = tuple[list[tuple[str, bytes]], int, str | None]
-"""Keys with values, the newest revision, and the key that follows, if any. That one belongs to the range that is read,
-since it shows that there are more."""
+"""A page of a range read: (keys with values, newest revision, next key or None).
+
+The next key counts as read, since it shows that more keys follow.
+"""
 
 
 class Outcome(IntEnum):
-    """How a commit or a read has ended. All but DONE change nothing, and come with a name."""
+    """The result of a commit or read. Any result but DONE changes nothing, and is paired with a key or lock name."""
 
     DONE = 0
     KEY_CHANGED = 1
@@ -59,8 +61,11 @@ Verdict = tuple[Outcome, str]
 DONE: Final[Verdict] = (Outcome.DONE, "")
 
 Answer = tuple[Verdict, int, int, list[tuple[bytes, int] | None], Page | None, list[str] | None, list[str]]
-"""Of a read: the epoch and the revision; the first of the wanted keys, with revisions; the page; the keys that have
-changed, or None if that is not known; the names that are hot."""
+"""The reply to a transaction's read.
+
+Its items: the result, the epoch, the revision, (value, revision) for the first requested keys, the page, the changed
+keys (None if unknown), and the contended keys and prefixes.
+"""
 
 
 def check_count(count: int, most: int, what: str) -> None:
@@ -70,7 +75,7 @@ def check_count(count: int, most: int, what: str) -> None:
 
 
 def check_limits(reads: Reads, fences: Fences, writes: dict[str, Write], held: Collection[str]) -> None:
-    """Raise TransactionTooLargeError. To write a record is to read it too, so there may be more keys than reads."""
+    """Raise TransactionTooLargeError if a limit is exceeded. Writing a record reads it, so extra reads are allowed."""
     _, keys, ranges = reads
     if len(keys) + len(ranges) > MAX_READS or len(writes) > MAX_WRITES:
         check_count(len(keys) + len(ranges), MAX_READS + MAX_WRITES, "reads")
@@ -87,7 +92,7 @@ def check_limits(reads: Reads, fences: Fences, writes: dict[str, Write], held: C
 
 
 def judge(keys: Keyspace, epoch: int, reads: Reads) -> Verdict:
-    """Return what has changed since it was read. It walks no more keys than the ranges say they have."""
+    """Return the first conflict with `reads`, or DONE. The scan of each range is bounded by its recorded count."""
     if reads[0] and reads[0] != epoch:
         return Outcome.OTHER_EPOCH, ""
     for key, revision in reads[1].items():
@@ -101,7 +106,7 @@ def judge(keys: Keyspace, epoch: int, reads: Reads) -> Verdict:
 
 
 def growth(keys: Keyspace, writes: dict[str, Write]) -> int:
-    """Return how much larger the keys are after the writes."""
+    """Return by how many bytes `writes` would grow the key-value store."""
     total = 0
     for key, (value, _, _) in writes.items():
         total += -keys.size_of(key.encode()) if value is None else keys.growth(key.encode(), value)
@@ -115,7 +120,7 @@ def _names(keys: Keyspace, prefix: str, after: str | None, last: str | None) -> 
 
 
 def values_of(keys: Keyspace, wanted: Collection[str]) -> list[tuple[bytes, int] | None]:
-    """Return the values and revisions of the first keys, up to the one that reaches the size of a page."""
+    """Return (value, revision) or None for each `wanted` key, stopping once the values reach PAGE_BYTES."""
     found: list[tuple[bytes, int] | None] = []
     size = 0
     for key in wanted:
@@ -127,7 +132,7 @@ def values_of(keys: Keyspace, wanted: Collection[str]) -> list[tuple[bytes, int]
 
 
 def page_of(keys: Keyspace, prefix: str, after: str | None, limit: int) -> Page:
-    """Return a page, as `KeyQueries.page` cuts it."""
+    """Return a page of keys, ending at `limit` keys or PAGE_BYTES like `KeyQueries.page`."""
     pairs: list[tuple[str, bytes]] = []
     size = newest = 0
     for name in _names(keys, prefix, after, None):
@@ -140,7 +145,7 @@ def page_of(keys: Keyspace, prefix: str, after: str | None, limit: int) -> Page:
 
 
 def changed_since(keys: Keyspace, revision: int) -> list[str] | None:
-    """Return the keys that have changed after a revision; None if they are many, or not known any more."""
+    """Return the keys changed after `revision`; None if there are too many, or the history is gone."""
     if not 0 <= keys.revision - revision <= _MOST_CHANGED:
         return None
     try:
@@ -151,7 +156,7 @@ def changed_since(keys: Keyspace, revision: int) -> list[str] | None:
 
 
 def scopes(key: str, table: int) -> list[str]:
-    """Return the prefixes at which one can queue for a key: that of its table, and the next few that end with "/"."""
+    """Return the prefixes of `key` that can be locked under contention: its table's, and the next few ending in "/"."""
     found = [key[:table]]
     while len(found) <= _MOST_PARTS and (table := key.find("/", table) + 1):
         found.append(key[:table])
@@ -159,7 +164,7 @@ def scopes(key: str, table: int) -> list[str]:
 
 
 def hot_name(key: str, table: int, held: Container[str], is_hot: Callable[[str], bool]) -> str | None:
-    """Return the name at which a writer of a key must queue, if it has the locks `held`. The widest name decides."""
+    """Return the widest contended prefix or key for which a writer of `key` must queue; None if `held` covers it."""
     for name in (*scopes(key, table), key):
         if name in held:
             break

@@ -17,9 +17,9 @@ from pyraft.service.state import State, query
 from pyraft.service.store.watch_feeds import Feeds
 
 PAGE_BYTES: Final = 1 << 20
-"""A page of items, or an answer with changes, ends with the one that reaches this size."""
+"""A page of items or of changes ends once it reaches this size."""
 _PAIR_BYTES: Final = 5
-"""The least that MessagePack adds to a key and its value."""
+"""The minimum MessagePack overhead in bytes of a key-value pair."""
 _PAIRS_AT_ONCE: Final = 4096
 _CHANGES_AT_ONCE: Final = 1000
 
@@ -27,18 +27,18 @@ Revision = Annotated[int, msgspec.Meta(ge=0)]
 
 
 def is_cut(events: list[Event]) -> bool:
-    """Return True if an answer of `changes` has reached its limit, and so may not reach up to the present."""
+    """Return True if a result of `changes` reached its size limit, so that newer changes may be missing."""
     size = sum(len(key) + len(value or b"") for _, key, value in events)
     return len(events) >= _CHANGES_AT_ONCE or size >= PAGE_BYTES
 
 
 class KeyQueries(State, dict=True):
-    """The base of `PartsState`."""
+    """The key-value data and its read-only queries; the base class of `PartsState`."""
 
     def __post_init__(self) -> None:
         self.keys = Keyspace()
         self.feeds: Feeds | None = None
-        """Not replicated. What the node that has this state keeps for watches."""
+        """The change history that this node keeps for watches, or None. Not replicated."""
 
     @query
     def find(self, key: str) -> tuple[bytes, int] | None:
@@ -87,7 +87,9 @@ class KeyQueries(State, dict=True):
 
     @query(raises=HistoryLostError)
     def changes(self, prefix: str, after: Revision) -> tuple[int, list[Event]]:
-        """Return a revision, and all changes below `prefix` that came after revision `after` and up to that one."""
+        """Return a revision, and all changes to keys with `prefix` from after revision `after` up to the returned
+        one.
+        """
         keys, first = self.keys, prefix.encode()
         if after > keys.revision:
             raise _future_revision(keys, after)

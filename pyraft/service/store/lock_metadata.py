@@ -24,7 +24,7 @@ TimeOfDay = Annotated[int, msgspec.Meta(ge=0, le=1 << 47)]
 
 
 class Ending(IntEnum):
-    """How a turn has ended. `UNTOLD`: it still runs, or its holder has lost the lock without a word."""
+    """How a job run ended. `UNTOLD` means that it is still running, or lost its lock without reporting."""
 
     UNTOLD = 0
     DONE = 1
@@ -33,7 +33,7 @@ class Ending(IntEnum):
 
 
 class TurnNote(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One turn of a job."""
+    """The metadata of one run (turn) of a job."""
 
     number: int
     token: int
@@ -45,42 +45,42 @@ class TurnNote(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class JobNote(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last turn of a job, and the last one before it that has failed or was lost."""
+    """A job's latest run, and the most recent earlier run that failed or lost its lock."""
 
     last: TurnNote
     failed: TurnNote | None = None
 
 
 class Notes:
-    """The notes of one state. `hash` is equal for equal notes."""
+    """The operator metadata of all locks and jobs. `hash` is an order-independent digest of it."""
 
     def __init__(self, who: dict[int, str] | None = None, jobs: dict[str, JobNote] | None = None) -> None:
         self.who = who or {}
-        """By token."""
+        """The name of the node or client that owns each token."""
         self.jobs = jobs or {}
         self.hash = 0
         for pair in (*self.who.items(), *self.jobs.items()):
             self._flip(*pair)
 
     def add_token(self, token: int, who: str) -> None:
-        """Note who has a new token."""
+        """Record the owner of a new token."""
         self.who[token] = who
         self._flip(token, who)
 
     def forget_token(self, token: int) -> None:
-        """Forget who has had a token, if that is known."""
+        """Forget the owner of a token, if it is known."""
         if (who := self.who.pop(token, None)) is not None:
             self._flip(token, who)
 
     def begin_turn(self, name: str, number: int, token: int, at: int) -> None:
-        """Note a turn that was claimed."""
+        """Record the start of a job run."""
         failed = None
         if (before := self.jobs.get(name)) is not None:
             failed = before.last if before.last.ending in (Ending.FAILED, Ending.UNTOLD) else before.failed
         self._set(name, JobNote(TurnNote(number, token, self.who.get(token, ""), at), failed))
 
     def end_turn(self, name: str, token: int, at: int, ending: Ending, error: str) -> None:
-        """Note the end of a turn, unless the next one has begun."""
+        """Record the end of a job run, unless the next run has begun."""
         note = self.jobs.get(name)
         if note is not None and note.last.token == token and note.last.ending is Ending.UNTOLD:
             self._set(name, replace(note, last=replace(note.last, ended=at, ending=ending, error=error)))

@@ -22,11 +22,11 @@ _Batch = tuple[int | None, list[tuple[Lease, int]]]
 _PAIRS: Final = "pairs"
 _PIECE_BYTES: Final = 256 << 10
 _ROW_BYTES: Final = 100
-"""Counted for each row of a piece besides its key and value, so that a piece takes no long time either."""
+"""Extra bytes counted per row toward a chunk's size, so that many tiny rows do not make a chunk slow to encode."""
 
 
 class Level2(msgspec.Struct):
-    """What a snapshot has from level 2 on."""
+    """The snapshot fields added in protocol version 2."""
 
     batch: _Batch
     holds: list[tuple[Lease, int, bool]]
@@ -36,7 +36,7 @@ class Level2(msgspec.Struct):
 
 
 class SavedParts(msgspec.Struct, omit_defaults=True):
-    """The stored format. In memory `pairs` stays empty; the fields before it must be integers."""
+    """The built-in store's snapshot format. `pairs` is streamed and stays empty here; earlier fields must be ints."""
 
     epoch: int
     token: int
@@ -59,7 +59,7 @@ class SavedParts(msgspec.Struct, omit_defaults=True):
 
 
 def pieces_of(saved: SavedParts, pairs: Mapping[bytes, tuple[bytes, int, int]]) -> Iterator[bytes]:
-    """Yield what `encode(saved)` would return if it had `pairs`, which are those of a `Keyspace`."""
+    """Yield the encoding of `saved` in chunks, with a `Keyspace`'s `pairs` streamed in place of `saved.pairs`."""
     fields = {name: value for name, value in msgspec.structs.asdict(saved).items() if value is not None}
     yield head(MAP, len(fields))
     for name, value in fields.items():
@@ -80,7 +80,7 @@ def _encode_rows(pairs: Mapping[bytes, tuple[bytes, int, int]]) -> Iterator[byte
         if size >= _PIECE_BYTES:
             yield _without_head(rows)
             rows, size = [], 0
-            time.sleep(0)  # the event loop gets the GIL now, and not after 5 ms
+            time.sleep(0)  # yield the GIL to the event loop now rather than after 5 ms
     yield _without_head(rows)
 
 

@@ -1,13 +1,13 @@
-"""PartsState: the replicated state of keys, locks and jobs, and the logged time by which they expire.
+"""PartsState: the replicated state of keys, locks and jobs, and the logged clock by which they expire.
 
-A lock is a queue of tokens. Each has a lease, and the first one holds the lock. So waiters get it in the order in which
-they came, tokens rise, and the holder changes only when its token is released or its lease ends.
+A lock is a queue of tokens. Each token has a lease, and the first holds the lock. So waiters are served in FIFO order,
+tokens increase, and the holder changes only when its token is released or its lease expires.
 
-Times are in milliseconds. What these commands do is a stored format: logs are applied again by later releases.
+Times are in milliseconds. The commands' behaviour is a stored format, because later releases replay the log.
 
-From protocol version 2 on, steps make up for the time that their commits take; leases end in slices, those of keys
-apart from the others; names of locks and jobs have a limit; idle jobs are forgotten; and there is metadata for
-operators, and transactions (`pyraft.service.store.commits`). From protocol version 3 on, tokens rise with each term
+From protocol version 2 on, clock steps compensate for their own commit time; leases expire in batches, those of keys
+separately from the others; lock and job names have a memory limit; idle jobs are forgotten; and there are operator
+metadata and transactions (`pyraft.service.store.commits`). From protocol version 3 on, tokens rise with each term
 (`pyraft.service.store.token_floor`).
 """
 
@@ -55,18 +55,18 @@ from pyraft.service.store.snapshot import Lease, Level2, SavedParts
 from pyraft.service.store.token_floor import FLOOR_LEVEL, Clock, Floor
 
 MAX_BYTES: Final = 256 << 20
-"""The most that keys and values may take, as `Keyspace.size` counts."""
+"""Maximum total size of keys and values, as counted by `Keyspace.size`."""
 MAX_NAME_BYTES: Final = 64 << 20
-"""The most that the tokens of locks may take, and the most that jobs may take: each its name and `_ENTRY_BYTES`."""
+"""Memory limit for lock tokens, and separately for jobs. Each counts as its name plus `_ENTRY_BYTES`."""
 IDLE_JOB: Final = 40 * 86_400_000
-"""A job is forgotten when its turn has been due for so long, and nobody has asked for its lock."""
+"""Milliseconds after which a job is forgotten if its run is due and nobody requests its lock."""
 AT_ONCE: Final = 2000
-"""The most leases of keys that a step ends, and the most of the others."""
+"""Maximum number of leases that one clock step expires, counted separately for keys and for locks and jobs."""
 ASK: Final = -1
-"""In place of the number of a step: it changes nothing, and asks the other nodes for a step."""
+"""A special step number that does not advance the clock, but asks the other nodes to propose a step."""
 MAX_SECONDS: Final = 100 * 365 * 86_400
 PER_EPOCH: Final = 1_000_000
-"""Tokens and revisions begin at this multiple of an epoch. An epoch is a second, and no group uses so many in one."""
+"""Tokens and revisions start at the epoch times this number. An epoch is a second, in which no group uses so many."""
 
 Length = Annotated[int, msgspec.Meta(ge=0, le=1000 * MAX_SECONDS)]
 
@@ -74,11 +74,11 @@ _KEY: Final = 0
 _LOCK: Final = 1
 _JOB: Final = 2
 _IDLE: Final = 3
-"""What a lease is for. Its key is this, a name, and a token or 0."""
+"""The four kinds of lease. A lease is identified by (kind, name, token or 0)."""
 
 _ENTRY_BYTES: Final = 500
 _ENDED_PER_PUT: Final = 2
-"""More than one, so that expiry keeps up with writes however rare steps are."""
+"""Leases expired by each write with a ttl. More than one, so that expiry keeps up even if clock steps are rare."""
 
 
 class Place(IntEnum):
@@ -90,30 +90,36 @@ class Place(IntEnum):
 
 
 class StepClock:
-    """What this process knows of the steps, by its own clock. It is not replicated, and no result depends on it."""
+    """Local timing of the lease clock's steps. It is not replicated, and no command's result depends on it."""
 
     def __init__(self) -> None:
         self.stepped_at = now()
-        """A time by which the last step was committed."""
+        """Local time at which the last step was applied, which is no earlier than its commit."""
         self.counted_to = self.stepped_at
-        """No time after this one is counted yet for the leases that began before the last step."""
+        """Local time up to which elapsed time has been charged to the leases that began before the last step."""
         self.offered: deque[tuple[int, int]] = deque(maxlen=2)
-        """The `after` and the whole time of the steps that this node has proposed last. A leader may have two under
-        way: one that was due, and an answer to an `ASK`."""
+        """(`after`, total milliseconds) of this node's last two proposed steps.
+
+        A leader may have two in flight: one that was due, and one that answers an `ASK`.
+        """
         self.is_asked = False
         """True from an `ASK` until the next step."""
         self.is_asking = False
-        """True while this node, which cannot know when the last step was, waits for the others to say so."""
+        """True while this node does not know when the last step was, and waits for another node to propose one."""
 
     def measure(self) -> tuple[int, int]:
-        """Return `elapsed` and `uncounted` for a step."""
+        """Return the milliseconds since the last step (`elapsed`), and those before it not yet charged
+        (`uncounted`).
+        """
         at = now()
         elapsed = max(0, int((at - self.stepped_at) * 1000))
         return elapsed, max(0, int((at - self.counted_to) * 1000) - elapsed)
 
     def note(self, after: int, whole: int, can_make_up: bool) -> None:
-        """Take note of a step. That of another node is measured from the step before: over many steps, a clock that
-        runs faster than the leader's would gather time that has not passed.
+        """Record that a step of `whole` milliseconds was applied.
+
+        Another node's step is measured from the previous step. Otherwise a local clock that runs faster than the
+        leader's would, over many steps, accumulate time that has not passed.
         """
         since = self.counted_to if (after, whole) in self.offered else self.stepped_at
         self.stepped_at, self.is_asked = now(), False
@@ -121,7 +127,7 @@ class StepClock:
 
 
 class _Names:
-    """The size and the hash of a set of names with numbers."""
+    """The running total size and order-independent hash of a set of (name, number) pairs."""
 
     def __init__(self) -> None:
         self.size = 0
@@ -138,18 +144,20 @@ class _Names:
 
 
 class PartsState(KeyQueries):
-    """See the module."""
+    """The built-in store: the replicated state and commands of keys, locks and jobs."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
         self._level = 1
         self.on_change: Callable[[Event | str], None] = lambda _: None
-        """Not replicated. Called with each change of a key; and with the name of a lock or a job whose queue has lost a
-        token, or whose pause has ended."""
+        """Local callback for waiters; not replicated.
+
+        It gets each key change, and the name of a lock whose queue lost a token or of a job that became due.
+        """
         self.leases: Leases[Lease] = Leases()
-        """Those of keys."""
+        """The leases of keys with a ttl."""
         self.holds = self.leases
-        """The leases of locks and jobs; at level 1 the same object."""
+        """The leases of locks and jobs. At protocol version 1, this is the same object as `leases`."""
         self.queues: dict[str, list[int]] = {}
         self.turns: dict[str, int] = {}
         """The number of the last turn of each job."""
@@ -163,7 +171,7 @@ class PartsState(KeyQueries):
 
     @property
     def level(self) -> int:
-        """The level in force. The machine keeps it, and sets it here after each change and each `from_snapshot`."""
+        """The active protocol version. `Machine` owns it, and sets it here after each change or snapshot load."""
         return self._level
 
     @level.setter
@@ -181,7 +189,7 @@ class PartsState(KeyQueries):
 
     @command(internal=True)
     def step(self, after: int, elapsed: Length) -> None:
-        """Let the time pass that a node has measured since step number `after`, unless another step has counted it."""
+        """Advance the lease clock by `elapsed`, measured since step `after`. A no-op if another step came first."""
         if after == ASK:
             self.clock.is_asked = True
         self._step(after, elapsed, 0)
@@ -189,13 +197,13 @@ class PartsState(KeyQueries):
     @at_level(2)
     @command(internal=True)
     def full_step(self, after: int, elapsed: Length, uncounted: Length) -> None:
-        """As `step`. `uncounted` has passed before `elapsed`, and counts for leases that began before step `after`."""
+        """Like `step`, but also charge `uncounted` earlier milliseconds to leases that began before step `after`."""
         self._step(after, elapsed, uncounted)
 
     def _step(self, after: int, elapsed: int, uncounted: int) -> None:
         if after != self.leases.steps:
             return
-        # At level 1 time counts for all leases alike, so none can be made up after a step with which one begins.
+        # Protocol version 1 charges all leases alike, so time cannot be made up after a step that starts a lease.
         self.clock.note(after, elapsed + uncounted, self.level > 1 or self.leases.next_step() != 0)
         for leases in (self.leases, self.holds) if self.level > 1 else (self.leases,):
             if uncounted:
@@ -215,7 +223,7 @@ class PartsState(KeyQueries):
                 self.notes.forget_job(name)
 
     def next_step(self) -> int | None:
-        """Return how long after the last step another one changes something; None if there is no lease."""
+        """Return the milliseconds from the last clock step until a lease begins or expires; None without leases."""
         return min((due for due in (self.leases.next_step(), self.holds.next_step()) if due is not None), default=None)
 
     def begin_epoch(self, epoch: int) -> None:
@@ -224,12 +232,12 @@ class PartsState(KeyQueries):
         if self.epoch:
             self.keys.advance(max(self.keys.revision + 1, epoch * PER_EPOCH))
         self.epoch = epoch
-        self.floor = Floor(0, self.floor.clock, self.floor.token)  # The terms were those of the other cluster.
+        self.floor = Floor(0, self.floor.clock, self.floor.token)  # Reset the term, which was the other cluster's.
 
     @at_level(FLOOR_LEVEL)
     @command(internal=True)
     def raise_floor(self, term: Count, clock: Clock) -> None:
-        """Skip the tokens that a lost history may have given before `clock`, once in each term."""
+        """Once per term, skip the tokens that lost log entries may have issued before the time `clock`."""
         if term > self.floor.term:
             self.floor = self.floor.after(term, clock, self.token)
             self.token = self.floor.token
@@ -238,7 +246,7 @@ class PartsState(KeyQueries):
 
     @command(raises=(ConflictError, KeysFullError))
     def put(self, key: str, value: bytes, ttl: Length, if_revision: Revision | None) -> int:
-        """Write a value, for ever if `ttl` is 0; return its revision."""
+        """Write a value, and return its revision. A `ttl` of 0 means no expiry."""
         self._check_revision(key, if_revision)
         self._check_room(self.keys.growth(key.encode(), value))
         self._put(key, value, ttl)
@@ -286,7 +294,10 @@ class PartsState(KeyQueries):
     @at_level(2)
     @command(raises=(KeysFullError, TransactionTooLargeError))
     def commit(self, reads: Reads, fences: Fences, writes: dict[str, Write], held: list[str]) -> tuple[Verdict, int]:
-        """Apply all writes or none; also return the revision of the last. `held`: the hot names whose locks it has."""
+        """Validate a transaction and apply all its writes or none; return the result and the last write's revision.
+
+        `held` lists the contended keys and prefixes whose locks the transaction holds.
+        """
         check_limits(reads, fences, writes, held)
         if (verdict := self._judge(reads, fences)) != DONE:
             return verdict, 0
@@ -318,8 +329,10 @@ class PartsState(KeyQueries):
         wanted: dict[str, Count],
         page: tuple[str, str | None, Count] | None,
     ) -> Answer:
-        """Judge earlier reads, and read on. `since`: also name the keys that have changed after that revision.
-        `wanted`: keys, with the length of their table's prefix. `page`: a prefix, the key before, and a limit.
+        """Validate a transaction's earlier reads, and read more keys.
+
+        A nonzero `since` also lists the keys changed after that revision. `wanted` maps keys to the length of their
+        table's prefix. `page` is (prefix, exclusive start key, limit).
         """
         keys = self.keys
         if reads[1] or reads[2] or fences:
@@ -347,7 +360,7 @@ class PartsState(KeyQueries):
 
     @command(raises=LocksFullError)
     def enqueue(self, name: str, ttl: Length, waits: bool) -> tuple[int, Place]:
-        """Put a new token into the queue of a lock; unless it `waits`, only if the lock is free."""
+        """Add a new token to a lock's queue; return it and its place. Unless `waits`, only if the lock is free."""
         if name in self.queues and not waits:
             return 0, Place.GONE
         if self.level > 1:
@@ -362,7 +375,7 @@ class PartsState(KeyQueries):
     @at_level(2)
     @command(raises=LocksFullError)
     def enqueue_as(self, name: str, ttl: Length, waits: bool, who: Who) -> tuple[int, Place]:
-        """As `enqueue`, and note who asks."""
+        """Like `enqueue`, and record `who` as the token's owner."""
         token, place = self.enqueue(name, ttl, waits)
         if token:
             self.notes.add_token(token, who)
@@ -370,7 +383,7 @@ class PartsState(KeyQueries):
 
     @command
     def renew(self, name: str, token: int, ttl: Length) -> bool:
-        """Begin the lease of a token anew; return False if it has ended."""
+        """Restart a token's lease; return False if it has expired."""
         if (_LOCK, name, token) not in self.holds:
             return False
         self.holds.grant((_LOCK, name, token), ttl)
@@ -385,7 +398,7 @@ class PartsState(KeyQueries):
 
     @query
     def place(self, name: str, token: int) -> Place:
-        """Return where a token is."""
+        """Return whether a token holds the lock, is waiting, or is gone."""
         return self._place(name, token)
 
     def _place(self, name: str, token: int) -> Place:
@@ -406,7 +419,7 @@ class PartsState(KeyQueries):
 
     @query
     def is_due(self, name: str, every: Length) -> bool:
-        """Return True if `claim` has something to do: the job's pause is over, or is longer than `every`."""
+        """Return True if `claim` has work to do: the wait for the job's next run is over, or is longer than `every`."""
         return not 0 < self.holds.left((_JOB, name, 0)) <= every
 
     @command(raises=LocksFullError)
@@ -415,7 +428,7 @@ class PartsState(KeyQueries):
         does not hold the lock, or the last turn was claimed less than `every` ago.
         """
         pause = (_JOB, name, 0)
-        if self.holds.left(pause) > every:  # the job's code has a shorter period now
+        if self.holds.left(pause) > every:  # the job's interval was shortened
             self.holds.grant(pause, every)
         if self.holds.left(pause) or self._place(name, token) is not Place.FIRST:
             return 0
@@ -463,7 +476,7 @@ class PartsState(KeyQueries):
         return blake2b(self.keys.digest() + msgspec.msgpack.encode(rest), digest_size=16).digest()
 
     def capture(self) -> Pieces:
-        """Keep the state as it is; return what encodes it."""
+        """Capture a copy of the state, and return a lazy stream of its encoding."""
         keys = self.keys
         pairs = keys.pairs.copy()
         kept = SavedParts(
