@@ -1,17 +1,17 @@
-"""Access: who may use a group's state machine now. It does no I/O: events go in, and jobs to start or drop come out.
+"""Decides who may use a group's state machine. It does no I/O: it takes events and returns the jobs to start or drop.
 
-    mode          the state machine is with    entries are applied      readers are let in
+    mode          state machine is held by     entries are applied      reads are served
     APPLYING      the event loop               yes                      yes
     SAVING        a thread                     no                       no
     CAPTURING     a thread                     no                       no
     AWAITING      an `async def apply`         no                       no
-    SKIPPING      a request that has failed    no                       no
+    SKIPPING      a failed request             no                       no
     INSTALLING    a thread                     the core holds them      no
     BROKEN        nobody: a job has failed     no                       no
     CLOSED        nobody, after the last job   no                       no
 
-Jobs run one at a time, in order. A snapshot of the leader makes the present state worthless, so saves and captures are
-dropped while one is queued or being installed.
+Jobs run one at a time, in order. A snapshot from the leader makes the current state obsolete, so saves and captures are
+dropped while such a snapshot is queued or being installed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ J = TypeVar("J")
 
 
 class Mode(Enum):
-    """What happens to the state machine. Those from SAVING to INSTALLING are also the kinds of jobs."""
+    """What the state machine is being used for. SAVING through INSTALLING also name the kinds of jobs."""
 
     APPLYING = auto()
     SAVING = auto()
@@ -46,14 +46,14 @@ class Step(Generic[J]):
 
 
 class Access(Generic[J]):
-    """The mode of one state machine, and the jobs that wait for it. A job is any value."""
+    """The mode of one state machine, and its queue of jobs. A job can be any value."""
 
     def __init__(self) -> None:
         self.mode = Mode.APPLYING
         self.may_flush = False
-        """It was closed with a state that is whole: save that once the last job's thread has ended."""
+        """True if the state was intact at closing, so that it can be saved once the last job's thread has ended."""
         self._jobs: deque[tuple[Mode, J]] = deque()
-        """The job that runs, and those that wait."""
+        """The running job, followed by the queued jobs."""
 
     @property
     def admits_readers(self) -> bool:
@@ -64,23 +64,23 @@ class Access(Generic[J]):
     def pauses_applying(self) -> bool:
         """True if the node must not apply entries or hand over a snapshot.
 
-        An installation needs no pause: the core holds back entries until it ends. With one, the node would not answer
-        heartbeats for all that time.
+        Installing a snapshot needs no pause, because the core holds back entries meanwhile. A pause would keep the node
+        from answering heartbeats.
         """
         return self.mode not in (Mode.APPLYING, Mode.INSTALLING)
 
     @property
     def is_installing(self) -> bool:
-        """True if a snapshot of the leader is queued or being installed."""
+        """True if a snapshot from the leader is queued or being installed."""
         return bool(self._jobs) and self._jobs[-1][0] is Mode.INSTALLING
 
     @property
     def has_waiting_job(self) -> bool:
-        """True if a job waits behind the one that runs."""
+        """True if a job is queued behind the running job."""
         return len(self._jobs) > 1
 
     def request(self, kind: Mode, job: J) -> Step[J]:
-        """Event: somebody needs the state machine for a job of this kind."""
+        """Start, queue or drop a `job` that needs the state machine in the mode `kind`."""
         if self.mode in (Mode.BROKEN, Mode.CLOSED) or (self.is_installing and kind is not Mode.INSTALLING):
             return Step(dropped=(job,))
         if not self._jobs:
@@ -92,21 +92,21 @@ class Access(Generic[J]):
         return Step(dropped=dropped)
 
     def finish(self) -> Step[J]:
-        """Event: the job that runs has ended, and the state is whole."""
-        if not self._jobs:  # it was dropped
+        """Record that the running job has succeeded, and start the next."""
+        if not self._jobs:  # the job was dropped
             return Step()
         self._jobs.popleft()
         return self._start_next()
 
     def fail(self) -> Step[J]:
-        """Event: the job that runs has failed, and the state is unknown."""
+        """Record that the running job has failed, which leaves the state unknown, and drop all jobs."""
         self.may_flush = False
         if self.mode is not Mode.CLOSED:
             self.mode = Mode.BROKEN
         return Step(dropped=self._drop())
 
     def close(self) -> Step[J]:
-        """Event: the group has stopped."""
+        """Record that the group has stopped, and drop all jobs."""
         if self.mode is not Mode.CLOSED:
             self.may_flush = self.mode is not Mode.BROKEN and not self.is_installing
             self.mode = Mode.CLOSED

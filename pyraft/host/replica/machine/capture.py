@@ -1,4 +1,4 @@
-"""Captured: a group's state as of one index, kept until it is written."""
+"""A point-in-time capture of a group's state, held until it is written as a snapshot."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ _ONE_FILE: Final = "state"
 
 @dataclass(frozen=True, slots=True)
 class Captured:
-    """A state at the entry with this index and term. `host`: sessions, encoded; `machine`: None if the state machine
-    keeps its state itself.
+    """The state as of the entry with this `index` and `term`.
+
+    `host` holds the encoded sessions. `machine` is None if the state machine stores its own state.
     """
 
     index: int
@@ -31,8 +32,10 @@ class Captured:
     def write(
         self, store: SnapshotStore, group: int, is_wanted: Callable[[], bool] = lambda: True, most_bytes: int = 0
     ) -> Snapshot:
-        """Make a snapshot of it; return what the log shall name. Works in another thread. Raises what the state machine
-        does, OSError, also as soon as it is not wanted any more, or exceeds a `most_bytes` other than 0.
+        """Write the capture as a snapshot, and return the `Snapshot` to record in the log. Runs in a worker thread.
+
+        Raises whatever the state machine raises, and OSError, also once `is_wanted()` is false or the size exceeds a
+        nonzero `most_bytes`.
         """
         writer = store.begin(group, is_wanted)
         writer.most_bytes = most_bytes
@@ -46,40 +49,40 @@ class Captured:
             raise
 
     def close(self) -> None:
-        """Let go of it."""
+        """Release the state machine's capture."""
         if self.machine is not None:
             self.machine.close()
 
 
 def with_files(machine: StateMachine | FileStateMachine | AsyncStateMachine) -> FileStateMachine:
-    """Return `machine` as one whose snapshots are files."""
+    """Return `machine` as a FileStateMachine, wrapping it if necessary."""
     return machine if uses_files(machine) else OnePiece(cast(StateMachine, machine))
 
 
 class OnePiece:
-    """A StateMachine as a FileStateMachine: its snapshot has one file, which is held in memory."""
+    """Adapts a StateMachine to FileStateMachine. Its snapshot is a single file, which is held in memory."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """As in FileStateMachine."""
+        """Apply `requests` to the wrapped state machine."""
         return self._machine.apply(requests)
 
     def capture(self) -> Capture:
-        """As in FileStateMachine."""
+        """Capture the wrapped state machine's state, to be written as one file."""
         if not callable(encode := self._machine.capture()):
             raise TypeError(f"expected capture to return a function that returns bytes, got {type(encode).__name__}")
         return _Encoded(encode)
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As in FileStateMachine."""
+        """Read the snapshot's single file and install it in the wrapped state machine."""
         install: Callable[[bytes], object] = self._machine.install
         check_done(install(reader.read(_ONE_FILE)), "install")
 
 
 class _Encoded:
-    """A state that a function encodes."""
+    """A Capture that writes the bytes returned by `encode` as one file."""
 
     def __init__(self, encode: Callable[[], bytes]) -> None:
         self._encode = encode

@@ -1,15 +1,14 @@
-"""Digests: members compare their states, so that two histories under one name do not go unnoticed.
+"""Detects diverged replicas by comparing digests of the members' states.
 
-At every `EVERY`th index, and at each membership change after the founding, each member sends the others a digest: of
-members, sessions, and the state machine's digest or, if it has none, all replies so far (`ReplicaState.digest`).
-Who has another one at the same index has another state: a state machine that depends on more than the log, a damaged
-memory, or a log that was joined from two histories. It is logged once for each member and shown in `Group.status()`
-until a later digest is equal; what to do is the operator's decision. Each member announces the differences that it has
-seen, so one that restarts learns of them again when it connects.
+At every `EVERY`th index, and at each membership change after the bootstrap, each member sends the others a digest. It
+covers the membership, the sessions, and the state machine's digest or else all replies so far (`ReplicaState.digest`).
+A mismatch at the same index means a nondeterministic state machine, corrupt memory, or a log that mixes two histories.
+It is logged once per member and shown in `Group.status()` until a later digest matches. The operator decides what to
+do. Members announce the mismatches they have seen, so a restarted member learns of them when it connects.
 
-A quiet group may not reach such an index for months. So members also send the digest of their last index when they go
-to rest, and every `QUIET_TICKS` while they do not rest and apply nothing. While a difference is known they do so in
-any case: otherwise a member that was mended would stay out of service for up to `EVERY` entries.
+An idle group may not reach such an index for months. So members also send their latest digest when they quiesce, and
+every `QUIET_TICKS` while they are awake but apply nothing. While a mismatch is known they do so even when busy.
+Otherwise a repaired member would stay out of service for up to `EVERY` entries.
 """
 
 from __future__ import annotations
@@ -22,18 +21,18 @@ _KEPT: Final = 16
 
 
 class Digests:
-    """The digests of one group on this node."""
+    """Stores and compares the state digests of one group on this node."""
 
     def __init__(self) -> None:
         self.last: tuple[int, bytes] = (0, b"")
-        """The index and the digest that were computed last."""
+        """The most recently computed (index, digest)."""
         self.differing: dict[int, int] = {}
         """By member, the first index at which its state was seen to differ from this node's."""
         self._is_partial = False
-        """Digests cover a part of the state, so equal ones do not show that a difference is gone."""
+        """True if digests cover only part of the state, so that a later match does not clear a mismatch."""
         self._own: dict[int, bytes] = {}
         self._early: dict[int, tuple[int, bytes]] = {}
-        """By member, the last digest of an index that this node has not reached yet."""
+        """By member, the latest (index, digest) received for an index that this node has not reached yet."""
         self._quiet_index = 0
         self._quiet_ticks = 0
 
@@ -42,8 +41,8 @@ class Digests:
         return self._own.get(index)
 
     def is_quiet_after(self, ticks: int, index: int) -> bool:
-        """Count ticks; return True each time that the state has stayed at `index`, or a member has differed, for
-        another `QUIET_TICKS`.
+        """Advance by `ticks`. Return True every `QUIET_TICKS` while the state stays at `index` or a mismatch is
+        known.
         """
         is_counted = index == self._quiet_index or bool(self.differing)
         self._quiet_ticks = self._quiet_ticks + ticks if index and is_counted else 0
@@ -54,11 +53,11 @@ class Digests:
         return True
 
     def waiting_at(self, index: int) -> list[int]:
-        """Return the members whose digest of `index` waits for this node's."""
+        """Return the members whose digest at `index` has arrived but has not been compared yet."""
         return [member for member, (at, _) in self._early.items() if at == index]
 
     def add(self, index: int, digest: bytes, is_partial: bool = False) -> list[int]:
-        """Take this node's digest; return the members that are now known to differ."""
+        """Record this node's digest at `index`, and return the members that are newly found to differ."""
         self.last, self._is_partial = (index, digest), is_partial
         self._own[index] = digest
         if len(self._own) > _KEPT:
@@ -67,7 +66,7 @@ class Digests:
         return [member for member, theirs in arrived if self.compare(member, index, theirs)]
 
     def compare(self, member: int, index: int, digest: bytes) -> bool:
-        """Compare a member's digest with this node's; return True if it differs, and did not before."""
+        """Compare a member's digest with this node's. Return True only for a new mismatch."""
         own = self._own.get(index)
         if own is None:
             if index > self.last[0]:
@@ -75,7 +74,7 @@ class Digests:
             return False
         self._early.pop(member, None)
         if own == digest and member in self.differing:
-            # A partial digest covers the part that has differed only at the same index.
+            # A partial digest is sure to cover the differing part only at the index of the mismatch.
             first = self.differing[member]
             if index == first or (index > first and not self._is_partial):
                 del self.differing[member]
@@ -90,6 +89,6 @@ class Digests:
         self._early.pop(member, None)
 
     def restart(self) -> None:
-        """Forget what was compared before the state was replaced by the leader's."""
+        """Forget this node's digests and mismatches, after a snapshot from the leader has replaced the state."""
         self._own.clear()
         self.differing.clear()

@@ -1,12 +1,12 @@
-"""MachineOwner: hands a group's state machine to threads, as `pyraft.host.replica.machine.access` decides.
+"""Lends a group's state machine to threads, as `pyraft.host.replica.machine.access` decides.
 
-    save       applying pauses ─> commit ─> applying goes on
-    capture    applying pauses ─> commit ─> capture ─> applying goes on
-    hold       applying pauses ─> an unfinished call of `apply` ends ─> applying goes on
-    install    the log names the snapshot ─> install ─> the node takes it, in its next turn
+    save       applying pauses ─> commit ─> applying resumes
+    capture    applying pauses ─> commit ─> capture ─> applying resumes
+    hold       applying pauses ─> an unfinished call of `apply` ends ─> applying resumes
+    install    the log records the snapshot ─> install ─> the node adopts it in its next turn
 
-Only a durable state machine is saved. It is captured in a thread, as is one that asks for that. Either may take a
-second. Meanwhile the event loop goes on: the node takes messages and ticks, and writes its log.
+Only a durable state machine is saved. A capture runs in a thread if the state machine is durable or asks for it. Either
+job may take a second, during which the node keeps processing messages and ticks and writing its log.
 """
 
 from __future__ import annotations
@@ -26,53 +26,53 @@ from pyraft.host.snapshots.saved import SavedState
 
 _TICKS: Final = 10
 _ENTRIES: Final = 1000
-"""A commit is due after so many ticks, or entries; after a crash the rest is applied again."""
+"""A durable state machine commits after this many ticks or entries. After a crash, the rest is applied again."""
 _STEPS: Final = 2
-"""Steps of the event loop before a job begins, so that readers who were let in just before have read."""
+"""Event loop iterations to wait before a job starts, so that reads which were just admitted can finish."""
 _UNAVAILABLE: Final = "the state is being replaced by the leader's, or the group has stopped; ask again later"
 
 
 class Job(NamedTuple):
-    """`run` does the work. `drop` is called if it will not finish, perhaps while it runs."""
+    """A job that needs the state machine. `run` does the work; `drop` is called if it is abandoned, even mid-run."""
 
     run: Callable[[], Awaitable[None]]
     drop: Callable[[], object]
 
 
 class MachineOwner:
-    """Runs the jobs of one state machine. It alone pauses applying and lets readers in."""
+    """Runs the jobs of one state machine. Only this class pauses applying and admits readers for them."""
 
     def __init__(
         self, state: ReplicaState, scope: Scope, pause: Callable[[], None], resume: Callable[[], None]
     ) -> None:
-        """Between `pause` and `resume` the node must apply nothing and answer no read."""
+        """Set up the owner. Between `pause` and `resume`, the node must not apply entries or answer reads."""
         self.state = state
         self.access: Access[Job] = Access()
         self.changed = Flag()
-        """Set at each change of the mode; for waiting, clear it first."""
+        """Set on each mode change. Clear it before waiting."""
         self._scope = scope
         self._pause = pause
         self._resume = resume
         self._ticks = 0
         self._installed: SavedState | None = None
-        """The host's part of the snapshot that the state machine has installed, until the node takes it."""
-        self._worker = Workers(threads=1)  # of its own: everybody waits for it, and snapshots take long
+        """The host's part of an installed snapshot, kept until `finish_install`."""
+        self._worker = Workers(threads=1)  # dedicated: all wait for it, and snapshot jobs are slow
 
     @property
     def is_saving(self) -> bool:
-        """True if a commit is under way."""
+        """True while a save or capture job is running."""
         return self.access.mode in (Mode.SAVING, Mode.CAPTURING)
 
     @property
     def is_settled(self) -> bool:
-        """True if no job runs, and a durable state machine has committed all, and reclaimed its space."""
+        """True if no job is running, and a durable state machine has committed everything and reclaimed its space."""
         state = self.state
         is_saved = state.durable is None or state.saved_index == state.index
         return self.access.mode is Mode.APPLYING and is_saved and not state.may_reclaim
 
     @property
     def captures_in_job(self) -> bool:
-        """True if the state cannot be captured at once: that needs a thread, or a call of `apply` may be running."""
+        """True if a capture must run as a job, because it needs a thread or an async `apply` may be running."""
         return self.state.captures_in_thread or self.state.is_async
 
     # -- saving and capturing
@@ -88,7 +88,7 @@ class MachineOwner:
             self.save()
 
     def save(self) -> asyncio.Future[bool]:
-        """Commit what is applied. The result is False if the job was dropped. A commit that fails ends the host."""
+        """Commit the applied state. The future's result is False if the job was dropped. A failure stops the host."""
         saved: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def answer(is_saved: bool) -> None:
@@ -107,9 +107,10 @@ class MachineOwner:
         return saved
 
     async def capture(self, term: Callable[[], int]) -> Captured:
-        """Commit what is applied, and keep that state for another thread to write. `term` returns the term of the last
-        entry that is applied; nothing is applied between its call and the capture. Raises what the state machine's
-        `capture` does; OSError if the job was dropped.
+        """Commit the applied state, and capture it for another thread to write.
+
+        `term` returns the term of the last applied entry; nothing is applied between its call and the capture. Raises
+        whatever the state machine's `capture` raises, or OSError if the job was dropped.
         """
         if not self.captures_in_job:
             if not self.access.admits_readers:
@@ -126,7 +127,7 @@ class MachineOwner:
                 await self._commit()
             try:
                 result = await self._capture(term())
-            except Exception as error:  # the state is as it was
+            except Exception as error:  # a failed capture leaves the state intact
                 refuse(error)
             else:
                 captured.set_result(result)
@@ -145,7 +146,7 @@ class MachineOwner:
             raise as_error(raised) from raised
 
     async def _commit(self, *, reclaims: bool = False) -> None:
-        """Raises RuntimeError if the disk does not take it: the state on the disk is unknown then."""
+        """Commit in the worker thread. Raises RuntimeError on a disk error, which leaves the stored state unknown."""
 
         def work() -> None:
             self.state.save()
@@ -162,8 +163,10 @@ class MachineOwner:
     # -- an unfinished call
 
     def hold(self, work: Callable[[], Awaitable[bool]]) -> None:
-        """Apply nothing and let no reader in until `work` has ended. It returns False if it has left the state
-        incomplete, because a snapshot of the leader has arrived: then readers wait until that is installed.
+        """Block applying and reads until `work` has finished.
+
+        `work` returns False if a snapshot from the leader interrupted it and the state is incomplete. Reads then wait
+        until that snapshot is installed.
         """
 
         async def run() -> None:
@@ -183,8 +186,9 @@ class MachineOwner:
     # -- installing
 
     def install(self, written: asyncio.Future[None], work: Callable[[], SavedState], then: Callable[[], None]) -> None:
-        """Once a snapshot of the leader is `written` to the log, let `work` put it into the state machine, in a thread.
-        `then` has to bring about a call of `finish_install`.
+        """Once the leader's snapshot is `written` to the log, run `work` in a thread to load it into the state machine.
+
+        `then` is called afterwards, and must lead to a call of `finish_install`.
         """
 
         async def run() -> None:
@@ -199,21 +203,22 @@ class MachineOwner:
         self._follow(self.access.request(Mode.INSTALLING, Job(run, drop)))
 
     def finish_install(self) -> None:
-        """Take members, sessions and index from the snapshot that was installed: the node has reached it."""
+        """Adopt the installed snapshot's members, sessions and index, once the Raft node has reached the snapshot."""
         installed, self._installed = self._installed, None
         assert installed is not None
         self.state.install_snapshot(installed)
         self._follow(self.access.finish())
 
-    # -- the end
+    # -- shutdown
 
     def stop(self) -> None:
-        """Drop all jobs. The scope cancels the one that runs, and waits for its thread."""
+        """Drop all jobs. The scope cancels the running job and waits for its thread."""
         self._follow(self.access.close())
 
     async def close(self, *, flush: bool) -> None:
-        """After `stop` and the scope's join: commit if `flush` is set and the state is whole, and end the thread.
-        Raises RuntimeError.
+        """Commit if `flush` is set and the state is intact, then stop the worker thread. Raises RuntimeError.
+
+        Call this after `stop`, once the scope has been joined.
         """
         try:
             state = self.state

@@ -1,8 +1,9 @@
-"""OwnedState: a durable state machine whose saved state says under which log it was made.
+"""Tags the saved state of a durable state machine with its owner, which identifies the log that produced it.
 
-An index means nothing without its log. Two founders with empty volumes write another history with the same cluster id,
-members and terms, so the owner is the data directory's random number, with the group's. It is kept by `migrate-log`
-and `recover`, and is new after `restore`. A state without an owner, as 1069777 wrote it, gets one at its next commit.
+An index means nothing without its log. Two initial members with empty volumes can write a different history with the
+same cluster id, members and terms. So the owner is the data directory's random id plus the group number. It survives
+`migrate-log` and `recover`, and changes with `restore`. A state without an owner, as written by commit 1069777, gets
+one when it is next saved.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from pyraft.host.snapshots.store import SnapshotReader
 
 
 def owned(machine: Machine, directory: int, group: int) -> Machine:
-    """Return `machine` as the host uses it for `group` in the data directory of that number."""
+    """Wrap a durable `machine` to tag its saves with `directory` and `group`. Return any other machine unchanged."""
     if not is_durable(machine):
         return machine
     kind = _WithDigest if has_digest(machine) else OwnedState
@@ -26,43 +27,43 @@ def owned(machine: Machine, directory: int, group: int) -> Machine:
 
 
 class OwnedState:
-    """A DurableStateMachine that adds the owner to all that another one saves."""
+    """Wraps a DurableStateMachine and adds the owner tag to everything that it saves."""
 
     def __init__(self, machine: DurableStateMachine, owner: str) -> None:
         self.machine = machine
         self._owner = owner
 
     def __getattr__(self, name: str) -> object:
-        """Return an attribute that a state machine need not have, such as `versions` or `has_partial_digest`."""
+        """Forward optional attributes, such as `versions` or `has_partial_digest`, to the wrapped state machine."""
         return getattr(self.machine, name)
 
     def is_foreign(self, saved: bytes) -> bool:
-        """Tell whether `saved` is known to be of another data directory or group."""
+        """Return True if `saved` is tagged with another data directory or group."""
         return owner_of(saved) not in ("", self._owner)
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """As in StateMachine."""
+        """Forward to `StateMachine.apply`."""
         return self.machine.apply(requests)
 
     def capture(self) -> Capture:
-        """As in FileStateMachine."""
+        """Forward to `FileStateMachine.capture`."""
         return self.machine.capture()
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As in FileStateMachine."""
+        """Install a snapshot, with its saved state tagged with this owner."""
         reader.attach_saved(with_owner(reader.saved, self._owner))
         self.machine.install_files(reader)
 
     def saved(self) -> bytes:
-        """As in DurableStateMachine."""
+        """Forward to `DurableStateMachine.saved`."""
         return self.machine.saved()
 
     def save(self, saved: bytes) -> None:
-        """As in DurableStateMachine."""
+        """Commit the state, with `saved` tagged with this owner."""
         self.machine.save(with_owner(saved, self._owner))
 
     def sync(self) -> None:
-        """As in DurableStateMachine."""
+        """Forward to `DurableStateMachine.sync`."""
         self.machine.sync()
 
 

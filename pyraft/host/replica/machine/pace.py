@@ -1,10 +1,10 @@
-"""Pace: how many requests go into one entry, and into one call of the state machine.
+"""Limits the number of requests in one entry, and in one call of the state machine.
 
-Nothing else happens on the event loop during a call, so calls are sized by the time that the last ones took. An entry
-is never divided between calls: its requests share an index, and a state is saved and compared at an index. So entries
-are kept short, too, and a member whose state machine is slow announces how many requests one may have.
+A call blocks the event loop, so calls are sized by how long recent ones took. An entry is never split between calls,
+because its requests share an index and states are saved and compared by index. So entries are kept small too, and a
+member with a slow state machine announces a limit on requests per entry.
 
-A call gets as many requests as took about 10 ms before: 16 at first, and about 128 at most. After 10 ms the remaining
+A call gets as many requests as recently took about 10 ms: 16 at first, and about 128 at most. After 10 ms the remaining
 entries wait for another turn. A member announces a limit if it needs more than 2 ms for a request.
 """
 
@@ -21,40 +21,42 @@ logger = logging.getLogger("pyraft.host.pace")
 MOST_REQUESTS: Final = 128
 
 _FIRST_REQUESTS: Final = 16
-"""The limit until larger calls have proved to be short."""
+"""Requests per call until larger calls have proved to be fast."""
 _MEASURABLE_SECONDS: Final = 0.002
-"""A shorter call counts as no time: some loops have a clock of milliseconds."""
+"""Shorter calls count as taking no time, because some event loop clocks have millisecond resolution."""
 _LOGGED_SECONDS: Final = 0.5
-"""A call is logged if it takes so long, and half an election timeout."""
+"""A call is logged as slow if it takes at least this long and at least half an election timeout."""
 _ENTRY_TIMEOUTS: Final = 0.25
-"""The part of an election timeout that another member's entry may take here."""
+"""The fraction of an election timeout that this node may spend applying one entry of another member."""
 
 
 class Pace:
-    """The speed of one state machine."""
+    """Measures the speed of one state machine, and derives batch sizes from it."""
 
     def __init__(self, name: str, tick_seconds: float, election_ticks: int) -> None:
         self.requests = _FIRST_REQUESTS
-        """The requests that one call should get."""
+        """Number of requests to pass to the next `apply` call."""
         self._name = name
         self._tick_seconds = tick_seconds
         self._timeout_seconds = tick_seconds * election_ticks
         self._logged = 0.0
-        """Seconds of the last call that was logged; the next has to take twice as long."""
+        """Duration in seconds of the last call logged as slow. The next is logged only if it takes twice as long."""
         self._last = 0.0
-        """Seconds for a request in the last call."""
+        """Seconds per request in the last call."""
         self._cost = 0.0
-        """The lesser of that and the one before it: a process can be held up in any call."""
+        """Seconds per request: the lower of the last two calls, since a process pause can inflate any one call."""
         self._shortest = math.inf
-        """Seconds of the shortest call. If each call has a high fixed cost, smaller calls would only cost more."""
+        """Seconds of the shortest call, as an estimate of the fixed cost. If that is high, smaller calls do not
+        help.
+        """
 
     @property
     def is_slow(self) -> bool:
-        """True if the last call took a time that counts."""
+        """True if the last call took a measurable time."""
         return self._last > 0
 
     def note_call(self, requests: int, seconds: float) -> None:
-        """Take the measure of a call."""
+        """Record that a call with `requests` requests took `seconds`, and adjust the batch size."""
         if seconds < _MEASURABLE_SECONDS:
             self.requests = min(max(self.requests, _FIRST_REQUESTS, 4 * requests), MOST_REQUESTS)
             self._last = self._cost = self._shortest = 0.0
@@ -74,6 +76,6 @@ class Pace:
             )
 
     def level(self) -> int:
-        """Return the requests that entries of other members may have, a power of two; 0 for no limit of its own."""
+        """Return the limit on requests per entry to announce to the other members: a power of two, or 0 for none."""
         most = _ENTRY_TIMEOUTS * self._timeout_seconds / self._cost if self._cost else math.inf
         return 1 << int(math.log2(max(1.0, most))) if most < MOST_REQUESTS else 0

@@ -1,7 +1,7 @@
-"""ReplicaState: all that the log of a group adds up to, on every member alike.
+"""The replicated state of a group: the application's state machine, the membership and the sessions.
 
-The application's state machine, the members, and the sessions. Committed entries go in; what comes out says whom it
-concerns. Nothing here knows whether anybody on this node waits for it.
+It is the same on every member. Applying committed entries returns their outcomes with the session that each belongs to.
+This module does not know whether a local caller waits for them.
 """
 
 from __future__ import annotations
@@ -37,8 +37,10 @@ DIGEST_BYTES: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """The requests of one entry were decided. `number`: of the session of the process that took them; `session`: its
-    outcomes, None if it is not known and nothing was applied; `requests`: the numbers of the requests.
+    """The result of applying one entry's requests.
+
+    `number` is the proposing process's session id. `session` holds the outcomes; it is None if the session is unknown
+    and nothing was applied. `requests` lists the request numbers.
     """
 
     number: int
@@ -46,34 +48,34 @@ class Decided:
     requests: list[int]
 
     def outcomes(self) -> list[tuple[int, Outcome]]:
-        """Return what became of each request, by its number."""
+        """Return (request number, outcome) pairs."""
         known = self.session.outcomes if self.session is not None else {}
         return [(number, known[number]) for number in self.requests if number in known]
 
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """A process has got its session."""
+    """The result of a registration: the process with `nonce` was given `session`."""
 
     nonce: int
     session: int
 
 
 class _Commands:
-    """Commands that go to the state machine in one call, and where the replies belong."""
+    """The commands for one state machine call, and the sessions that receive their replies."""
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
         self.sessions: list[Session] = []
         self.numbers: list[int] = []
-        """For each request: the session of the process that asked, and its number there."""
+        """For each request, the proposing process's session and the request's number in that session."""
         self.clients: dict[tuple[int, int], int] = {}
-        """Position by client session and number: a retry may meet the first attempt here."""
+        """Position in `requests` by (client session, number), to detect a retry within the same call."""
         self.retries: list[tuple[Session, int, int]] = []
-        """Other places that want a reply: session, number, and the position of the request."""
+        """Further recipients of a reply, as (session, request number, position in `requests`)."""
 
     def add(self, request: Request, session: Session, item: Item, client: Session | None) -> None:
-        """Take a command; its reply belongs to the process that asked, and to `client` if it has a session."""
+        """Add a command whose reply goes to the proposer's `session`, and to the `client` session if there is one."""
         if item.client is not None and client is not None:
             self.retries.append((client, item.client.number, len(self.requests)))
             self.clients[item.client.session, item.client.number] = len(self.requests)
@@ -82,8 +84,9 @@ class _Commands:
         self.numbers.append(item.number)
 
     def take(self, given: Sequence[Any]) -> list[bytes]:
-        """Put each reply where it belongs, unless a later entry of the same run has forgotten the request; return them.
-        Raises as `checked_replies`.
+        """Store the `given` replies in their sessions, and return them. Raises like `checked_replies`.
+
+        A reply is not stored if a later entry of the same call has made the session forget the request.
         """
         replies = checked_replies(given, len(self.numbers))
         for position, reply in enumerate(replies):
@@ -97,8 +100,10 @@ class _Commands:
 
 
 class Unfinished:
-    """A call of the state machine, for the entries from `first` on, that lacks replies: it has to be awaited, the next
-    request has raised `error`, or one of them has a mark (`pyraft.host.replica.skipping`).
+    """A state machine call, for the entries from index `first` on, that still lacks replies.
+
+    Either it must be awaited, or its next request raised `error`, or one of its requests is marked
+    (`pyraft.host.replica.skipping`).
     """
 
     def __init__(self, first: int, commands: _Commands, decided: list[Decided | Registered]) -> None:
@@ -111,9 +116,9 @@ class Unfinished:
 
 
 def checked_replies(given: Any, count: int) -> list[bytes]:
-    """Return what `apply` has returned for `count` requests as a list of bytes. Raises TypeError, ValueError.
+    """Convert the result of `apply` for `count` requests to a list of bytes. Raises TypeError or ValueError.
 
-    Replies may be any kind of bytes: compiled code would refuse all but one kind, on every member.
+    Any bytes-like reply is converted, since compiled code would reject all but `bytes`, on every member.
     """
     if not hasattr(given, "__len__"):
         hint = "; await it in an `async def apply`, and in each of its decorators" if inspect.isawaitable(given) else ""
@@ -131,58 +136,61 @@ def _as_bytes(reply: Any) -> bytes:
 
 
 class ReplicaState:
-    """The state as of `index`."""
+    """A group's replicated state as of the log entry at `index`."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.durable = machine if is_durable(machine) else None
-        """The state machine, if it keeps its state itself."""
+        """The state machine if it is durable (stores its own state); otherwise None."""
         self.captures_in_thread = self.durable is not None or getattr(machine, "captures_in_thread", False) is True
         self.is_async = is_async(machine)
-        """Each call is left `unfinished`, for `pyraft.host.replica.async_apply`."""
+        """True if `apply` is async. Each call is then left `unfinished`, for `pyraft.host.replica.async_apply`."""
         self.saved_index = 0
-        """The index up to which it has committed its state."""
+        """The log index up to which a durable state machine has committed its state."""
         self._reclaim_space: Any = getattr(self.durable, "reclaim_space", None)
         self.may_reclaim = False
-        """It may have space to give back, at the next `save`."""
+        """True if the state machine may have disk space to reclaim at the next `save`."""
         self._problem = ""
-        """The reason why the state must not be committed: it may lack what was applied, or have a part of it."""
+        """Why the state must not be committed, as applied requests may be missing or partial; empty if it is sound."""
         self._machine = with_files(machine)
         self.index = 0
         self.members = Members()
         self.processes = Sessions()
         self.clients = Sessions()
         self.sessions_made = 0
-        """The last session number that was given."""
+        """Number of sessions created so far, which is also the last sequential session id."""
         self.sessions_by_node: dict[int, int] = {}
-        """The latest session of each node whose registration was applied by this process. No snapshot has it."""
+        """By node, the latest session whose registration this process applied. Snapshots do not include this."""
         self.foreign_entries = 0
-        """Entries that no host of this version wrote; they change nothing."""
+        """Number of entries in a format that this release does not write. They are ignored."""
         self.requests_applied = 0
-        """Requests that this process has given to the state machine."""
+        """Number of requests that this process has passed to the state machine."""
         self.replies_crc = 0
-        """A checksum of all replies of the state machine, which shows most differences if it has no `digest`. It is
-        kept in any case: a member with an earlier program or release compares what it gets in a snapshot.
+        """A checksum of all replies, which reveals most divergence if the state machine has no `digest`. It is always
+        maintained, because a member with an older program or release compares the value that it gets in a snapshot.
         """
         self.unfinished: Unfinished | None = None
-        """While there is one, the state is that of no index, and nothing else may be applied or read."""
+        """The call that still lacks replies, or None. While set, the state is inconsistent: nothing may be applied or
+        read.
+        """
         self.skipped_index = 0
-        """That of the last entry with a request that was skipped. No member may be sent it."""
+        """Index of the last entry with a skipped request. That entry must not be sent to any member."""
         self._held_index = 0
 
     @property
     def applied(self) -> int:
-        """`index`, without the entries of a call that is still awaited."""
+        """Like `index`, but excluding the entries of an async call that is still running."""
         return self.unfinished.first - 1 if self.is_async and self.unfinished is not None else self.index
 
     # -- requests
 
     def apply_requests(self, entries: Sequence[Entry], most: int = 0) -> list[Decided | Registered]:
-        """Apply the normal entries `entries`; the state machine gets all new commands in them in one call. `most`: stop
-        after the entry with which there are so many; `index` says which that was. Nothing is returned if the call
-        is left `unfinished`.
+        """Apply normal `entries`, passing all their new commands to the state machine in one call.
+
+        A nonzero `most` stops after the entry that reaches that many commands; `index` shows which entry that was.
+        Returns an empty list if the call is left `unfinished`.
         """
-        before = self._problem  # a commit that has failed stays so
+        before = self._problem  # keep the error of an earlier failed commit
         self._problem = before or "the state machine has failed while it applied requests"
         commands = _Commands()
         decided: list[Decided | Registered] = []
@@ -216,11 +224,13 @@ class ReplicaState:
         return decided
 
     def hold_at(self, index: int) -> None:
-        """Leave the call with the entry at `index` `unfinished`, before any of its requests; 0: none."""
+        """Leave the call that includes the entry at `index` `unfinished`, without running any request; 0 disables
+        this.
+        """
         self._held_index = index
 
     def note_skip(self, index: int) -> None:
-        """Take note that a request of the entry at `index` was skipped."""
+        """Record that a request of the entry at `index` was skipped."""
         self.skipped_index = max(self.skipped_index, index)
 
     def finish(self, call: Unfinished) -> list[Decided | Registered]:
@@ -237,16 +247,16 @@ class ReplicaState:
         numbers = []
         for item in batch.items:
             if item.number < session.low or item.number in session.outcomes:
-                continue  # a copy of what was applied before
+                continue  # duplicate of an applied request
             if item.follows and session.low < item.number and item.number - 1 not in session.outcomes:
-                continue  # the one before it was lost; both will come again
+                continue  # its predecessor was lost; both will be resent
             numbers.append(item.number)
             self._decide(entry, item, commands, session)
         return Decided(batch.session, session, numbers)
 
     def _decide(self, entry: Entry, item: Item, commands: _Commands, session: Session) -> None:
-        """Decide a request, unless another attempt of its client was decided before; note the outcome wherever it is
-        asked for.
+        """Process one request, unless it is a client's retry of a decided one, and record the outcome in its
+        sessions.
         """
         client = None
         if item.client is not None:
@@ -268,7 +278,7 @@ class ReplicaState:
         outcome = None if is_plain else self._outcome(entry, item)
         if outcome is None:
             commands.add(Request(entry.index, entry.term, item.data), session, item, client)
-            outcome = b""  # until the state machine has replied
+            outcome = b""  # placeholder until the state machine replies
         session.outcomes[item.number] = outcome
         if item.client is not None and client is not None:
             client.outcomes[item.client.number] = outcome
@@ -276,8 +286,8 @@ class ReplicaState:
                 client.limit(MAX_REPLIES)
 
     def _outcome(self, entry: Entry, item: Item) -> Outcome | None:
-        """Return the outcome of a request that is decided now; None if the state machine's reply will be it."""
-        term: int = entry.term  # compiled, the core's terms have 63 bits, and that of a request may have 64
+        """Return the outcome of a request that the host decides itself, or None if the state machine must run it."""
+        term: int = entry.term  # widen: compiled core terms have 63 bits, a request's term may have 64
         if item.term not in (0, term):
             return Refusal.TERM_CHANGED
         if item.kind is Kind.REGISTER_CLIENT:
@@ -294,7 +304,7 @@ class ReplicaState:
         return None
 
     def _set_goal(self, data: bytes) -> bytes:
-        """Set the goal in `data`; return its number, or 0 and why it was refused."""
+        """Set the target membership encoded in `data`. Return its number, or 0 and the reason for a refusal."""
         try:
             self.members = self.members.with_goal(Goal.decode(data))
         except ChangeRefusedError as error:
@@ -302,12 +312,13 @@ class ReplicaState:
         return _NUMBER.pack(self.members.version)
 
     def forget_old_replies(self) -> None:
-        """Keep the replies to clients within a limit. Call it at the same indexes on every member."""
+        """Evict stored client replies beyond the size limit. Call this at the same indexes on every member."""
         self.clients.limit_bytes(MAX_REPLY_BYTES)
 
     def _new_session(self, nonce: bytes = b"") -> int:
-        """Return the number of a new session. With a `nonce`, a group that goes on from a backup gives no number again
-        that it gave after the backup was made. The numbers fit into 53 bits, as JSON demands.
+        """Return a new session id. It fits into 53 bits, as JSON requires.
+
+        A `nonce` keeps a group that was restored from a backup from reusing ids that it issued after the backup.
         """
         self.sessions_made += 1
         if not nonce:
@@ -317,9 +328,7 @@ class ReplicaState:
     # -- membership
 
     def refuse_change(self, entry: Entry) -> str | None:
-        """Return why a committed membership change of Raft must not take effect; None if it may. Follow it by
-        `apply_change` then.
-        """
+        """Return why a committed membership change must not take effect, or None. If None, call `apply_change` next."""
         self.index = entry.index
         asked = decode_change(entry).as_v2()
         if asked.leaves_joint():
@@ -335,7 +344,7 @@ class ReplicaState:
         return None
 
     def apply_change(self, entry: Entry, conf_state: ConfState) -> None:
-        """Take the configuration that a membership change of Raft has led to."""
+        """Adopt the configuration that results from a Raft membership change."""
         self.index = entry.index
         if entry.type is EntryType.EntryConfChange:
             self.members = self.members.found(conf_state)
@@ -346,13 +355,13 @@ class ReplicaState:
 
     @property
     def snapshot_problem(self) -> str:
-        """What the state machine says against its last snapshot; empty if nothing."""
+        """The problem that the state machine reports with its last snapshot; empty if there is none."""
         problem: Any = getattr(self.machine, "snapshot_problem", "")
         return problem if isinstance(problem, str) else ""
 
     @property
     def digest_version(self) -> int:
-        """How `digest` is made: what it covers, and the version that the state machine names, if any."""
+        """A number that identifies how `digest` is computed: what it covers, and the state machine's own version."""
         version: Any = getattr(self.machine, "digest_version", 0)
         named = version if type(version) is int and version > 0 else 0
         return STATE_DIGEST | named if has_digest(self.machine) else named
@@ -363,18 +372,19 @@ class ReplicaState:
         return getattr(self.machine, "has_partial_digest", False) is True
 
     def capture(self, term: int, with_machine: bool = True) -> Captured:
-        """Keep the state as it is now, at an entry of `term`, for another thread to write. The state machine's part is
-        what was saved last, if that is durable.
+        """Capture the current state, whose last entry has `term`, for another thread to write.
+
+        For a durable state machine, the capture holds its last saved state.
         """
         host = encode_host(self.sessions_made, self.replies_crc, self.processes, self.clients)
         machine = self._machine.capture() if with_machine else None
         return Captured(self.index, term, self.members, host, machine)
 
     def save(self) -> None:
-        """Have a durable state machine commit what was applied; in any thread, while nothing is applied.
+        """Make a durable state machine commit the applied state. Any thread may call this while applying is paused.
 
-        Raises what the state machine raises, and from then on RuntimeError. It has perhaps undone what was applied, and
-        the next commit would name an index that the state has not reached.
+        Raises whatever the state machine raises, and RuntimeError on all later calls. The state machine may have rolled
+        back, so another commit would record an index that the state has not reached.
         """
         if self.durable is not None and self.index > self.saved_index:
             if self._problem:
@@ -388,15 +398,17 @@ class ReplicaState:
             self.saved_index = self.index
 
     def reclaim_space(self) -> None:
-        """After `save`, in its thread: let the state machine give some space back. Raises what that raises."""
+        """Let the state machine reclaim disk space. Call this after `save`, in the same thread. Its errors
+        propagate.
+        """
         if self._reclaim_space is not None:
             self.may_reclaim = bool(self._reclaim_space())
 
     def restore(self, reader: SnapshotReader) -> SavedState:
-        """Put the state machine into the state of a snapshot; `install_snapshot` does the rest. Takes its time, and may
-        run in another thread while nothing is applied.
+        """Load a snapshot into the state machine, and return the host's part of it for `install_snapshot`.
 
-        Raises ValueError if it is no snapshot of this machine, SnapshotDamagedError.
+        This is slow, and may run in another thread while applying is paused. Raises ValueError if the snapshot is not
+        for this state machine, and SnapshotDamagedError.
         """
         state = read_saved(reader)
         self._machine.install_files(reader)
@@ -404,7 +416,7 @@ class ReplicaState:
         return state
 
     def install_snapshot(self, restored: SavedState) -> None:
-        """Take the rest of the state."""
+        """Adopt the members, sessions and index that `restore` returned."""
         if self.unfinished is not None:
             self.unfinished, self._problem = None, ""
         self.members = restored.members

@@ -1,11 +1,10 @@
-"""Outbox: the requests that this process has taken for a group and not answered yet.
+"""Holds the requests that this process has accepted for a group and not yet answered.
 
-    add ─> unsent ─> next_entry ─> the log ─> take_outcomes ─> whoever waits
-              └──────── again, when `pyraft.host.replica.requests.retries` says so
+    add ─> unsent ─> next_entry ─> the log ─> take_outcomes ─> the caller
+              └──────── resent when `pyraft.host.replica.requests.retries` decides
 
-A request is forwarded to the leader by a message that nobody acknowledges, so a process may have to propose it
-again, and the log may hold it several times; the session sees to it that it is applied once (`base.sessions`).
-The process registers its session with its first request.
+Forwarding to the leader is not acknowledged, so a request may be proposed again and appear in the log several times.
+The session ensures that it is applied once (`base.sessions`). The process registers its session with its first request.
 
 Source: thesis §6.3.
 """
@@ -25,7 +24,7 @@ from pyraft.host.machine import Waiter
 from pyraft.host.options import GroupOptions
 
 MAX_PROCESSES: Final = 256
-"""Sessions of processes that a group remembers."""
+"""Maximum number of process sessions that a group remembers."""
 
 
 _COMMAND: Final = Kind.COMMAND
@@ -35,8 +34,10 @@ W = TypeVar("W", bound=Waiter)
 
 
 class Pending(Generic[W]):
-    """One request that waits: `is_sent` once a copy of it may be in somebody's log; `entry` counts the entries that
-    this process had proposed with the last copy; it is given up at the tick `deadline`, or never if that is 0.
+    """A pending request.
+
+    `is_sent` is true once a copy may be in some node's log. `entry` is the sequence number of the proposal that carried
+    the last copy. `deadline` is the tick at which the request times out; 0 means never.
     """
 
     __slots__ = ("began", "deadline", "done", "entry", "is_sent", "item")
@@ -51,7 +52,7 @@ class Pending(Generic[W]):
 
 
 class _Nobody:
-    """Waits for nothing."""
+    """A waiter that discards the outcome."""
 
     def done(self) -> bool:
         return False
@@ -71,25 +72,25 @@ class Series:
         self.taken: list[Pending[Any]] = []
         self.replies = [b""] * count
         self.errors: dict[int, Exception] = {}
-        """By position."""
+        """The errors of the failed requests, by position in the series."""
         self._left = count
 
     def count_outcome(self) -> None:
-        """Take note that one more is decided."""
+        """Count one more outcome, and complete the future after the last."""
         self._left -= 1
         if not self._left and not self.done.done():
             self.done.set_result(None)
 
 
 class _Place:
-    """Waits for one request of a Series."""
+    """The waiter for one request of a Series."""
 
     def __init__(self, series: Series, position: int) -> None:
         self._series = series
         self._position = position
 
     def done(self) -> bool:
-        return False  # the outbox forgets a request with its outcome
+        return False  # the outbox drops a request once it has an outcome
 
     def set_result(self, result: bytes, /) -> None:
         self._series.replies[self._position] = result
@@ -104,28 +105,28 @@ class Outbox:
     """The requests of this process that are not answered yet."""
 
     def __init__(self, node: int, nonce: int, options: GroupOptions, patience: int, latencies: Latencies) -> None:
-        """Try each request for `patience` ticks, and count the time that it takes in `latencies`."""
+        """Set up the outbox. Requests time out after `patience` ticks, and their latency is recorded in `latencies`."""
         self.nonce = nonce
-        """A number that no other process has."""
+        """A number that uniquely identifies this process."""
         self.session = 0
         """The number of this process's session; 0 until the group has registered it."""
         self.why_waiting = "no quorum answers"
-        """The reason why the last requests could not be sent, for people."""
+        """A readable reason why the last requests could not be sent."""
         self._entry_requests = options.max_requests
-        """The requests that one entry holds at most."""
+        """Maximum number of requests in one entry."""
         self.answers = 0
-        """Outcomes that have come so far, also too late."""
+        """Number of outcomes received so far, including late ones."""
         self.timeouts = 0
-        """Requests that were sent, and not answered in time."""
+        """Number of requests that were sent and timed out."""
         self.overload = ""
-        """The reason why fewer requests may wait than the options allow; empty if there is none."""
+        """Why the limit on pending requests is below the configured one; empty if it is not."""
         self.has_refused = False
-        """A request was refused since the last call of `limit`."""
+        """True if a request was refused since the last call of `limit`."""
         self._room = options.max_requests
         self._registration = Registration(node, nonce, MAX_PROCESSES)
         self._options = options
         self._waiting: dict[int, Pending[Any]] = {}
-        """All of them by number, ascending; so are their deadlines."""
+        """All pending requests by number, in ascending order of both number and deadline."""
         self._unsent: list[Pending[Any]] = []
         self._create_future: Callable[[], asyncio.Future[bytes]] | None = None
         self._patience = patience
@@ -134,51 +135,49 @@ class Outbox:
         self._bytes = 0
         self._next = 1
         self._leaving: list[Pending[Any]] = []
-        """The requests that the last `next_entry` holds."""
+        """The requests in the last result of `next_entry`."""
         self._is_registering = False
-        """The registration was sent."""
+        """True while the session registration is in flight."""
         self._was_overtaken = False
-        """A snapshot has come while the registration was on its way, so that it was sent again."""
+        """True if a snapshot arrived while the registration was in flight, so that it was resent."""
         self._entries = 0
-        """Entries that were proposed."""
+        """Number of entries proposed so far."""
         self._answered_entry = 0
-        """The last of them in which a request was answered."""
+        """Sequence number of the latest proposed entry in which a request was answered."""
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     @property
     def has_unsent(self) -> bool:
-        """True if requests wait to be sent, perhaps for a session."""
+        """True if requests wait to be sent, possibly because the session is not registered yet."""
         return bool(self._unsent)
 
     @property
     def awaits_answer(self) -> bool:
-        """True if a request, or the registration, is on its way."""
+        """True if a request or the session registration is in flight."""
         return self._is_registering or len(self._waiting) > len(self._unsent)
 
     @property
     def answered_entry(self) -> int:
-        """Changes when a request that still waits is answered: nothing that left before it is on its way any more."""
+        """Sequence number of the last proposal in which a pending request was answered. No earlier one is in flight."""
         return self._answered_entry
 
     @property
     def size(self) -> int:
-        """The bytes of all requests."""
+        """Total bytes of the pending requests."""
         return self._bytes
 
     @property
     def longest_wait(self) -> int:
-        """Ticks for which the oldest request with a deadline has waited, after `give_up_late`."""
+        """Age in ticks of the oldest pending request that has a deadline. Valid after `give_up_late`."""
         for pending in self._waiting.values():
             if pending.deadline and not pending.done.done():
                 return self._clock + self._patience - pending.deadline
         return 0
 
     def limit(self, room: int, overload: str) -> None:
-        """Let only `room` requests wait, but always one, for the reason `overload`; without a reason, as many as the
-        options allow.
-        """
+        """Limit pending requests to `room` (at least one) because of `overload`. An empty reason lifts the limit."""
         most = self._options.max_requests
         self.overload = overload if room < most else ""
         self._room = room if self.overload else most
@@ -193,15 +192,16 @@ class Outbox:
         *,
         follows: bool = False,
     ) -> Pending[asyncio.Future[bytes]]:
-        """Take a request, and give it up after `patience` ticks. `follows`: it is to be applied after the last one.
-        Raises NotServedError if too many are waiting.
+        """Queue a request with the outbox's timeout. Raises NotServedError if too many are pending.
+
+        With `follows`, it is applied only after the previously added request.
         """
-        if self._create_future is None:  # asking for the loop takes a system call
+        if self._create_future is None:  # cached, since getting the loop costs a system call
             self._create_future = asyncio.get_running_loop().create_future
         return self.add_for(self._create_future(), data, kind, term, client, follows=follows)
 
     def add_all(self, requests: list[bytes], term: int) -> Series:
-        """Take requests that are to be applied in this order: all, or none. Raises as `add`."""
+        """Queue all of `requests`, to be applied in order, or none of them. Raises like `add`."""
         series = Series(len(requests))
         try:
             for position, data in enumerate(requests):
@@ -221,8 +221,8 @@ class Outbox:
         *,
         follows: bool = False,
     ) -> Pending[W]:
-        """Take a request whose outcome is for `done`, as `add` does."""
-        room = self._room if kind is _COMMAND else self._options.max_requests  # an operator can act in an overload
+        """Queue a request like `add`, but deliver its outcome to `done`."""
+        room = self._room if kind is _COMMAND else self._options.max_requests  # operators can act during an overload
         is_full = len(self._waiting) >= room or self._bytes + len(data) > self._options.max_waiting_bytes
         if is_full and self._waiting:
             self.has_refused = True
@@ -235,13 +235,11 @@ class Outbox:
         return pending
 
     def add_and_forget(self, data: bytes, kind: Kind = Kind.COMMAND) -> None:
-        """Take a request whose reply nobody wants, and try it until it is applied. Raises NotServedError if too many
-        are waiting.
-        """
+        """Queue a request whose reply is discarded, and retry it until it is applied. Raises like `add`."""
         self.add_for(_Nobody(), data, kind).deadline = 0
 
     def forget(self, pending: Pending[Any]) -> None:
-        """Forget `pending`: nobody waits for it any more."""
+        """Drop `pending`, because no caller waits for it any more."""
         if self._waiting.pop(pending.item.number, None) is not None:
             self._bytes -= len(pending.item.data)
 
@@ -249,16 +247,16 @@ class Outbox:
         """Forget the requests of `series`."""
         for pending in series.taken:
             self.forget(pending)
-        series.taken = []  # they refer to it
+        series.taken = []  # breaks a reference cycle
 
     # -- to the log
 
     def limit_entries(self, requests: int) -> None:
-        """Put at most so many requests into one entry from now on."""
+        """Limit future entries to `requests` requests each."""
         self._entry_requests = requests
 
     def fills_entry(self) -> bool:
-        """Return True if one entry cannot take more than the unsent requests."""
+        """Return True if the unsent requests are enough to fill an entry."""
         if len(self._unsent) >= self._entry_requests:
             return True
         size = 0
@@ -279,7 +277,7 @@ class Outbox:
         return Batch(self.session, low, [pending.item for pending in self._leaving])
 
     def note_sent(self) -> None:
-        """Note that a copy of the last entry is on its way."""
+        """Record that the last result of `next_entry` was proposed."""
         if not self.session:
             self._is_registering = True
         self._entries += 1
@@ -289,13 +287,13 @@ class Outbox:
         self._leaving = []
 
     def put_back(self, why: str) -> None:
-        """Put back the requests of the last entry, which did not leave: they are sent next."""
+        """Requeue, at the front, the requests of the last entry, which could not be proposed because of `why`."""
         self.why_waiting = why
         self._unsent = self._leaving + self._unsent
         self._leaving = []
 
     def give_up_late(self, ticks: int, cause: str = "") -> None:
-        """Time passed: give up the requests that have waited too long, and let go of those that were forgotten."""
+        """Advance by `ticks`, fail the requests that have timed out, and purge dropped requests from the send queue."""
         self._clock += ticks
         late = []
         for pending in self._waiting.values():
@@ -307,31 +305,31 @@ class Outbox:
             self.timeouts += pending.is_sent and not pending.done.done()
             reason = "it was not committed in time" if pending.is_sent else self.why_waiting
             self._fail(pending, NotServedError(cause or reason, may_still_happen=pending.is_sent))
-        waiting = self._waiting  # without a leader, others come and go behind one that stays
+        waiting = self._waiting  # without a leader, dropped requests would pile up in `_unsent`
         if len(self._unsent) > len(waiting):
             self._unsent = [pending for pending in self._unsent if pending.item.number in waiting]
 
     def send_overtaken_again(self) -> None:
-        """Send again what left before a request that has been answered: it was lost."""
+        """Resend the requests that were sent before one that has been answered, since they were lost."""
         answered = self._answered_entry
         self._send_again([one for one in self._waiting.values() if one.entry < answered and one.is_sent])
 
     def send_all_again(self) -> None:
-        """Send everything again that was sent."""
+        """Resend all pending requests that were already sent."""
         self._is_registering = False
         self._send_again(pending for pending in self._waiting.values() if pending.is_sent)
 
     # -- from the log
 
     def take_registration(self, nonce: int, session: int) -> None:
-        """Take `session` if the process that has registered is this one."""
+        """Adopt `session` if the registration with `nonce` came from this process."""
         if nonce == self._registration.nonce and not self.session:
             self.session = session
             self._is_registering = self._was_overtaken = False
             self.answers += 1
 
     def take_outcomes(self, outcomes: Sequence[tuple[int, Outcome]]) -> int:
-        """Requests of this process were decided. Return how many replies wake a task of their own."""
+        """Deliver the outcomes of this process's requests. Return the number of replies that each wake a task."""
         self.answers += len(outcomes)
         last = self._waiting.get(outcomes[-1][0]) if outcomes else None
         if last is not None:
@@ -355,8 +353,9 @@ class Outbox:
         return woken
 
     def lose_session(self) -> None:
-        """Send what still waits again, under a new session: the group has forgotten this process's session, and with it
-        every copy. None was applied, or its outcome would have come by.
+        """Resend all pending requests under a new session, because the group has forgotten the old one.
+
+        This is safe: no copy in the old session was applied, or its outcome would have arrived.
         """
         self._end_session()
         self.send_all_again()
@@ -364,12 +363,14 @@ class Outbox:
             pending.is_sent = False
 
     def take_session(self, session: Session | None) -> None:
-        """Take the outcomes in `session`, this process's in an installed snapshot; None if it has none there."""
+        """Deliver the outcomes in this process's `session` from an installed snapshot; None if the snapshot lacks
+        it.
+        """
         if session is not None:
             self.take_outcomes(sorted(session.outcomes.items()))
             return
         if self._is_registering and self._was_overtaken:
-            return  # each copy may make the next snapshot necessary: now it waits for the back-off of `Retries`
+            return  # each resend could force another snapshot, so wait for the back-off in `Retries`
         self._was_overtaken = self._is_registering
         reason = "this node was catching up for so long that the group forgot what it had asked for"
         failed: set[int] = set()
@@ -380,14 +381,14 @@ class Outbox:
         self._end_session()
 
     def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
-        """Give an error to everything that waits."""
+        """Fail all pending requests with NotServedError."""
         for pending in list(self._waiting.values()):
             error = NotServedError(reason, may_still_happen=pending.is_sent)
             error.__cause__ = cause
             self._fail(pending, error)
 
     def _end_session(self) -> None:
-        """Register again before the next request. The new session knows nothing of what was decided in the old one."""
+        """Drop the session, so that the next request registers a new one, which knows no earlier outcomes."""
         self.session = 0
         self._is_registering = False
         for number, pending in self._waiting.items():
@@ -411,7 +412,7 @@ class Outbox:
         return taken
 
     def _send_again(self, requests: Iterable[Pending[Any]]) -> None:
-        """Queue `requests` by their numbers: one that comes before the request that it follows is not applied."""
+        """Requeue `requests` in number order, since a request that arrives before its predecessor is not applied."""
         queued = {pending.item.number: pending for pending in self._unsent}
         for pending in requests:
             queued[pending.item.number] = pending
@@ -425,7 +426,7 @@ class Outbox:
 
 
 def _error(refusal: Refusal, pending: Pending[Any]) -> Exception:
-    """Return the error that `refusal` means to whoever asked."""
+    """Return the exception to raise to the caller for `refusal`."""
     if refusal is Refusal.TERM_CHANGED:
         return TermChangedError(pending.item.term)
     if refusal is Refusal.SESSION_EXPIRED:
