@@ -1,28 +1,28 @@
-"""Meta: the state machine of the meta group. Its commands are words, and begin with a version of the map.
+"""Meta: the state machine of the meta group. Its commands are text, and start with the expected map version.
 
     VERSION join 1,2,3 2,3,4       a group for each list of nodes
-    VERSION members GROUP 1,2,4    the members that a group shall have
+    VERSION members GROUP 1,2,4    set a group's target members
     VERSION leave GROUP
     VERSION move SLOT GROUP
     VERSION cancel SLOT
-    VERSION rebalance              about as many slots for each group
+    VERSION rebalance              spread the slots evenly
     VERSION node NODE ADDRESS PEER from a node: where it serves clients, and where other nodes reach it
-    VERSION settled GROUP NUMBER   from the leader of a group: it has the members of that change
-    VERSION end SLOT NUMBER 1      from those who carry out moves: it is done; 0 if it was undone
+    VERSION settled GROUP NUMBER   from a group's leader: that membership change is complete
+    VERSION end SLOT NUMBER 1      from a mover: the move is done; 0 if it was undone
 
-From level 2 on (`levels`), GROUP may be 0 for the meta group in `members`, and there are also:
+From protocol version (level) 2 on (`levels`), GROUP may be 0 for the meta group in `members`, and there are also:
 
     VERSION replace OLD NEW        node NEW takes the place of node OLD in all groups
-    VERSION add GROUP NODE         one member more; `remove`: one less
+    VERSION add GROUP NODE         add one member; `remove` removes one
     VERSION node ... LEVEL         with the newest level that the node knows
-    VERSION carried 1,2,3          from the leader of the meta group: the members that it has
+    VERSION carried 1,2,3          from the meta leader: the meta group's actual members
 
 From level 3 on:
 
-    VERSION begin ORIGIN LAST      from that leader, after a restore or a recovery: skip the versions up to LAST
+    VERSION begin ORIGIN LAST      from the meta leader, after a restore or a recovery: skip the versions up to LAST
 
-The command is refused if the map has another version by then, so that of two operators who decide by the same map, one
-is refused; 0 stands for any. The reply is the version that follows, and the reason if it was refused.
+A command is refused unless the map is at VERSION (0 means any), so two operators cannot both act on the same map. The
+reply is the resulting version, followed by the reason if the command was refused.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def decode_reply(reply: bytes) -> int:
 
 
 class Meta:
-    """The map, as the log makes it."""
+    """The meta group's state machine, which holds the cluster map."""
 
     versions = LEVELS
 
@@ -68,11 +68,11 @@ class Meta:
 
     @property
     def version(self) -> int:
-        """The level in force, under the name that the host asks for."""
+        """The current protocol version (not the map's version), under the name that the host reads."""
         return self.map.level
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Change the map; reply to each with the version, and the reason if it was refused."""
+        """Apply commands. Each reply holds the map's version and, if the command was refused, the reason."""
         return [self._apply(request.data) for request in requests]
 
     def _apply(self, data: bytes) -> bytes:
@@ -117,7 +117,7 @@ class Meta:
         return self._change_nodes(words[1:])
 
     def _change_nodes(self, words: list[bytes]) -> ClusterMap:
-        """Return the next map after a command of level 2 or 3. Raises RefusedError, ValueError."""
+        """Return the next map after a command of protocol version 2 or 3. Raises RefusedError, ValueError."""
         match words:
             case [b"replace", node, new]:
                 return changes.replace_node(self.map, int(node), int(new))
@@ -133,7 +133,7 @@ class Meta:
         raise ValueError(words)
 
     def answer(self, question: bytes) -> bytes:
-        """Return the map, as `ClusterMap.decode` reads it; nothing if its version is the one in `question`."""
+        """Return the encoded map, or b"" if `question` already names its current version."""
         return b"" if question == b"%d" % self.map.version else self.map.encode()
 
     def digest(self) -> bytes:
@@ -141,30 +141,30 @@ class Meta:
         return blake2b(self.map.encode(), digest_size=16).digest()
 
     def capture(self) -> Callable[[], bytes]:
-        """Keep the map, which never changes."""
+        """Return a function that encodes the current map. No copy is needed, since maps are immutable."""
         return self.map.encode
 
     def install(self, data: bytes) -> None:
-        """Replace the map. Raises ValueError if `data` is none."""
+        """Replace the map from a snapshot. Raises ValueError if `data` is not a valid map."""
         found = ClusterMap.decode(data)
         LEVELS.check(found.level)
         self.map = found
 
 
 def check_command(data: bytes) -> None:
-    """Raise ValueError for a client's command that would be applied, and leave a map that nobody can follow."""
+    """Raise ValueError for a client command that would apply successfully but leave the map unusable."""
     match data.split()[1:]:
-        case [b"carried", *_]:  # the members that it leaves out would delete their replicas
+        case [b"carried", *_]:  # members left out of the list would delete their replicas
             raise ValueError("only the leader of the meta group reports its members; use `members 0` or `replace`")
-        case [b"begin", *_]:  # The version could outgrow the numbers of moves.
+        case [b"begin", *_]:  # The version could overflow the field for move numbers.
             raise ValueError("only the leader of the meta group skips versions")
         case [b"node", _, address, peer, *_]:
-            Client([address.decode()])  # raises as it would for every client; it connects to nobody
+            Client([address.decode()])  # validates the address as any client would, without connecting
             normalize_address(peer.decode())
 
 
 def check_operator_command(data: bytes) -> None:
-    """As `check_command`, for a client that is no node. A false report would make nodes delete or lose slots."""
+    """Like `check_command`, but also refuse node-only reports: a false one could make nodes delete or lose slots."""
     check_command(data)
     match data.split()[1:]:
         case [b"node" | b"settled" | b"end" as report, *_]:

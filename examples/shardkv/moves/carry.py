@@ -17,14 +17,14 @@ from .plan import Next, is_taken_back, next_step
 
 
 class Groups(Protocol):
-    """The way to all groups, by number; META is the meta group."""
+    """Access to all groups by number; META is the meta group."""
 
     def propose(self, group: int, command: bytes) -> Awaitable[bytes]:
-        """Have `command` applied; return the reply. It may raise although that happens, or happen more than once."""
+        """Propose `command` and return the reply. It may be applied despite an exception, or more than once."""
         ...
 
     def ask(self, group: int, question: bytes) -> Awaitable[bytes]:
-        """Return the answer to `question`, which shows everything that was acknowledged before."""
+        """Run the linearizable query `question` and return the answer."""
         ...
 
 
@@ -52,7 +52,7 @@ class Carrier:
         self._move = move
 
     async def run(self, is_cancelled: Callable[[], bool]) -> None:
-        """Carry the move on until it has ended. `is_cancelled`: whether it is to be undone, as far as is known here.
+        """Drive the move to its end. `is_cancelled` returns whether the local map asks to undo it.
 
         Raises MoveError, and whatever `Groups` raises.
         """
@@ -72,7 +72,7 @@ class Carrier:
             elif found is Next.COPY and source is not None:
                 target = await self._copy(source.buckets_unlike(target))
                 copies += 1
-                if source.epoch < move.number:  # it goes on serving, and changes
+                if source.epoch < move.number:  # the source is not frozen yet, so its records keep changing
                     source = _view(await self._groups.ask(self._source, ask_view(self._slot)))
             else:
                 break
@@ -80,12 +80,14 @@ class Carrier:
             await self._groups.propose(META, end_command(self._slot, move.number, found is Next.MOVED))
 
     async def take_back(self) -> bool:
-        """Undo the move without the receiver, which has to be leaving: it keeps what it has got so far. Return False if
-        the slot is frozen: the receiver may own it, and only it can tell. Raises as `run`.
+        """Undo the move without contacting the receiver, which must be leaving and keeps its partial copy.
 
-        The source gets a THAW with the next number. That does nothing to a frozen slot, and a slot that runs cannot be
-        frozen for this move afterwards. No move of the slot has that number: the change that cancelled this one came
-        between them.
+        Return False if the slot is frozen, since then only the receiver knows whether it owns the slot. Raises the same
+        errors as `run`.
+
+        The source gets a THAW with the move's number plus one. That leaves a frozen slot unchanged, and stops this move
+        from ever freezing a running slot. No other move of the slot has that number, because the map change that
+        cancelled this move lies between them.
         """
         number = self._move.number
         if self._source != META:
@@ -96,18 +98,18 @@ class Carrier:
         return True
 
     def _data(self, step: Step, source: View | None, target: View) -> bytes:
-        """Return what an order has besides slot and number."""
+        """Return the payload of the order for `step`."""
         if step is Step.FREEZE:
             return self._move.to.to_bytes(GROUP_BYTES)
         return (source or target).total() if step is Step.OWN else b""
 
     async def _order(self, step: Step, data: bytes = b"") -> View:
-        """Have a step applied; return the slot as it is then."""
+        """Propose a step to the source or the receiver, and return the slot's resulting view."""
         group = self._source if step in AT_SOURCE else self._move.to
         return _view(await self._groups.propose(group, Order(step, self._slot, self._move.number, data).encode()))
 
     async def _copy(self, buckets: int) -> View:
-        """Bring some buckets of the receiver up to date; return its view."""
+        """Copy the buckets in the bitmask `buckets` to the receiver, and return the receiver's view."""
         begin = b""
         while True:
             data = _done(await self._groups.ask(self._source, ask_page(self._slot, buckets, begin)))

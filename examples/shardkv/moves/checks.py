@@ -1,7 +1,7 @@
-"""Checks: the steps of moves that a group takes at the port for clients. What is refused is not in the log.
+"""Validates move steps that arrive at the client port, before they reach the log.
 
-A step that no move asks for could stop a slot for ever, or delete its only copy. With TLS only nodes may send steps.
-Without it anybody may be a node, so each step is also compared with the map.
+A step that belongs to no move could freeze a slot forever, or delete its only copy. With TLS, only nodes may send
+steps. Without TLS anyone can pose as a node, so each step is also checked against the map.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ..meta.cluster_map import ClusterMap
 from ..shard.commands import Order, Step, decode_command
 
 AT_SOURCE: Final = frozenset({Step.FREEZE, Step.DROP, Step.THAW})
-"""The other steps go to the receiver."""
+"""The steps sent to a move's source group. The others go to the receiver."""
 
 _USE_CTL: Final = "use `shardkv ctl move` or `shardkv ctl cancel`"
 
@@ -26,8 +26,9 @@ def refuse_order(data: bytes) -> None:
 
 
 def check_order(found: ClusterMap, group: int, data: bytes) -> None:
-    """Raise RequestRefusedError for a step that no move in the map asks of `group`; NotServedError, after which the
-    mover tries again, if its move may be in a later map.
+    """Raise RequestRefusedError for a step that no move in the map requires of `group`.
+
+    If the step's move may be in a newer map, raise NotServedError instead, so that the mover retries.
     """
     order = _order_in(data)
     if order is None or _is_asked_for(found, group, order):
@@ -49,10 +50,10 @@ def _is_asked_for(found: ClusterMap, group: int, order: Order) -> bool:
 
 
 def _order_in(data: bytes) -> Order | None:
-    if len(data) < 2 or data[1] < Step.PREPARE:  # an operation is not decoded twice
+    if len(data) < 2 or data[1] < Step.PREPARE:  # avoid decoding client operations twice
         return None
     try:
         command = decode_command(data)
-    except ValueError:  # it changes nothing
+    except ValueError:  # a malformed command changes nothing when applied
         return None
     return command if isinstance(command, Order) else None

@@ -21,45 +21,45 @@ from .carry import Carrier
 logger = logging.getLogger(__name__)
 
 MOST_AT_ONCE: Final = 32
-"""Slots that are moved at the same time."""
+"""Maximum concurrent slot moves."""
 
 _MOST_STUCK: Final = 8
-"""Those of them between groups whose last move has failed: a group without a quorum holds up its own slots alone."""
+"""Maximum concurrent moves between groups whose last move failed, so a group without a quorum blocks no others."""
 
 _LOOK_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.5
-"""After a failure the slot waits so long: its groups may have no quorum."""
+"""Delay before a failed move is retried, since its groups may have no quorum."""
 REQUEST_SECONDS: Final = 10.0
-"""For so long a step is tried. If a page fails, the copy of its slot begins again."""
+"""Timeout for one step. If a page fails, the copy of its slot restarts."""
 
 
 class Mover(Listener):
-    """Listens to the meta group. It starts when this node becomes the leader, and stops when another node does."""
+    """A listener on the meta group that runs the moves while this node is its leader."""
 
     def __init__(self, meta: Meta, routes: Routes, fail: Callable[[BaseException], None]) -> None:
-        """Move slots as `meta` says, which is the map on this node. `fail` is given an error that ends all moves."""
+        """Create a mover that follows the local map in `meta`. `fail` is called with any fatal error."""
         self.done = 0
-        """Moves that ended here."""
+        """Number of moves that this node has finished."""
         self.problems: dict[int, str] = {}
-        """The reason why slots on their way to a group wait, for people; by group."""
+        """The last error message of the stalled moves, by receiving group."""
         self._meta = meta
         self._fail = fail
         self.routes = routes
         self._task: asyncio.Task[None] | None = None
         self._moving: dict[int, asyncio.Task[None]] = {}
         self._failures: dict[int, int] = {}
-        """Failed attempts by slot. Those with fewer go first."""
+        """Failed attempts by slot. Slots with fewer failures go first."""
         self._stuck: set[tuple[int, int]] = set()
-        """The source and the receiver of moves that have failed, until one between them ends."""
+        """(source, receiver) pairs with a failed move, kept until a move between them finishes."""
 
     def leader_started(self, term: int) -> None:
         """Begin to move slots."""
-        self.problems.clear()  # another leader may have ended them
+        self.problems.clear()  # another leader may have resolved them
         self._task = asyncio.create_task(self._run())
         self._task.add_done_callback(self._note_end)
 
     def leader_stopped(self, term: int) -> None:
-        """Leave the moves where they are; the next leader goes on."""
+        """Stop moving slots; the next leader resumes the moves."""
         self.close()
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
@@ -67,7 +67,7 @@ class Mover(Listener):
             self._fail(error)
 
     def close(self) -> None:
-        """Stop."""
+        """Cancel all running moves."""
         for task in (self._task, *self._moving.values()):
             if task is not None:
                 task.cancel()
@@ -98,10 +98,10 @@ class Mover(Listener):
         return move.to in self.problems and self._meta.map.groups[move.to].is_leaving
 
     def _waits_for_slot_before(self, slot: int, move: Move) -> bool:
-        """Return True for a slot without an owner that cannot be taken back yet.
+        """Return True if this ownerless slot cannot be taken back until the preceding slot's move has ended.
 
-        It may run at the receiver, empty. No client asks there, since the map never named that group. But a scan would
-        go on into it from the slot before, so the receiver must not get that one.
+        The slot may already be running, empty, at the receiver. No client asks there, since the map never named that
+        group. But a scan would continue into it from the preceding slot, so the receiver must not get that slot.
         """
         found = self._meta.map
         before = found.moves.get(slot - 1)
@@ -124,7 +124,7 @@ class Mover(Listener):
                 self.problems.pop(move.to, None)
             self.done += 1
             self._stuck.discard((source, move.to))
-        except Exception as error:  # whatever it is, the other slots go on, and this one is tried again
+        except Exception as error:  # on any error, let the other slots continue and retry this one
             self._note_failure(slot, source, move.to, error)
             await asyncio.sleep(_PAUSE_SECONDS)
         if self._moving.get(slot) is asyncio.current_task():

@@ -1,8 +1,7 @@
-"""Plan: the next step of a move. It follows from the states of the two groups, so no process stores the progress of a
-move.
+"""Derives a move's next step from the slot's state in both groups, so no process has to store a move's progress.
 
     receiver      source       next
-    before it     any          PREPARE, or CANCEL if the move is to be undone
+    older epoch any          PREPARE, or CANCEL if the move is to be undone
     IMPORTING     RUNNING      COPY what differs, while the source goes on; FREEZE when little is left
     IMPORTING     MIGRATING    COPY the rest; OWN when nothing differs
     RUNNING       not UNSET    DROP
@@ -12,7 +11,7 @@ move.
     UNSET         RUNNING      UNDONE: the meta group is informed
     any           taken back   UNDONE (`Carrier.take_back`)
 
-The conditions of a step cannot change until this step is done or the move has ended. So the views may be old, and two
+A step's preconditions hold until the step is done or the move has ended. So the views may be stale, and two
 movers may carry out the same move at the same time.
 """
 
@@ -24,13 +23,13 @@ from typing import Final
 from ..shard.slot import SlotStatus, View
 
 FEW_BUCKETS: Final = 4
-"""Buckets that may differ when the slot is frozen: they are copied while nobody serves it."""
+"""Freeze the slot once at most this many buckets differ. They are then copied while the slot is unavailable."""
 MOST_COPIES: Final = 5
-"""Copies after which it is frozen all the same: clients write as fast as it is copied."""
+"""Freeze anyway after this many copy passes, in case clients write as fast as the slot is copied."""
 
 
 class Next(Enum):
-    """Things that may be next for a move."""
+    """The possible next actions of a move."""
 
     PREPARE = auto()
     COPY = auto()
@@ -42,12 +41,13 @@ class Next(Enum):
     MOVED = auto()
     UNDONE = auto()
     OVER = auto()
-    """Somebody else has ended this move."""
+    """Another mover has already ended this move."""
 
 
 def next_step(number: int, is_cancelled: bool, source: View | None, target: View, copies: int) -> Next:
-    """Return what move `number` needs next. `source`: None if the slot was at no group yet; `copies`: how often it was
-    copied ahead.
+    """Return the next action for move `number`.
+
+    `source` is None if the slot had no owner yet. `copies` counts the copy passes so far.
     """
     if source is not None and is_taken_back(number, source):
         return Next.UNDONE
@@ -64,12 +64,12 @@ def next_step(number: int, is_cancelled: bool, source: View | None, target: View
 
 
 def is_taken_back(number: int, source: View) -> bool:
-    """Return True if the source keeps the slot, whatever the receiver of move `number` has."""
+    """Return True if move `number` was taken back, so the source keeps the slot whatever the receiver holds."""
     return source.status is SlotStatus.RUNNING and source.epoch == number + 1
 
 
 def _fill(number: int, source: View | None, target: View, copies: int) -> Next:
-    """Return what the receiver needs to own the slot."""
+    """Return the next action while the receiver is importing: COPY, FREEZE or OWN."""
     if source is None:
         return Next.OWN
     unlike = source.buckets_unlike(target).bit_count()

@@ -2,5 +2,5 @@
 
 import os
 
-# Under load, gRPC's own handlers for a fork can hang the parent. `forks` closes a child's sockets in their place.
+# Under load, gRPC's own fork handlers can hang the parent. `forks` closes a child's sockets instead.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")

@@ -1,4 +1,4 @@
-"""A forked child gives up the sockets of gRPC's ports. gRPC does not show them, so they are found by their port."""
+"""Closes gRPC's server sockets in a forked child. gRPC does not expose them, so they are found by port number."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _ports: Final[WeakKeyDictionary[object, int]] = WeakKeyDictionary()
 
 
 def keep_from_children(server: object, port: int) -> None:
-    """Let no forked child have a socket at `port`, as long as `server` lives."""
+    """Make forked children close their sockets on `port`, for as long as `server` exists."""
     _ports[server] = port
 
 

@@ -1,4 +1,4 @@
-"""Guards of the ports that gRPC opens: limits for whoever connects, and certificates that gRPC can use."""
+"""Connection limits and TLS credentials for the gRPC ports."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyraft.host import Limits, TlsFiles
 from pyraft.pem_files import Reloading
 
 Pem = tuple[bytes, bytes, bytes]
-"""As `TlsFiles.pem` returns it."""
+"""PEM data as (certificate, key, CA), as returned by `TlsFiles.pem`."""
 
 _RSA, _P256, _P384, _P521, _ED25519, _ED448 = map(
     bytes.fromhex,
@@ -26,11 +26,13 @@ _MOST: Final = 2**31 - 1
 def server_options(
     limits: Limits, *, connections: int, calls: int, message_bytes: int, idle_seconds: float
 ) -> list[tuple[str, int]]:
-    """Return the options of a server. `calls`: at a time on one connection. A connection without a call ends after
-    `idle_seconds`. If there are `connections`, gRPC hangs up on the next; it cannot end the oldest handshake instead.
+    """Return the options for a gRPC server.
+
+    `calls` limits concurrent calls per connection. An idle connection closes after `idle_seconds`. At `connections`
+    connections gRPC drops new ones; it cannot evict the oldest handshake instead.
     """
     options = {
-        "grpc.so_reuseport": 0,  # or a second server would share the port
+        "grpc.so_reuseport": 0,  # otherwise a second server could share the port
         "grpc.max_allowed_incoming_connections": connections,
         "grpc.server_handshake_timeout_ms": 1000 * limits.handshake_seconds,
         "grpc.max_connection_idle_ms": 1000 * idle_seconds,
@@ -43,8 +45,9 @@ def server_options(
 
 
 def usable_pem(tls: TlsFiles) -> Pem:
-    """Return the certificates of `tls`. Raises OSError if they are missing, do not fit together, or gRPC cannot use
-    them: it would only fail in each handshake.
+    """Return the PEM data of `tls`.
+
+    Raises OSError if the files are missing, mismatched or unusable by gRPC, which would otherwise fail every handshake.
     """
     tls.context(is_server=False)
     certificate, key, authority = tls.pem()
@@ -54,7 +57,7 @@ def usable_pem(tls: TlsFiles) -> Pem:
 
 
 def why_unusable(certificate: bytes, authority: bytes = b"") -> str:
-    """Return why gRPC's TLS library would not take this certificate from the other side; empty if it would."""
+    """Return why gRPC's TLS library would reject this certificate from a peer, or "" if it would accept it."""
     chain, authorities = _in_der(certificate), b"".join(_in_der(authority))
     way_out = "make one with an RSA, P-256 or P-384 key"
     if not any(kind in chain[0] for kind in (_RSA, _P256, _P384)):
@@ -70,8 +73,9 @@ def _in_der(pem: bytes) -> list[bytes]:
 
 
 def node_credentials(tls: TlsFiles) -> Any:
-    """Return the credentials of a server that shows the certificate of `tls`, and demands one of its authority. Renewed
-    files are used at once. Raises as `usable_pem`.
+    """Return mutual-TLS server credentials for `tls`.
+
+    Renewed files take effect immediately. Raises the same errors as `usable_pem`.
     """
 
     def read() -> Any:
@@ -82,12 +86,13 @@ def node_credentials(tls: TlsFiles) -> Any:
 
 
 def renewing_credentials(files: Reloading[Any], *, demands_certificate: bool) -> Any:
-    """Return the credentials of a server that follows the certificate configuration in `files`."""
+    """Return server credentials that pick up changes to the certificate configuration in `files`."""
     in_use = files.current()
 
     def renewed() -> Any:
-        """Return None unless the files have changed. gRPC frees what it has for each other answer, and crashes if a
-        handshake in another thread is about to use that.
+        """Return the new configuration, or None if the files are unchanged.
+
+        Any other result makes gRPC free its current one, which crashes a handshake about to use it in another thread.
         """
         nonlocal in_use
         before, in_use = in_use, files.current()

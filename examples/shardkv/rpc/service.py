@@ -1,7 +1,7 @@
 """Service: serves `eraftkv.proto` on a node. It is a client of the store, so every node serves every key.
 
-A call with a deadline ends a little earlier, so that its status can say whether a write may have been applied. Only
-NOTHING_DONE in the trailing metadata says that none was: gRPC and proxies make status codes themselves.
+A call ends shortly before its deadline, so that its status can say whether a write may have been applied. Only
+NOTHING_DONE in the trailing metadata proves that none was, since gRPC and proxies generate status codes too.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ NOTHING_DONE: Final = ("shardkv-outcome", "nothing-done")
 
 _MOST_SECONDS: Final = 30.0
 _BEFORE_DEADLINE: Final = 0.8
-"""The share of the time until a deadline after which a call is given up."""
+"""Fraction of a call's remaining time that is used as the request timeout."""
 _AT_LAST: Final = 0.9
-"""The share after which it is ended in any case: it may wait for a session that another call opens."""
+"""Fraction of the remaining time used as a hard timeout, since a call may wait for another call's session."""
 _IDLE_SECONDS: Final = 300.0
-"""A connection without a call ends then; gRPC clients connect again by themselves."""
+"""Idle timeout for connections. gRPC clients reconnect automatically."""
 _PAGE: Final = 500
 _MOST_BYTES: Final = 2 << 20
-"""No further operation follows answers of this size: gRPC clients take 4 MiB, and the next answer may have one."""
+"""A call fails if it goes on after this many answer bytes: clients accept 4 MiB, and one answer may add 1 MiB."""
 _KINDS: Final = {
     pb.PUT: Kind.PUT,
     pb.DEL: Kind.DELETE,
@@ -57,7 +57,7 @@ _KINDS: Final = {
 
 
 class Service:
-    """The methods of the service, by their names there. `context` is that of grpc.aio."""
+    """Implements the RPC methods of `eraftkv.proto`. `context` is the grpc.aio servicer context."""
 
     def __init__(self, routes: Routes) -> None:
         self._routes = routes
@@ -90,7 +90,7 @@ class Service:
         return pb.ClientOperationResp(kvs=answers)
 
     async def scan(self, request: pb.ScanReq, context: Any) -> AsyncIterator[pb.ScanPage]:
-        """Return pages until there are no more pairs, or the caller has enough."""
+        """Stream pages of pairs until the scan ends or the caller cancels."""
         slot, key = request.cursor.slot, request.cursor.key
         try:
             if not self._routes.map.version:
@@ -107,7 +107,7 @@ class Service:
     async def process_cluster_shardgroup_change(
         self, request: pb.ClusterShardGroupChangeReq, context: Any
     ) -> pb.ClusterShardGroupChangeResp:
-        """Change the map, or only look at it."""
+        """Change the map, or just return it for a QUERY."""
         commands = {
             pb.ADD_SHARDGROUP: f"join {','.join(map(str, request.servers))}",
             pb.REMOVE_SHARDGROUP: f"leave {request.shardgroup_id}",
@@ -137,7 +137,7 @@ class Service:
         )
 
     async def _members_command(self, request: pb.ShardGroupMembersChangeReq) -> tuple[str, int]:
-        """Return the command for a change of members, and the version that it needs. Raises RefusedError."""
+        """Return the meta command for a membership change, and the map version it expects. Raises RefusedError."""
         routes, number, server = self._routes, request.shardgroup_id, request.server
         await routes.refresh()
         if request.change_type == pb.REPLACE_SERVER:
@@ -149,12 +149,12 @@ class Service:
         await guards.check_members(routes, number, [server] if is_added else [])
         if routes.map.level >= CHANGES_NODES:
             return f"{'add' if is_added else 'remove'} {number} {server}", request.config_version
-        found = await routes.refresh()  # the list is right for this version alone
+        found = await routes.refresh()  # the full member list is valid only for this map version
         nodes = members_after(found, number, server, is_added)
         return f"members {number} {','.join(map(str, nodes))}", request.config_version or found.version
 
     async def _change(self, prepare: Callable[[], Awaitable[tuple[str, int]]], context: Any) -> ClusterMap:
-        """Send the command that `prepare` returns with its version, unless it is empty; return the map after it."""
+        """Send the (command, version) from `prepare`, unless the command is empty; return the resulting map."""
         is_sent = is_changed = False
         try:
             async with asyncio.timeout(_seconds(context)):
@@ -182,7 +182,7 @@ def _has_written(request: pb.ClientOperationReq, answers: list[pb.KvOpPair]) -> 
 
 
 def _place(request: pb.ClientOperationReq, answers: list[pb.KvOpPair]) -> str:
-    """Return which of several operations has failed, for people: those before it were done."""
+    """Return an error prefix that says which operation of a batch failed; empty for a single operation."""
     if len(request.kvs) < 2:
         return ""
     return f"operation {len(answers) + 1} of {len(request.kvs)}, those before it were done: "
@@ -199,7 +199,7 @@ async def _carry_out(client: ShardClient, pair: pb.KvOpPair) -> pb.KvOpPair:
         raise KeyValueError(f"expected an operation on a key, got {pair!s:.100}")
     if kind is not Kind.OPEN and token.session and not token.number:
         raise KeyValueError("expected a client_token with a number from 1 on, which is another for each write")
-    if kind is not Kind.OPEN and token.number and not token.session:  # a retry would count twice
+    if kind is not Kind.OPEN and token.number and not token.session:  # a retry would be applied twice
         raise KeyValueError("expected a client_token with a session, which OPEN_SESSION returns")
     if kind is Kind.OPEN or token.session:
         answer = await client.send(Operation(kind, key, value, token.session, token.number, token.low))
@@ -232,15 +232,17 @@ def _seconds(context: Any) -> float:
 
 
 async def _abort(context: Any, error: NotServedError) -> None:
-    """End the call with what is known of it."""
+    """Abort the call with UNKNOWN if the request may have been applied, otherwise with UNAVAILABLE."""
     if error.may_still_happen:
         await context.abort(grpc.StatusCode.UNKNOWN, str(error))
     await context.abort(grpc.StatusCode.UNAVAILABLE, str(error), (NOTHING_DONE,))
 
 
 def read_credentials(certificate: Path | None, key: Path | None, authority: Path | None = None) -> Any:
-    """Return what `serve` needs for TLS; None without files. `authority`: clients have to show a certificate that it
-    has signed. Renewed files are used at once. Raises ValueError if a file was forgotten, OSError.
+    """Return TLS credentials for `serve`, or None if no files are given.
+
+    With `authority`, clients must present a certificate signed by that CA. Renewed files take effect immediately.
+    Raises OSError, or ValueError if the certificate or key is not given.
     """
     if certificate is None or key is None:
         if certificate or key or authority:
@@ -251,12 +253,13 @@ def read_credentials(certificate: Path | None, key: Path | None, authority: Path
 
 
 def _configuration(certificate: Path, key: Path, authority: Path | None) -> Any:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # only to check the files: gRPC would say that it cannot bind
+    # only validates the files: gRPC would report a misleading bind error
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     load_certificate(context, certificate, key)
     if authority is not None:
         load_authority(context, authority)
     pair = (read_pem(key, "PRIVATE KEY"), read_pem(certificate, "CERTIFICATE"))
-    if problem := why_unusable(pair[1]):  # clients with another TLS library, such as Go's, can
+    if problem := why_unusable(pair[1]):  # only warn: clients with another TLS library, such as Go's, can connect
         logger.warning("most clients will not connect: %s: %s", certificate, problem)
     return grpc.ssl_server_certificate_configuration([pair], read_pem(authority, "CERTIFICATE") if authority else None)
 
@@ -264,8 +267,10 @@ def _configuration(certificate: Path, key: Path, authority: Path | None) -> Any:
 async def serve(
     routes: Routes, listen: str, credentials: Any = None, limits: ClientLimits | None = None
 ) -> tuple[Any, int]:
-    """Serve at `listen` (host:port); return the server, which is to be stopped, and the port. `credentials`: those of
-    `grpc.ssl_server_credentials`; None: no TLS. Raises RuntimeError if the port is taken.
+    """Start a server at `listen` (host:port); return it and its port. The caller must stop it.
+
+    `credentials` is as from `grpc.ssl_server_credentials`, or None for no TLS. Raises RuntimeError if the port is
+    taken.
     """
     service = Service(routes)
     one = grpc.unary_unary_rpc_method_handler

@@ -24,22 +24,23 @@ from .guards import node_credentials, server_options, usable_pem
 
 _SERVICE: Final = "pyraft.Streams"
 _MESSAGE_BYTES: Final = 2**19
-"""`run_stream` writes half as much at a time."""
+"""Maximum gRPC message size: twice what `run_stream` writes at a time."""
 _OPTIONS: Final = (
-    ("grpc.use_local_subchannel_pool", 1),  # or channels share a connection
+    ("grpc.use_local_subchannel_pool", 1),  # otherwise channels would share a connection
     ("grpc.enable_http_proxy", 0),
     ("grpc.enable_retries", 0),
-    ("grpc.http2.bdp_probe", 0),  # a fixed window bounds what waits for a reader that has stalled
+    ("grpc.http2.bdp_probe", 0),  # a fixed window bounds the data buffered for a stalled reader
     ("grpc.http2.lookahead_bytes", 2**20),
 )
 
 
 class GrpcStreams:
-    """See `pyraft.host.Streams`. With `tls`, both sides show their certificates; renewed files are used at once."""
+    """Implements `pyraft.host.Streams` over gRPC. `tls` enables mutual TLS; renewed files take effect immediately."""
 
     def __init__(self, tls: TlsFiles | None = None, limits: Limits | None = None) -> None:
-        """Give it the `tls` and `limits` of the host's options. Raises OSError if the files of `tls` are missing, do
-        not fit together, or have a key that gRPC cannot use.
+        """Create the transport from the host's `tls` and `limits` options.
+
+        Raises OSError if the TLS files are missing, mismatched, or have a key that gRPC cannot use.
         """
         self.is_authenticated = tls is not None
         self._limits = limits or Limits()
@@ -48,7 +49,7 @@ class GrpcStreams:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def connect(self, address: str, protocol_factory: Callable[[], asyncio.Protocol]) -> None:
-        """See Streams."""
+        """Open a stream to `address` on a new gRPC channel. Raises OSError on failure."""
         name = await self._probe(address)
         if self._files is None:
             channel = grpc.aio.insecure_channel(address, _OPTIONS)
@@ -73,11 +74,13 @@ class GrpcStreams:
         task = asyncio.ensure_future(self._carry(channel, call, protocol_factory(), address, names))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        await asyncio.sleep(0)  # the task calls `connection_made`
+        await asyncio.sleep(0)  # let the task call `connection_made`
 
     async def _probe(self, address: str) -> str:
-        """Find out two things that a gRPC client is not told: whether the connection is refused, and the name in the
-        server's certificate. gRPC then checks that name on its own connection.
+        """Make a test connection, and return the name in the server's certificate ("" without TLS).
+
+        A gRPC client exposes neither that name nor a refused connection. gRPC then verifies the name on its own
+        connection.
         """
         host, _, port = address.rpartition(":")
         context = self._files.current().context if self._files else None
@@ -108,7 +111,7 @@ class GrpcStreams:
             await channel.close()
 
     async def listen(self, address: str, protocol_factory: Callable[[], asyncio.Protocol]) -> StreamServer:
-        """See Streams."""
+        """Start a gRPC server that accepts streams at `address`. Raises OSError if it cannot listen there."""
 
         async def carry(_: object, call: Any) -> None:
             proved = [name.decode() for name in call.auth_context().get("x509_subject_alternative_name", ())]
@@ -132,7 +135,7 @@ class GrpcStreams:
             idle_seconds=limits.handshake_seconds,
         )
         if self._tls is not None:
-            self._tls.context(is_server=True)  # raises for what only a client can show
+            self._tls.context(is_server=True)  # raises if the certificate is valid only for clients
         handlers = [grpc.method_handlers_generic_handler(_SERVICE, methods)]
         server = grpc.aio.server(handlers=handlers, options=(*_OPTIONS, *guards))
         try:
@@ -158,7 +161,7 @@ class _Server:
 
 
 async def _as_socket(operation: Awaitable[object]) -> bytes:
-    """Return the bytes of a read, b"" at the end, and raise OSError as a socket does."""
+    """Await a gRPC operation with socket semantics: return the bytes read or b"", and raise OSError on failure."""
     try:
         result = await operation
     except grpc.aio.AioRpcError as error:
@@ -170,7 +173,7 @@ async def _as_socket(operation: Awaitable[object]) -> bytes:
 
 @dataclass(frozen=True)
 class _Files:
-    """The files of a `TlsFiles` at one moment, as gRPC takes them, and a context that has shown them to fit."""
+    """The contents of a `TlsFiles` as gRPC needs them, and the SSL context that validated them."""
 
     authority: bytes
     key: bytes

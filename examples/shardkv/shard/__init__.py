@@ -1,6 +1,6 @@
 """The state machine of a shard group: its slots, their content, and the steps of a move.
 
-    records      the contents of one slot, with sums by which two copies are compared
+    records      the contents of one slot, with checksums for comparing two copies
     sessions     a client's requests and their replies, as records of the slot
     commands     what the log of the group holds, and the replies
     operations   what clients do: PUT, DELETE, ADD, APPEND

@@ -18,7 +18,7 @@ from ..slots import SLOTS
 FORMAT: Final = 1
 GROUP_BYTES: Final = 8
 NO_COMMAND: Final = b"\0"
-"""A request that changes nothing, at any level."""
+"""A no-op request, at every protocol version."""
 
 _HEAD: Final = Struct(">BB")
 _OPERATION: Final = Struct(">BBQQQI")
@@ -29,10 +29,10 @@ class Kind(IntEnum):
     """Operations on a key."""
 
     OPEN = 1
-    """Open a session in the key's slot; the reply is its number. From level 3 on, the argument is a nonce."""
+    """Open a session in the key's slot and reply with its number. From protocol version 3, the argument is a nonce."""
     PUT = 2
     DELETE = 3
-    """The reply is 1, or 0 if the key was absent."""
+    """Delete the key; the reply is 1, or 0 if the key was absent."""
     ADD = 4
     """Add a decimal number to the value, 0 if absent; the reply is the sum."""
     APPEND = 5
@@ -40,14 +40,14 @@ class Kind(IntEnum):
 
 
 class Step(IntEnum):
-    """The steps of a move, on its slot. The reply to each is the slot as it is then (`slot.View`)."""
+    """The steps of a slot move. The reply to each is the slot's resulting state (`slot.View`)."""
 
     PREPARE = 16
     FILL = 17
     OWN = 18
     CANCEL = 19
     FREEZE = 20
-    """The data is the number of the group to which the slot goes, in GROUP_BYTES."""
+    """Stop serving the slot. The data is the receiving group's number, in GROUP_BYTES bytes."""
     DROP = 21
     THAW = 22
 
@@ -61,25 +61,29 @@ class Code(IntEnum):
     MOVED = 2
     """The slot went to another group, whose number is the data."""
     MIGRATING = 3
-    """The slot is on its way to another group, whose number is the data: ask there, again and again."""
+    """The slot is moving to the group whose number is the data. Retry there until it arrives."""
     IMPORTING = 4
-    """The slot is on its way here: ask again."""
+    """The slot is still moving to this group. Retry here."""
     NOT_HERE = 5
     """The slot is not here; the meta group knows where it is."""
     SESSION_EXPIRED = 6
-    """The slot does not know the session. Nothing was done now; an earlier attempt may have been."""
+    """The slot does not know the session. This attempt did nothing, but an earlier one may have been applied."""
     REPLY_FORGOTTEN = 7
-    """No reply is kept any more: it was done before, or comes after too many later ones. Nothing was done now."""
+    """The request is older than the session's kept replies. This attempt did nothing; an earlier one may have
+    applied.
+    """
     NOT_A_NUMBER = 8
     TOO_LARGE = 9
     """The key or the value would be too long, or the group too full."""
     NONSENSE = 10
-    """The bytes are no command of this version."""
+    """The bytes are not a command that this version knows."""
 
 
 class Operation(NamedTuple):
-    """A request of a client. `session`: 0 for none; `number`: that of the request in the session; `low`: the lowest
-    number whose reply the client still waits for.
+    """A client's request.
+
+    `session` is 0 for none. `number` is the request's number in the session. `low` is the lowest number whose reply the
+    client still awaits.
     """
 
     kind: Kind
@@ -90,13 +94,13 @@ class Operation(NamedTuple):
     low: int = 0
 
     def encode(self) -> bytes:
-        """Return it as bytes."""
+        """Encode this operation."""
         head = _OPERATION.pack(FORMAT, self.kind, self.session, self.number, self.low, len(self.key))
         return head + self.key + self.argument
 
 
 class Order(NamedTuple):
-    """One step of move `number`, on its slot."""
+    """A mover's command: one step of move `number` for `slot`."""
 
     step: Step
     slot: int
@@ -104,18 +108,18 @@ class Order(NamedTuple):
     data: bytes = b""
 
     def encode(self) -> bytes:
-        """Return it as bytes."""
+        """Encode this order."""
         return _ORDER.pack(FORMAT, self.step, self.slot, self.number) + self.data
 
 
 class Reply(NamedTuple):
-    """The reply to a command, or to a question."""
+    """The reply to a command or a query."""
 
     code: Code
     data: bytes = b""
 
     def encode(self) -> bytes:
-        """Return it as bytes."""
+        """Encode this reply."""
         return bytes((self.code,)) + self.data
 
     @staticmethod
@@ -127,7 +131,7 @@ class Reply(NamedTuple):
 
 
 def decode_command(data: bytes) -> Operation | Order:
-    """Read an operation or an order. Raises ValueError for bytes that are none."""
+    """Decode an operation or an order. Raises ValueError if `data` is malformed."""
     try:
         form, kind = _HEAD.unpack_from(data)
         if form != FORMAT:

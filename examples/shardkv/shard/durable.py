@@ -2,11 +2,11 @@
 
     slot | generation | key      a record (`stored_records`)
     ff fd | slot | generation    rows with this prefix are still to be deleted
-    ff fe                        the level
-    ff ff | slot                 status | epoch | peer | figures of the records
+    ff fe                        the protocol version
+    ff ff | slot                 status | epoch | peer | generation, count, size and sums of the records
 
-A slot that is dropped is empty at once, because it gets another prefix. Its old rows are deleted with the following
-requests, a bounded piece each time, so no request takes long.
+A dropped slot is empty immediately, because it gets a new prefix. Later requests delete its old rows a bounded amount
+at a time, so no request takes long.
 """
 
 from __future__ import annotations
@@ -28,61 +28,61 @@ from .stored_records import StoredRecords
 from .table import CachedTable, Rows, Table, after
 
 _FILE: Final = "state"
-"""The name that the host gives to the snapshot of a state machine in memory."""
+"""The snapshot's file name, the same one that the host uses for an in-memory state machine."""
 _DISCARDED: Final = b"\xff\xfd"
 _LEVEL: Final = b"\xff\xfe"
 _SLOTS: Final = b"\xff\xff"
 _SLOT: Final = Struct(">BQQ")
 _SWEEP_BYTES: Final = 2 << 20
 _ROW_BYTES: Final = 512
-"""Rows of so many bytes are deleted with one batch of requests. Each counts a little more than it has."""
+"""Overhead charged per row against `_SWEEP_BYTES`, the bytes of rows deleted per batch of requests."""
 
 
 class Frozen(Protocol):
-    """The rows as they were saved at one moment."""
+    """A point-in-time view of the saved rows."""
 
     def reading(self) -> AbstractContextManager[Rows]:
-        """Return them, in another thread."""
+        """Open the rows for reading, in another thread."""
         ...
 
     def close(self) -> None:
-        """Release them."""
+        """Release the view."""
         ...
 
 
 class Database(Table, Protocol):
-    """A durable state machine of the library, as a table. `saved`, `save` and `sync` are those of the host."""
+    """One of the library's durable state machines, used as a table. The host calls `saved`, `save` and `sync`."""
 
     def begin(self) -> None:
-        """Be ready for writes within the host's transaction."""
+        """Prepare for writes within the host's transaction."""
         ...
 
     def freeze(self) -> Frozen:
-        """Keep what was saved last."""
+        """Return a point-in-time view of the last saved state."""
         ...
 
     def replace(self, reader: SnapshotReader, rows: Pairs) -> None:
-        """Replace all rows, as the state of the snapshot `reader`; if `rows` raises, none."""
+        """Atomically replace all rows with `rows` from the snapshot `reader`. If `rows` raises, nothing changes."""
         ...
 
     def saved(self) -> bytes:
-        """As in DurableStateMachine."""
+        """Return the host's metadata from the last save."""
         ...
 
     def save(self, saved: bytes) -> None:
-        """As in DurableStateMachine."""
+        """Commit the transaction together with the host's metadata `saved`."""
         ...
 
     def sync(self) -> None:
-        """As in DurableStateMachine."""
+        """Sync all commits to disk."""
         ...
 
     def reclaim_space(self) -> bool:
-        """As in DurableStateMachine."""
+        """Return some unused space to the file system; return True if more may remain."""
         ...
 
     def reusable_bytes(self) -> int:
-        """Return how much of its files is free for new rows."""
+        """Return the free bytes inside the database files that new rows can reuse."""
         ...
 
     def close(self) -> None:
@@ -97,9 +97,9 @@ class DurableShard(BaseShard):
         super().__init__()
         self._database = database
         self._changed: set[int] = set()
-        """Slots that the present batch of requests may have changed."""
+        """Slots that the current batch of requests may have changed."""
         self._discarded: dict[bytes, bytes] = {}
-        """The prefixes of rows that are to be deleted, each with the key at which that goes on."""
+        """Maps each row prefix awaiting deletion to the key at which deletion resumes."""
         self._stored_level = 1
         self._load()
 
@@ -128,7 +128,7 @@ class DurableShard(BaseShard):
     # -- requests
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Carry out commands; return a `Reply` for each, as bytes."""
+        """Apply commands and return an encoded `Reply` for each."""
         self._database.begin()
         replies = super().apply(requests)
         self._end_batch()
@@ -179,23 +179,23 @@ class DurableShard(BaseShard):
     # -- the disk
 
     def saved(self) -> bytes:
-        """As in DurableStateMachine."""
+        """Return the host's metadata from the last save."""
         return self._database.saved()
 
     def save(self, saved: bytes) -> None:
-        """As in DurableStateMachine."""
+        """Commit the transaction together with the host's metadata `saved`."""
         self._database.save(saved)
 
     def sync(self) -> None:
-        """As in DurableStateMachine."""
+        """Sync all commits to disk."""
         self._database.sync()
 
     def reclaim_space(self) -> bool:
-        """As in DurableStateMachine."""
+        """Return some unused space to the file system; return True if more may remain."""
         return self._database.reclaim_space()
 
     def reusable_bytes(self) -> int:
-        """Return how much of the database's files is free for new rows."""
+        """Return the free bytes inside the database files that new rows can reuse."""
         return self._database.reusable_bytes()
 
     def close(self) -> None:
@@ -205,12 +205,12 @@ class DurableShard(BaseShard):
     # -- snapshots
 
     def capture(self) -> _Capture:
-        """As in DurableStateMachine."""
+        """Capture the last saved state for a snapshot."""
         heads = [(Head.of(number, slot), _stored(slot).prefix) for number, slot in sorted(self._slots.items())]
         return _Capture(self._database.freeze(), self.version, heads)
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As in DurableStateMachine."""
+        """Replace the state with the snapshot in `reader`."""
         if reader.names != [_FILE]:
             raise ValueError(f"expected a snapshot of a shard, got the files {reader.names[:5]}")
         with reader.open(_FILE) as file:
@@ -218,7 +218,7 @@ class DurableShard(BaseShard):
         self._load()
 
     def _rows(self, level: int, slots: Iterable[tuple[int, Slot, Pairs]]) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows of the state in a snapshot."""
+        """Yield the database rows for a decoded snapshot."""
         for number, slot, pairs in slots:
             slot.records = records = self._records(number)
             for key, value in pairs:
@@ -229,7 +229,7 @@ class DurableShard(BaseShard):
 
 
 class _Capture:
-    """The slots at one moment: their heads, each with the prefix of its rows."""
+    """A point-in-time capture of all slots: frozen rows, plus each slot's header and row prefix."""
 
     def __init__(self, rows: Frozen, level: int, heads: list[tuple[Head, bytes]]) -> None:
         self._rows = rows

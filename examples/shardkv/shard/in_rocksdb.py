@@ -12,22 +12,22 @@ from .durable import Frozen
 
 
 class RocksDatabase(RocksStateMachine):
-    """The pairs of the library's state machine."""
+    """Uses the key-value pairs of the library's RocksDB state machine as a table."""
 
     def apply_request(self, pairs: Pairs, request: Request) -> bytes:
-        """Not used: a shard applies its requests itself, and catches no error of the database."""
+        """Unused: the shard applies requests itself, and catches no database errors."""
         raise NotImplementedError
 
     def begin(self) -> None:
-        """As in Database."""
+        """Open the transaction by applying an empty batch."""
         self.apply([])
 
     def get(self, key: bytes) -> bytes | None:
-        """As in Table."""
+        """Return the value at `key`, or None."""
         return self.pairs.get(key)
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """As in Table."""
+        """Write rows, deleting those whose value is None."""
         for key, value in changes.items():
             if value is None:
                 self.pairs.delete(key)
@@ -35,17 +35,17 @@ class RocksDatabase(RocksStateMachine):
                 self.pairs.put(key, value)
 
     def items(self, first: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """As in Rows."""
+        """Yield the rows with `first` <= key < `end`."""
         return self.pairs.items(first, end)
 
     def reusable_bytes(self) -> int:
-        """As in Database. RocksDB writes no file twice."""
+        """Return 0, since RocksDB never reuses space within a file."""
         return 0
 
     def freeze(self) -> Frozen:
-        """As in Database."""
+        """Return a point-in-time view of the last saved state."""
         return self.capture()
 
     def replace(self, reader: SnapshotReader, rows: snapshot.Pairs) -> None:
-        """As in Database."""
+        """Replace all rows with those of a snapshot."""
         self.rebuild(reader, rows)

@@ -15,12 +15,12 @@ _PUT: Final = "INSERT INTO rows VALUES (?, ?) ON CONFLICT (key) DO UPDATE SET va
 
 
 class _Rows:
-    """The table, through one connection."""
+    """Reads the `rows` table through one connection."""
 
     connection: Connection
 
     def items(self, first: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """As in Rows."""
+        """Yield the rows with `first` <= key < `end`."""
         query = "SELECT key, value FROM rows WHERE key >= ? AND key < ? ORDER BY key"
         with closing(self.connection.execute(query, (first, end))) as cursor:
             yield from cursor
@@ -36,30 +36,30 @@ class SqliteDatabase(_Rows, SqliteStateMachine):
     """
 
     def apply_request(self, connection: Connection, request: Request) -> bytes:
-        """Not used: a shard undoes nothing and catches no error of the database, so it needs no savepoints."""
+        """Unused: a shard never rolls back or catches database errors, so it needs no savepoints."""
         raise NotImplementedError
 
     def begin(self) -> None:
-        """As in Database."""
+        """Open the transaction by applying an empty batch."""
         self.apply([])
 
     def get(self, key: bytes) -> bytes | None:
-        """As in Table."""
+        """Return the value at `key`, or None."""
         rows = self.connection.execute("SELECT value FROM rows WHERE key = ?", (key,)).fetchall()
         return rows[0][0] if rows else None
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """As in Table."""
+        """Write rows, deleting those whose value is None."""
         self.connection.executemany(_PUT, [row for row in changes.items() if row[1] is not None])
         if deleted := [(key,) for key, value in changes.items() if value is None]:
             self.connection.executemany("DELETE FROM rows WHERE key = ?", deleted)
 
     def freeze(self) -> _Frozen:
-        """As in Database."""
+        """Return a point-in-time view of the last saved state."""
         return _Frozen(self)
 
     def replace(self, reader: SnapshotReader, rows: Pairs) -> None:
-        """As in Database."""
+        """Replace all rows with those of a snapshot."""
         self.rebuild(reader, lambda connection: connection.executemany(_PUT, rows))
 
 

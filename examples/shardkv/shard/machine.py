@@ -25,17 +25,17 @@ from .slot import Slot, SlotStatus, View
 from .snapshot import Head, decode_snapshot, encode_snapshot
 
 MAX_BYTES: Final = 48 << 20
-"""The most that clients may make a group of level 1 hold. A slot that comes may take it above."""
+"""Size limit on client writes to a group at protocol version 1. An incoming slot may exceed it."""
 
 SCAN_BYTES: Final = 1 << 20
-"""Bytes of pairs after which a scan ends."""
+"""A scan page ends once its pairs reach this many bytes."""
 
 _SLOT: Final = Struct(">HBQQI")
 _NONSENSE: Final = Reply(Code.NONSENSE).encode()
 
 
 class Found(NamedTuple):
-    """Some pairs in the order of their slots, then of their keys; the next pairs begin at `key` in `slot`, or after it.
+    """A page of pairs, ordered by slot and then key. The scan continues from `key` in `slot`.
 
     `slot` is SLOTS if there are no more pairs.
     """
@@ -46,13 +46,13 @@ class Found(NamedTuple):
 
 
 class BaseShard(ABC):
-    """All slots of a group, wherever their records are. Slots that the group never had are left out."""
+    """A group's slots, independent of the storage backend. Slots that the group never had are omitted."""
 
     versions = LEVELS
 
     def __init__(self) -> None:
         self.version = 1
-        """The level that the log has raised the group to (`levels`)."""
+        """The group's current protocol version (`levels`)."""
         self._slots: dict[int, Slot] = {}
         self._size = 0
 
@@ -67,15 +67,15 @@ class BaseShard(ABC):
     # -- reads
 
     def view(self, slot: int) -> View:
-        """Return a slot as it is here."""
+        """Return this group's view of a slot."""
         return self._slots.get(slot, _NONE).view()
 
     def status(self, slot: int) -> SlotStatus:
-        """Return the part that this group has in a slot."""
+        """Return a slot's status in this group."""
         return self._slots.get(slot, _NONE).status
 
     def running(self) -> int:
-        """Return the slots that are served here, as a bit for each."""
+        """Return a bitmask of the slots that this group serves."""
         return sum(1 << number for number, slot in self._slots.items() if slot.status is SlotStatus.RUNNING)
 
     def size(self) -> int:
@@ -91,8 +91,9 @@ class BaseShard(ABC):
         return Reply(Code.DONE, value) if value is not None else Reply(Code.ABSENT)
 
     def scan(self, slot: int, key: bytes, prefix: bytes, count: int) -> Found | Reply:
-        """Return up to `count` pairs whose keys begin with `prefix`, from `key` in `slot` on, and through the slots
-        that follow as long as they are served here. All of it is as of one moment.
+        """Return up to `count` pairs whose keys begin with `prefix`, all from one consistent state.
+
+        The scan starts at `key` in `slot`, and continues through the following slots while this group serves them.
         """
         if (refusal := self._slots.get(slot, _NONE).refusal()) is not None:
             return refusal
@@ -112,13 +113,13 @@ class BaseShard(ABC):
         return Found(pairs, slot, b"")
 
     def page(self, slot: int, buckets: int, begin: bytes) -> Page:
-        """Return records of a slot, for the group that receives it, whatever the status here."""
+        """Return a page of a slot's records for the receiving group, whatever the slot's status here."""
         return self._slots.get(slot, _NONE).records.page(buckets, begin)
 
     # -- the state machine
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Carry out commands; return a `Reply` for each, as bytes."""
+        """Apply commands and return an encoded `Reply` for each."""
         return [self._carry_out(request.data) for request in requests]
 
     def _carry_out(self, data: bytes) -> bytes:
@@ -167,7 +168,7 @@ class Shard(BaseShard):
         return Slot()
 
     def capture(self) -> Callable[[], bytes]:
-        """Keep the records as they are: whoever changes them from now on changes a copy."""
+        """Mark the records copy-on-write, and return a function that encodes them as a snapshot."""
         level, kept = self.version, list[tuple[Head, BaseRecords]]()
         for number, slot in sorted(self._slots.items()):
             slot.records.is_shared = True
@@ -175,7 +176,7 @@ class Shard(BaseShard):
         return lambda: b"".join(encode_snapshot(level, ((head, records.range(b"", b"")) for head, records in kept)))
 
     def install(self, data: bytes) -> None:
-        """Replace everything by what `capture` kept. Raises ValueError if `data` is no snapshot."""
+        """Replace the whole state with a snapshot. Raises ValueError if `data` is not a snapshot."""
         level, parts = decode_snapshot(BytesIO(data))
         slots: dict[int, Slot] = {}
         for number, slot, records in parts:
@@ -186,4 +187,4 @@ class Shard(BaseShard):
 
 
 _NONE: Final = Slot()
-"""A slot that the group never had to do with. Nobody changes it: it is not served."""
+"""Shared placeholder for slots that the group never had. It is not served, so it is never modified."""

@@ -10,18 +10,19 @@ from .commands import Code, Kind, Operation, Reply
 from .records import BaseRecords
 
 PAIR: Final = b"k"
-"""The first byte of the record of a client's pair; the key follows."""
+"""Prefix of the record key of a client's pair; the client's key follows."""
 AFTER_PAIRS: Final = b"l"
 
 MAX_VALUE_BYTES: Final = 1 << 20
 MAX_KEY_BYTES: Final = 64 << 10
-"""A record, and the key of the next one, have to fit into a command: otherwise their slot could never move."""
+"""Maximum key size. A record plus the next key must fit in one command, or their slot could never move."""
 _MAX_DIGITS: Final = 40
 
 
 def carry_out(records: BaseRecords, operation: Operation, free: int, *, takes_nonce: bool = False) -> bytes:
-    """Carry out an operation, once if it belongs to a session; return the reply. `free`: bytes that may be added.
-    `takes_nonce`: the argument of OPEN counts.
+    """Apply an operation, at most once if it has a session, and return the encoded reply.
+
+    `free` is the number of bytes that may be added. `takes_nonce` makes OPEN use its argument as a nonce.
     """
     if operation.kind is Kind.OPEN:
         nonce = operation.argument if takes_nonce else b""
@@ -59,14 +60,14 @@ def _change(records: BaseRecords, operation: Operation, free: int) -> Reply:
         answer = b"%d" % len(value)
     is_long = len(operation.key) > MAX_KEY_BYTES or len(value) > MAX_VALUE_BYTES
     growth = len(value) - len(old) + (len(key) if before is None else 0)
-    if is_long or growth > max(free, 0):  # a group that has got too many slots still changes what it has
+    if is_long or growth > max(free, 0):  # an overfull group still accepts writes that do not grow it
         return Reply(Code.TOO_LARGE)
     records.put(key, value)
     return Reply(Code.DONE, answer)
 
 
 def _number(text: bytes) -> int:
-    """Read a decimal number. Raises ValueError, also if it is too long to be meant as one."""
+    """Parse a decimal integer. Raises ValueError if it is invalid or has more than _MAX_DIGITS digits."""
     if len(text) > _MAX_DIGITS:
         raise ValueError(f"expected a number of up to {_MAX_DIGITS} digits, got {len(text)} bytes")
     return int(text)

@@ -1,8 +1,8 @@
-"""Questions: the queries to a shard group, as bytes, and their answers. Ask them after a read barrier.
+"""The encoding of queries to a shard group and their answers. Answer queries only after a read barrier.
 
     GET     key                                                       the value
     SCAN    slot | count | length of the key | key | prefix           slot | length of the next key | next key | pairs
-    VIEW    slot                                                      the slot as it is (`slot.View`)
+    VIEW    slot                                                      the slot's state (`slot.View`)
     PAGE    slot | buckets | begin                                    records (`records.Page`)
 
 An answer is a `commands.Reply`.
@@ -26,7 +26,7 @@ _FOUND: Final = Struct(">HI")
 
 
 class Question(IntEnum):
-    """Kinds of questions; the first byte of each."""
+    """Query kinds, sent as a query's first byte."""
 
     GET = 1
     SCAN = 2
@@ -35,22 +35,22 @@ class Question(IntEnum):
 
 
 def ask_value(key: bytes) -> bytes:
-    """Return the question for the value at `key`."""
+    """Encode a query for the value at `key`."""
     return bytes((Question.GET,)) + key
 
 
 def ask_scan(slot: int, key: bytes, prefix: bytes, count: int) -> bytes:
-    """Return the question for pairs, as `Shard.scan` has them."""
+    """Encode a query for `Shard.scan`."""
     return bytes((Question.SCAN,)) + _SCAN.pack(slot, count, len(key)) + key + prefix
 
 
 def ask_view(slot: int) -> bytes:
-    """Return the question for a slot as it is."""
+    """Encode a query for a slot's current state."""
     return bytes((Question.VIEW,)) + _VIEW.pack(slot)
 
 
 def ask_page(slot: int, buckets: int, begin: bytes) -> bytes:
-    """Return the question for the records of some buckets, from the key `begin` on."""
+    """Encode a query for the records in the bitmask `buckets`, from the key `begin` on."""
     return bytes((Question.PAGE,)) + _PAGE.pack(slot, buckets) + begin
 
 
@@ -65,7 +65,7 @@ def decode_found(data: bytes) -> Found:
 
 
 def answer(shard: BaseShard, question: bytes) -> bytes:
-    """Return the answer to a question, from the state as it is."""
+    """Answer an encoded query from the shard's current state."""
     try:
         return _answer(shard, question).encode()
     except (ValueError, IndexError, error):

@@ -25,17 +25,17 @@ from ..slots import SLOTS
 
 BUCKETS: Final = 64
 ALL_BUCKETS: Final = 2**BUCKETS - 1
-"""A set of buckets is a number, with a bit for each."""
+"""The bitmask of all buckets. Sets of buckets are bitmasks."""
 
 SUM_BYTES: Final = 16
 PAGE_BYTES: Final = 256 << 10
-"""Bytes of records after which a page ends."""
+"""A page ends once its records reach this many bytes."""
 
 _MOST_PASSED_BYTES: Final = 4 << 20
 _PASSING_BYTES: Final = 256
-"""A page also ends when so much was read for it. Each record counts a little more than it has."""
+"""Overhead charged per scanned record. A page also ends after scanning `_MOST_PASSED_BYTES`."""
 _MOST_CHANGED: Final = 256
-"""Changed records after which the sums are brought up to date, though nobody has asked for them."""
+"""Number of changed records that triggers an update of the otherwise lazily computed sums."""
 
 _MODULUS: Final = 2 ** (8 * SUM_BYTES)
 _HEAD: Final = Struct(">QII")
@@ -43,7 +43,7 @@ RECORD: Final = Struct(">II")
 
 
 class Page(NamedTuple):
-    """All records of some buckets with keys from `begin` to before `end`; an empty `end` is that of all keys."""
+    """All records in `buckets` with `begin` <= key < `end`. An empty `end` means no upper bound."""
 
     buckets: int
     begin: bytes
@@ -51,7 +51,7 @@ class Page(NamedTuple):
     records: list[tuple[bytes, bytes]]
 
     def encode(self) -> bytes:
-        """Return it as bytes."""
+        """Encode this page."""
         head = _HEAD.pack(self.buckets, len(self.begin), len(self.end))
         return head + self.begin + self.end + encode_records(self.records)
 
@@ -66,7 +66,7 @@ class Page(NamedTuple):
         return Page(buckets, data[_HEAD.size : middle], data[middle : middle + end], decode_records(data, middle + end))
 
 
-@lru_cache(maxsize=SLOTS)  # each digest asks for all slots, and most have not changed
+@lru_cache(maxsize=SLOTS)  # every digest needs every slot's total, and most are unchanged
 def add_up(sums: bytes) -> bytes:
     """Return the sum over all buckets."""
     whole = sum(int.from_bytes(sums[at : at + SUM_BYTES]) for at in range(0, len(sums), SUM_BYTES))
@@ -101,7 +101,7 @@ class BaseRecords(ABC):
     size: int
     """Bytes of keys and values."""
     is_shared: bool
-    """Another object uses it too, so do not change it any more; change a copy."""
+    """True if a snapshot capture shares these records, so writers must modify a copy."""
 
     @abstractmethod
     def __len__(self) -> int: ...
@@ -112,7 +112,7 @@ class BaseRecords(ABC):
 
     @abstractmethod
     def put(self, key: bytes, value: bytes) -> None:
-        """Write a record, over the one that may be there."""
+        """Write a record, replacing any existing one."""
 
     @abstractmethod
     def delete(self, key: bytes) -> bool:
@@ -120,7 +120,7 @@ class BaseRecords(ABC):
 
     @abstractmethod
     def range(self, begin: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Return the records from `begin` to `end`, as `Page` means them, in order."""
+        """Return the records with `begin` <= key < `end`, in order. An empty `end` means no upper bound."""
 
     @abstractmethod
     def sums(self) -> bytes:
@@ -128,19 +128,20 @@ class BaseRecords(ABC):
 
     @abstractmethod
     def emptied(self) -> BaseRecords:
-        """Return what takes their place when all are deleted. The time does not depend on their size."""
+        """Return an empty replacement for these records, in constant time."""
 
     def copy(self) -> BaseRecords:
-        """Return a copy that may change. Only records that can be shared have one."""
+        """Return a modifiable copy. Only subclasses that can be shared implement this."""
         raise NotImplementedError
 
     def total(self) -> bytes:
-        """Return what is the same for the same records, and else differs."""
+        """Return a checksum of all records."""
         return add_up(self.sums())
 
     def page(self, buckets: int, begin: bytes) -> Page:
-        """Return the records of `buckets` from `begin` on, as many as a page holds. It may have none, if it has
-        passed many of other buckets.
+        """Return one page of the records in `buckets`, from key `begin` on.
+
+        The page may be empty if the scan skipped many records of other buckets.
         """
         found: list[tuple[bytes, bytes]] = []
         size = passed = 0
@@ -157,7 +158,7 @@ class BaseRecords(ABC):
         return Page(buckets, begin, b"", found)
 
     def replace(self, page: Page) -> None:
-        """Make the range and the buckets of `page` hold its records and no others."""
+        """Replace all records in the key range and buckets of `page` with the page's records."""
         old = [key for key, _ in self.range(page.begin, page.end) if page.buckets >> _bucket(key) & 1]
         for key in old:
             self.delete(key)
@@ -174,7 +175,9 @@ class Records(BaseRecords):
         self._values: SortedDict[bytes, bytes] = SortedDict()
         self._sums = bytearray(BUCKETS * SUM_BYTES)
         self._changed: set[bytes] = set()
-        """Keys whose records are not in the sums: they have changed, and may change again before anybody asks."""
+        """Changed keys not yet added back to the sums. Deferred, since they may change again before the sums are
+        read.
+        """
         self.size = 0
         self.is_shared = False
 
@@ -182,7 +185,7 @@ class Records(BaseRecords):
         return len(self._values)
 
     def copy(self) -> Records:
-        """Return a copy that may change."""
+        """Return a modifiable copy."""
         copy = Records()
         copy._values = self._values.copy()
         copy._sums = bytearray(self.sums())
@@ -190,7 +193,7 @@ class Records(BaseRecords):
         return copy
 
     def emptied(self) -> Records:
-        """Return new records."""
+        """Return a new, empty `Records`."""
         return Records()
 
     def get(self, key: bytes) -> bytes | None:
@@ -198,7 +201,7 @@ class Records(BaseRecords):
         return self._values.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Write a record, over the one that may be there."""
+        """Write a record, replacing any existing one."""
         old = self._values.get(key)
         self._begin_change(key, old)
         self._values[key] = value
@@ -223,7 +226,7 @@ class Records(BaseRecords):
         return bytes(self._sums)
 
     def _begin_change(self, key: bytes, old: bytes | None) -> None:
-        """Take a record out of the sums, unless it is out already. `old`: its value; None if there is none."""
+        """Subtract a record from the sums, unless already done. `old` is its value, or None if it is absent."""
         if key not in self._changed:
             if len(self._changed) >= _MOST_CHANGED:
                 self.sums()
@@ -235,7 +238,7 @@ class Records(BaseRecords):
         count(self._sums, key, value, sign)
 
     def range(self, begin: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Return the records from `begin` to `end`, as `Page` means them, in order."""
+        """Return the records with `begin` <= key < `end`, in order. An empty `end` means no upper bound."""
         values = self._values
         return ((key, values[key]) for key in values.irange(begin, end or None, (True, False)))
 
@@ -249,5 +252,5 @@ def count(sums: bytearray, key: bytes, value: bytes, sign: int) -> None:
 
 
 def _bucket(key: bytes) -> int:
-    """Return the bucket of a key: the upper bits, since the lower ones of many keys of a slot are alike."""
+    """Return a key's bucket from the CRC's upper bits, since keys in one slot tend to share the lower bits."""
     return crc32(key) >> 26

@@ -1,13 +1,13 @@
-"""Sessions: the requests of a client to a slot, and the replies, so that each request counts once.
+"""Client sessions: each slot caches its replies, so that a retried request is applied only once.
 
 A client opens a session in each slot that it writes to. The slot gives it a number that no other slot gives, and the
 session is a record of the slot (`records`). So it moves with the slot, and a request that is repeated at the next owner
 gets the first reply.
 
-A slot keeps MAX_SESSIONS sessions. If there are more, it deletes the one that was unused while the most others were
-opened. This depends only on the log.
+A slot keeps MAX_SESSIONS sessions. Beyond that it evicts the least recently used, with time measured in sessions
+opened, so eviction depends only on the log.
 
-Invariant: a session is opened only by an entry of its own. A request of an unknown session may be a late copy.
+Invariant: a session is opened only by an entry of its own. A request with an unknown session may be a late duplicate.
 
 Source: thesis §6.3.
 """
@@ -25,23 +25,23 @@ MAX_REPLIES: Final = 64
 """Replies kept for a session; the oldest are forgotten first."""
 
 _OPENED: Final = b"n"
-"""The key of the number of sessions that were opened so far."""
+"""Record key of the count of sessions opened so far."""
 _PREFIX: Final = b"s"
 _AFTER: Final = b"t"
 
 _NUMBER_BYTES: Final = 8
 _SLOT_SHIFT: Final = 48
-"""The bits of a session's number that count; those above are the slot. A client that takes the session of one slot for
-that of another is refused, and does not use up the numbers of somebody else.
+"""A session number's bits above this position hold its slot. So a client that uses a session in the wrong slot is
+refused, and cannot use up another client's request numbers.
 """
 _DRAWN: Final = 1 << _SLOT_SHIFT - 1
-"""This bit is set in numbers that are made of a nonce. No count reaches it."""
+"""Flag bit of session numbers derived from a nonce. Sequential numbers never reach it."""
 _HEAD: Final = Struct(">QQ")
 _REPLY: Final = Struct(">QI")
 
 
 class Session:
-    """One session. `used`: the number of opened sessions at its latest request; `replies`: those from `low` on."""
+    """A session. `used` is the slot's session count at its last request; `replies` holds the replies from `low` on."""
 
     __slots__ = ("low", "replies", "used")
 
@@ -60,7 +60,7 @@ class Session:
             self.replies = {one: kept for one, kept in self.replies.items() if one >= low}
 
     def encode(self) -> bytes:
-        """Return it as the value of its record."""
+        """Encode this session as its record's value."""
         parts = [_HEAD.pack(self.used, self.low)]
         for number, reply in sorted(self.replies.items()):
             parts += (_REPLY.pack(number, len(reply)), reply)
@@ -84,7 +84,7 @@ class Session:
 
 
 def check_record(key: bytes, value: bytes) -> None:
-    """Raise ValueError if a record that comes from another group is one of sessions, and could not be read later."""
+    """Raise ValueError if a session record received from another group is malformed."""
     if key == _OPENED and not (len(value) == _NUMBER_BYTES and int.from_bytes(value) < 1 << 63):
         raise ValueError("expected the number of sessions that were opened")
     if key.startswith(_PREFIX):
@@ -97,8 +97,9 @@ def opened(records: BaseRecords) -> int:
 
 
 def open_session(records: BaseRecords, slot: int, nonce: bytes = b"") -> int:
-    """Open a session in `slot`; return its number, which no other session has. With a `nonce` that holds also for the
-    sessions that a restore or a recovery has lost, whose clients may still run.
+    """Open a session in `slot` and return its unique number.
+
+    With a `nonce`, the number also differs from sessions lost in a restore or recovery, whose clients may still run.
     """
     count = opened(records) + 1
     number = slot << _SLOT_SHIFT | count

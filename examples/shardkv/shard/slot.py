@@ -13,9 +13,9 @@ twice, late, or from two movers at the same time. The reply is always the presen
 
 Invariants, over all groups:
 
-- A slot runs in at most one group. It stops here by FREEZE, and runs there only by OWN, which needs the total of the
-  frozen records. It runs here again only by THAW, which needs the CANCEL there. After the CANCEL, OWN has no effect. So
-  the log of the receiving group decides.
+- A slot runs in at most one group. FREEZE stops it at the source. Only OWN starts it at the receiver, and OWN needs the
+  checksum of the frozen records. Only THAW restarts it at the source, and THAW needs a CANCEL at the receiver. After
+  CANCEL, OWN has no effect. So the receiver's log decides.
 - A cancelled move has used up its number in both groups, so late copies of its steps change nothing.
 """
 
@@ -33,20 +33,20 @@ _VIEW: Final = Struct(">BQQ")
 
 
 class SlotStatus(IntEnum):
-    """The relation of a group to a slot. The names are eraft's."""
+    """A slot's status in one group. The names come from eraft."""
 
     UNSET = 0
-    """None."""
+    """The group does not have the slot."""
     RUNNING = 1
-    """It serves the slot."""
+    """The group serves the slot."""
     MIGRATING = 2
-    """It had the slot, and keeps the records until another group has them; it serves nothing."""
+    """The slot is frozen: the group does not serve it, but keeps the records until the receiver has them."""
     IMPORTING = 3
-    """It receives the records."""
+    """The group is receiving the slot's records."""
 
 
 class View(NamedTuple):
-    """The state of a slot in a group at some moment. `sums`: those of its buckets."""
+    """A point-in-time view of a slot in one group. `sums` holds the checksums of its buckets."""
 
     status: SlotStatus
     epoch: int
@@ -54,7 +54,7 @@ class View(NamedTuple):
     sums: bytes
 
     def encode(self) -> bytes:
-        """Return it as bytes."""
+        """Encode this view."""
         return _VIEW.pack(self.status, self.epoch, self.peer) + self.sums
 
     @staticmethod
@@ -67,7 +67,7 @@ class View(NamedTuple):
         return View(SlotStatus(status), epoch, peer, data[_VIEW.size :])
 
     def buckets_unlike(self, other: View) -> int:
-        """Return the buckets in which the records differ."""
+        """Return a bitmask of the buckets whose records differ from those in `other`."""
         if self.sums == other.sums:
             return 0
         places = range(0, BUCKETS * SUM_BYTES, SUM_BYTES)
@@ -75,12 +75,12 @@ class View(NamedTuple):
         return sum(differs << bucket for bucket, differs in enumerate(unlike))
 
     def total(self) -> bytes:
-        """Return `Records.total` of the records."""
+        """Return the checksum of all records, as `Records.total` does."""
         return add_up(self.sums)
 
 
 class Slot:
-    """A slot in one group. `peer`: the group to which it goes or went, 0 if none."""
+    """A slot in one group. `peer` is the group that it is moving or has moved to, or 0."""
 
     __slots__ = ("epoch", "peer", "records", "status")
 
@@ -93,11 +93,11 @@ class Slot:
         self.records = Records() if records is None else records
 
     def view(self) -> View:
-        """Return it as it is now."""
+        """Return a view of the slot's current state."""
         return View(self.status, self.epoch, self.peer, self.records.sums())
 
     def refusal(self) -> Reply | None:
-        """Return what a client is answered if the slot is not served here; None if it is."""
+        """Return the refusal to send to clients, or None if this group serves the slot."""
         if self.status is SlotStatus.RUNNING:
             return None
         if self.status is SlotStatus.IMPORTING:
@@ -108,13 +108,13 @@ class Slot:
         return Reply(Code.MOVED if is_away else Code.MIGRATING, self.peer.to_bytes(8))
 
     def writable(self) -> BaseRecords:
-        """Return the records, to be changed."""
+        """Return the records for modification, copying them first if they are shared."""
         if self.records.is_shared:
             self.records = self.records.copy()
         return self.records
 
     def obey(self, order: Order) -> None:
-        """Carry out a step, if it fits. Raises ValueError if its data is none."""
+        """Apply a move step if it matches the slot's status and epoch. Raises ValueError if its data is malformed."""
         step, number = order.step, order.number
         is_new = number > self.epoch
         is_under_way = number == self.epoch
@@ -136,7 +136,7 @@ class Slot:
                 self.records = self.records.emptied()
 
     def _import(self, order: Order) -> None:
-        """Carry out a step of the move by which the slot comes here."""
+        """Apply FILL, OWN or CANCEL to a slot that is being imported."""
         if order.step is Step.FILL:
             page = Page.decode(order.data)
             for record in page.records:

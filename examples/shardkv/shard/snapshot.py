@@ -1,9 +1,9 @@
-"""The snapshot of a shard group, as a stream of bytes. It is the same for each kind of state, so members may differ.
+"""A shard group's snapshot format. It is the same for all state backends, so members may use different ones.
 
 snapshot   magic | slots
 slot       number | status | epoch | peer | length of the records | records, in the order of their keys
 
-The magic names the level. At level 1 the length has four bytes, and from level 2 on eight.
+The magic names the protocol version. The length has four bytes at version 1, and eight from version 2 on.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _HEADS: Final = {1: Struct(">HBQQI"), 2: Struct(">HBQQQ"), 3: Struct(">HBQQQ")}
 
 
 class Head(NamedTuple):
-    """What a snapshot says of a slot before its records."""
+    """The header that precedes a slot's records in a snapshot."""
 
     number: int
     status: int
@@ -33,12 +33,12 @@ class Head(NamedTuple):
 
     @staticmethod
     def of(number: int, slot: Slot) -> Head:
-        """Return that of a slot as it is now."""
+        """Return the header for the current state of `slot`."""
         return Head(number, slot.status, slot.epoch, slot.peer, slot.records.size + RECORD.size * len(slot.records))
 
 
 def encode_snapshot(level: int, slots: Iterable[tuple[Head, Pairs]]) -> Iterator[bytes]:
-    """Yield a snapshot, piece by piece. Raises OSError if the records are not those that a head has counted."""
+    """Yield a snapshot in pieces. Raises OSError if a slot's records do not match the length in its header."""
     yield _MAGICS[level]
     for head, records in slots:
         yield _HEADS[level].pack(*head)
@@ -52,8 +52,9 @@ def encode_snapshot(level: int, slots: Iterable[tuple[Head, Pairs]]) -> Iterator
 
 
 def decode_snapshot(file: IO[bytes]) -> tuple[int, Iterator[tuple[int, Slot, Pairs]]]:
-    """Return the level, and each slot with its number, still empty, and its records. Read these before the next slot.
-    Raises ValueError, also while they are read.
+    """Return the protocol version and an iterator of (slot number, empty `Slot`, records).
+
+    Consume each slot's records before the next slot. Raises ValueError, also during iteration.
     """
     magic = file.read(len(_MAGICS[1]))
     for level, known in _MAGICS.items():

@@ -10,17 +10,17 @@ from .records import BUCKETS, SUM_BYTES, BaseRecords, count
 from .table import CachedTable, after
 
 PREFIX: Final = Struct(">HQ")
-"""Before the key of each record: its slot, and how often that was emptied here."""
+"""Prefix of each record's key: the slot, and its generation (how often this replica has emptied it)."""
 _FIGURES: Final = Struct(">QQQ")
 
 
 class StoredRecords(BaseRecords):
-    """The rows with one prefix. `discard` is given the prefix of rows that nobody needs any more."""
+    """A slot's records, stored as rows with a common prefix. `discard` is called with a prefix to delete."""
 
     __slots__ = ("_count", "_discard", "_generation", "_slot", "_sums", "_table", "prefix")
 
     def __init__(self, table: CachedTable, discard: Callable[[bytes], None], slot: int, figures: bytes = b"") -> None:
-        """`figures`: what `figures` returned; empty for a new slot."""
+        """Restore the counters from `figures`, the output of the `figures` method; empty for a new slot."""
         self._table = table
         self._discard = discard
         self._slot = slot
@@ -36,46 +36,46 @@ class StoredRecords(BaseRecords):
         return self._count
 
     def figures(self) -> bytes:
-        """Return all that is in memory, to be stored with the changes."""
+        """Encode the generation, count, size and sums, to be stored with the changed rows."""
         return _FIGURES.pack(self._generation, self._count, self.size) + self._sums
 
     def get(self, key: bytes) -> bytes | None:
-        """As in BaseRecords."""
+        """Return the value at `key`, or None."""
         return self._table.get(self.prefix + key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """As in BaseRecords."""
+        """Write a record, replacing any existing one."""
         if (old := self.get(key)) is not None:
             self.note(key, old, -1)
         self.note(key, value, 1)
         self._table.put(self.prefix + key, value)
 
     def delete(self, key: bytes) -> bool:
-        """As in BaseRecords."""
+        """Delete a record; return False if there is none."""
         if (old := self.get(key)) is not None:
             self.note(key, old, -1)
             self._table.put(self.prefix + key, None)
         return old is not None
 
     def note(self, key: bytes, value: bytes, sign: int) -> None:
-        """Count a row that is written, or with `sign` -1 one that goes."""
+        """Add a row to the count, size and sums, or subtract it if `sign` is -1."""
         count(self._sums, key, value, sign)
         self._count += sign
         self.size += sign * (len(key) + len(value))
 
     def range(self, begin: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """As in BaseRecords."""
+        """Return the records with `begin` <= key < `end`, in order. An empty `end` means no upper bound."""
         if not self._count:
             return iter(())
         rows = self._table.items(self.prefix + begin, self.prefix + end if end else after(self.prefix))
         return ((key[PREFIX.size :], value) for key, value in rows)
 
     def sums(self) -> bytes:
-        """As in BaseRecords."""
+        """Return the sum of each bucket, in SUM_BYTES each."""
         return bytes(self._sums)
 
     def emptied(self) -> StoredRecords:
-        """Return records with another prefix."""
+        """Schedule these rows for deletion, and return empty records with the next generation's prefix."""
         if not self._count:
             return self
         self._discard(self.prefix)

@@ -1,7 +1,7 @@
 """Table: rows by key, and a cache in front of them.
 
-A write reads its session and its pair twice, and one batch of requests may write the same session many times. A call of
-the database costs more than the rest of a request.
+A write reads its session and its pair twice, and one batch of requests may write the same session many times. One
+database call costs more than the rest of a request.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from typing import Final, Protocol
 
 _CACHE_BYTES: Final = 4 << 20
 _ENTRY_BYTES: Final = 128
-"""What an entry of the cache costs besides its key and its value."""
+"""Memory overhead of a cache entry, besides its key and value."""
 
 
 class Rows(Protocol):
     """Values by key, in the order of the keys."""
 
     def items(self, first: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows from `first` to before `end`. Change nothing meanwhile."""
+        """Yield the rows with `first` <= key < `end`. Do not write while iterating."""
         ...
 
 
@@ -30,7 +30,7 @@ class Table(Rows, Protocol):
         ...
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """Write rows, and delete those whose value is None. Only while requests are applied."""
+        """Write rows, deleting those whose value is None. Call this only while requests are being applied."""
         ...
 
 
@@ -71,12 +71,12 @@ class CachedTable:
         self._known[key] = value
 
     def items(self, first: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """As in Rows."""
+        """Flush, then yield the rows with `first` <= key < `end`."""
         self.flush()
         return self._table.items(first, end)
 
     def flush(self) -> None:
-        """Hand the changes to the table."""
+        """Write the buffered changes to the underlying table."""
         if self._unwritten:
             self._table.write(self._unwritten)
             self._unwritten = {}
