@@ -23,13 +23,15 @@ class Stored(NamedTuple):
 
 
 class Checker:
-    """`size` is the number of initial members. `knows_applied` is True if the program defines `applied`."""
+    """Checks the invariants. `size` is the initial member count; `knows_applied` is whether `Program.applied` is
+    defined.
+    """
 
     def __init__(self, report: Report, size: int, *, knows_applied: bool) -> None:
         self.index = 0
         """The highest index that any node has applied."""
         self.members = list(range(1, size + 1))
-        """The voters and learners at that index."""
+        """The voters and learners at the highest applied index."""
         self._report = report
         self._size = size
         self._knows_applied = knows_applied
@@ -38,7 +40,7 @@ class Checker:
         self._states: dict[int, tuple[str, Any]] = {}
         self._leaders: dict[int, int] = {}
         self._votes: dict[int, tuple[int, int]] = {}
-        """By node, the term and the candidate of the last vote that it has granted."""
+        """For each node: the term and candidate of the last vote it granted."""
 
     # -- what the nodes apply
 
@@ -78,7 +80,9 @@ class Checker:
                 self._report.count("entries applied with a learner")
 
     def check_state(self, node: int, index: int, state: Any, origin: str) -> None:
-        """Check a frozen state. `origin` names the snapshot that the node has last restored, if any."""
+        """Check that a state copy equals earlier ones at `index`. `origin` names the node's last restored snapshot, if
+        any.
+        """
         owner = f"node {node}{origin}"
         if index not in self._states:
             self._states[index] = (owner, state)
@@ -99,7 +103,7 @@ class Checker:
     # -- what the nodes promise
 
     def check_leader(self, node: int, term: int) -> None:
-        """Check a node that leads."""
+        """Check that `node` is the only leader of `term`."""
         if term not in self._leaders:
             self._report.count("elections")
         other = self._leaders.setdefault(term, node)
@@ -108,7 +112,7 @@ class Checker:
             self._report.fail("one-leader", sentence, node)
 
     def check_promise(self, node: int, m: Message, stored: Stored) -> None:
-        """Check a vote or an acknowledgement of entries, while `node` is sending it."""
+        """Check that the vote or append acknowledgement that `node` is sending is already durable."""
         if m.type is MessageType.MsgVoteResp:
             promise, is_stored = f"grants its vote in term {m.term}", stored.vote == m.to
             self._check_vote(node, m.term, m.to)
@@ -140,7 +144,7 @@ class Checker:
 
 
 def is_promise(m: Message) -> bool:
-    """Return True for a message that tells the receiver what is on the sender's disk."""
+    """Return True if `m` grants a vote or acknowledges entries, and so must be durable before it is sent."""
     return not m.reject and (m.type is MessageType.MsgVoteResp or (m.type is MessageType.MsgAppResp and m.index > 0))
 
 

@@ -1,4 +1,4 @@
-"""Clients: they make the program's calls at random members, and keep the history of what they were told."""
+"""Simulated clients that send the program's calls to random members, and record the results."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from rafttest.view.timeline import Kind
 TIMEOUT_SECONDS: Final = 6.0
 """The longest time that a client waits for one answer."""
 _SEARCH_STEPS: Final = 200_000
-"""The budget of the search for a linearization, for each key."""
+"""Maximum steps per key for the linearizability check."""
 _PAUSE_SECONDS: Final = 0.12
 """The time between two calls of one client, on average."""
 
@@ -29,7 +29,7 @@ class Outcome:
 
     is_answered: bool = False
     is_refused: bool = False
-    """It has certainly had no effect."""
+    """True if the request definitely had no effect."""
     result: Any = None
     problem: str = "no answer in time"
 
@@ -70,7 +70,7 @@ class _Answer:
 
 
 class Clients:
-    """The clients live outside all processes, so they outlast the death of a node."""
+    """The clients of a run. They run outside all node processes, so they survive crashes."""
 
     def __init__(self, sim: Simulation, cluster: Cluster) -> None:
         self._sim = sim
@@ -79,10 +79,10 @@ class Clients:
         self._history: dict[int, Operation[Any, Any]] = {}
         self._refused: list[Operation[Any, Any]] = []
         self._answers: dict[int, _Answer] = {}
-        """By the `id` of an operation."""
+        """Where each operation was answered, keyed by `id(operation)`."""
 
     async def keep_calling(self) -> None:
-        """Be one client, which makes one call after the other until the faults end."""
+        """Run one client, which makes calls in sequence until the faults end."""
         sim, random = self._sim, self._sim.random
         while sim.has_faults:
             await asyncio.sleep(random.expovariate(1 / _PAUSE_SECONDS))
@@ -102,7 +102,7 @@ class Clients:
         return self._sim.random.choice(serving)
 
     def begin_call(self, node: NodeProcess) -> asyncio.Task[Outcome]:
-        """Let a further client make one call at `node`."""
+        """Start one call at `node` from an extra client."""
         return self._sim.start_task(self.call(node, TIMEOUT_SECONDS))
 
     async def call(self, node: NodeProcess, seconds: float) -> Outcome:
@@ -142,7 +142,7 @@ class Clients:
         self._answers[id(operation)] = _Answer(number, node.id, event)
 
     def check_history(self) -> None:
-        """Check that the program's model explains all answers."""
+        """Check that the recorded calls are linearizable under the program's model."""
         model, report = self._sim.program.model, self._sim.report
         if model is None:
             report.note_unchecked("The results of calls were not checked, because the Program has no model.")

@@ -19,7 +19,7 @@ from rafttest.virtual.process import Process
 
 _FIRST_PORT: Final = 7100
 _MOST_CANCELLATIONS: Final = 20
-"""How often a task is cancelled after the run, if it goes on to await something else."""
+"""Maximum number of times to cancel a task that keeps awaiting after the run."""
 
 
 def address_of(id: int) -> str:
@@ -28,9 +28,9 @@ def address_of(id: int) -> str:
 
 
 class Cluster:
-    """Every process that ends is restarted, unless its node was removed and has exited by itself.
+    """The machines of a run. Every process that ends is restarted, unless its node was removed and exited by itself.
 
-    A removed node that does not exit keeps running, as it does until an operator stops it.
+    A removed node that does not exit keeps running, as it would until an operator stops it.
     """
 
     def __init__(self, sim: Simulation, home: Path) -> None:
@@ -82,11 +82,11 @@ class Cluster:
             self._start(node.id, node.disk, is_first_start=False)
 
     def members(self) -> list[int]:
-        """Return the voters and learners, as the node that has applied most knows them."""
+        """Return the voters and learners at the highest index that any node has applied."""
         return [id for id in self._sim.checker.members if id in self.machines]
 
     def serving(self) -> list[NodeProcess]:
-        """Return the members that take calls."""
+        """Return the members that accept calls."""
         return [node for id in self.members() if (node := self.running.get(id)) is not None and node.is_serving]
 
     def leader(self) -> NodeProcess | None:
@@ -95,7 +95,7 @@ class Cluster:
         return self.running[id] if term else None
 
     def unwind(self) -> None:
-        """After the verdict, run the `finally` blocks of all processes, and close their logs."""
+        """After the run, execute the `finally` blocks of all processes, and close their logs."""
         sim = self._sim
         sim.report.end()
         for node in self.processes.values():

@@ -1,10 +1,10 @@
-"""Disk: the directory of one node, and what a crash leaves of it.
+"""Simulates a node's data directory, and what survives a crash.
 
-The files are real. When a process dies, the directory is copied, and the copy replaces it at the restart. So the rest
-of the process's last step, and its `finally` blocks, reach only files that nobody reads again.
+The files are real. When a process dies, the directory is copied, and the copy replaces it at the restart. The rest of
+the process's last step, and its `finally` blocks, thus write only to discarded files.
 
-A transaction of a `SqliteStorage` that asks for no sync is held back, as if it were in the page cache. The storage
-reads from its memory, and does not notice. A power loss drops some of these transactions. Other files survive whole.
+An unsynced `SqliteStorage` transaction is held back, as if in the page cache. The storage reads from memory, so it does
+not notice. A power loss drops some of these transactions. Other files survive intact.
 """
 
 from __future__ import annotations
@@ -44,7 +44,9 @@ class Disk:
         return bool(self._unsynced)
 
     def commit(self, process: Process, transaction: Callable[[], None], *, sync: bool) -> None:
-        """Run a transaction, or hold it back. The process may die just before it, and just after its sync."""
+        """Commit a transaction, deferring it unless `sync`. The process may crash just before it, or just after the
+        sync.
+        """
         if not process.call_system():
             return
         self._unsynced.append(transaction)
@@ -59,7 +61,7 @@ class Disk:
             transaction()
 
     def wait_for_sync(self, process: Process) -> None:
-        """Let a sync take time on a slow disk. Outside a thread, it holds up the process once its step has ended."""
+        """Simulate a slow fsync. On the event loop's thread, this pauses the process after its current step."""
         if not self.slow_seconds or not process.is_alive:
             return
         loop, seconds = self._sim.loop, self.slow_seconds * self._sim.random.random()
@@ -79,12 +81,12 @@ class Disk:
         return lost
 
     def copy_at_death(self) -> None:
-        """Keep the files as they are now, for the next process."""
+        """Copy the files at the moment of a crash, for the next process."""
         self._flush()
         shutil.copytree(self.directory, self._home / "next", symlinks=True)
 
     def prepare_restart(self) -> None:
-        """Put the copy in the place of the dead process's directory."""
+        """Replace the dead process's directory with the copy made at its crash."""
         self.close_files()
         self._crashes += 1
         self.directory.rename(self._home / f"discarded-{self._crashes}")

@@ -39,15 +39,15 @@ _IGNORED: Final = "set_debug set_default_executor set_exception_handler set_task
 
 _DEFAULT_EXECUTOR: Final = cast(Executor, type("DefaultExecutor", (), {"_max_workers": 4})())
 _UPTIME_SECONDS: Final = 1000.0
-"""Each machine's monotonic clock is this much ahead of that of the machine before it."""
+"""Offset between the monotonic clocks of consecutive machines."""
 _ROUNDING_SECONDS: Final = 1e-9
-"""Added to a timer, which must not fire while its process still reads an earlier time."""
+"""Added to each timer, so that rounding cannot fire it before its deadline on the process's clock."""
 _RETRIEVAL_SECONDS: Final = 1.0
 """A task's exception counts as unhandled if nobody has retrieved it this long after the task has ended."""
 
 
 class _Future(asyncio.Future[Any]):
-    """A future whose place in a set does not depend on its address."""
+    """A future hashed by serial number rather than address, so that set order is deterministic."""
 
     serial = 0
 
@@ -65,7 +65,7 @@ class ProgramLoop(VirtualLoop):
         super().__init__(thread_seconds)
         self.signal_handlers: dict[tuple[Process | None, int], Callable[[], object]] = {}
         self._expected_errors: tuple[type[Exception], ...] = (OSError, EOFError, *errors)
-        """The first two say that a connection has broken."""
+        """OSError and EOFError are expected because they signal a broken connection."""
         self._future_serials = count(1)
         for (action, advice), names in _REFUSED.items():
             for name in names.split():
@@ -124,7 +124,7 @@ class ProgramLoop(VirtualLoop):
             self.report.fail_by_exception(error, process.machine)
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
-        """Keep the handler for an orderly stop. The real process does not get it."""
+        """Store the handler for a simulated shutdown, without installing it in the real process."""
         self.signal_handlers[PROCESS.get(), sig] = partial(callback, *args)
 
     def remove_signal_handler(self, sig: int) -> bool:
@@ -142,7 +142,7 @@ class ProgramLoop(VirtualLoop):
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """Schedule a callback from a job, which runs in the loop's own thread."""
+        """Schedule a callback. No locking is needed, because simulated jobs run in the loop's thread."""
         return self.call_soon(callback, *args, context=context)
 
     # -- the network

@@ -1,4 +1,4 @@
-"""Faults: the common ones of all simulators, and those that need to know a Ready loop."""
+"""The faults of the Ready loop simulator: the common ones, and those specific to a Ready loop."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _STOP_SECONDS: Final = 15.0
 
 
 class Faults(FaultLoop):
-    """`options.FAULT_SHARES` says how many seeds have each kind. Membership changes count as faults."""
+    """Injects faults, including membership changes. `options.FAULT_SHARES` sets how many seeds get each kind."""
 
     def __init__(self, sim: Simulation, cluster: Cluster, clients: Clients) -> None:
         super().__init__(sim.network, sim.random)
@@ -64,12 +64,12 @@ class Faults(FaultLoop):
         return self._sim.start_task(work)
 
     async def wait(self, mean: float) -> None:
-        """Wait for the next fault, but not beyond the end of the faults: the clients would go on for all that time."""
+        """Wait for the next fault, but not past the fault phase, or the clients would keep running too."""
         left = self._sim.options.seconds - self._sim.loop.now
         await asyncio.sleep(min(self.draw_seconds(mean), max(left, 0.0) + 0.001))
 
     def stop(self) -> None:
-        """Shut a node down in order. Half of the time it is the leader, which may want to hand over."""
+        """Shut down a node gracefully. Half of the time, pick the leader, which may transfer leadership."""
         machine = self._random.choice((self.leader(), None)) or self.choose()
         node = None if machine is None else self._cluster.running[machine.number]
         if node is not None and node.is_serving and node.has_joined:
@@ -78,7 +78,7 @@ class Faults(FaultLoop):
             self._later(_STOP_SECONDS, node.process.die)
 
     def restart_from_snapshot(self, id: int) -> None:
-        """Perhaps kill a node that has just stored a snapshot. Otherwise most snapshots are never restored."""
+        """Sometimes kill a node that has just stored a snapshot. Otherwise most snapshots are never restored."""
         if (machine := self._cluster.machines[id]) in self._up():
             self.reload(machine, "made")
 
@@ -100,7 +100,7 @@ class Faults(FaultLoop):
         self._sim.report.note(Kind.FAULT, leader.id, "is cut off")
         directions = directions_between([leader.id], range(1, self._sim.options.size + _MOST_NEW_NODES + 1))
         self._network.cut |= directions
-        if self._random.random() < 0.7:  # A leader that runs would notice, and step down.
+        if self._random.random() < 0.7:  # Usually pause the leader, or it would notice and step down.
             leader.process.is_paused = True
         await asyncio.sleep(self._random.uniform(2.5, 4.0))
         await self._call_at_leader()
@@ -130,7 +130,7 @@ class Faults(FaultLoop):
                 await asyncio.wait([self._clients.begin_call(leader)], timeout=0.3)
 
     def _call_at_stale_node(self, node: NodeProcess) -> None:
-        """Make a few calls at a node that has missed those changes, and so must not answer from its own state."""
+        """Make a few calls at a node that has missed recent writes, and so must not answer from its local state."""
         for _ in range(_CALLS_IN_A_FAULT if node.is_serving and node.process.is_alive else 0):
             self._clients.begin_call(node)
 

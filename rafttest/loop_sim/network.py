@@ -1,4 +1,4 @@
-"""The virtual network as a user's program expects it: with names for loopback, servers and details of connections."""
+"""Adapts the virtual network to asyncio's interface: loopback names, servers and connection details."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def resolve(host: str | None) -> str:
 
 
 class Server:
-    """What `create_server` returns: `asyncio.Server` on the virtual network."""
+    """A stand-in for `asyncio.Server` on the virtual network."""
 
     def __init__(self, server: VirtualServer) -> None:
         self.sockets = server.sockets
@@ -29,7 +29,7 @@ class Server:
         self._closed = asyncio.Event()
 
     def close(self) -> None:
-        """Take no more connections."""
+        """Stop accepting connections."""
         self._server.close()
         self._closed.set()
 
@@ -71,12 +71,12 @@ class _ConnectedSocket:
 
 
 class Network(VirtualNetwork):
-    """A VirtualNetwork whose connections have extra information, and are reset by a write after the peer's close."""
+    """A VirtualNetwork that supports `get_extra_info`, and resets a connection on a write after the peer's close."""
 
     def attach(
         self, sock: Any, make_protocol: Callable[[], Any], ssl: Any = None, **_: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """Give a connected socket a protocol."""
+        """Attach a new protocol to a connected socket."""
         end: End = sock.end
         names = {"sockname": end, "peername": end.other}
         end.extra_info = {name: (LOOPBACK, _CLIENT_PORT + one.machine) for name, one in names.items()}
@@ -84,7 +84,9 @@ class Network(VirtualNetwork):
         return super().attach(sock, make_protocol)
 
     def carry(self, end: End, data: bytes | None) -> None:
-        """Bring `data` to the other end. A program that only writes learns by the reset that its peer has hung up."""
+        """Deliver `data` to the other end. If that has closed, reset the connection, so that a write-only program
+        notices.
+        """
         if data and end.other.is_closing() and not end.other.is_gone:
             self.reset(end.other)
         super().carry(end, data)

@@ -1,7 +1,7 @@
-"""NodeProcess: one process of a node, from its start to its death.
+"""One process of a node, from its start to its death.
 
-It runs the user's program, and tells the checker what the program does. The seams call it from within the program's
-steps. Between two steps it reads the `RawNode` and the program's state.
+It runs the user's program and reports to the checker. Hooks patched into pyraft (the seams) call it during the
+program's steps. Between steps, it reads the `RawNode` and the program's state.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from rafttest.view.timeline import Kind
 from rafttest.virtual.process import Process
 
 _MOST_STEPS: Final = 50_000
-"""The steps that a process may take while no virtual time passes."""
+"""Maximum steps that a process may take without virtual time advancing."""
 
 
 class CoreView(NamedTuple):
@@ -36,7 +36,7 @@ class CoreView(NamedTuple):
 
 
 class NodeProcess:
-    """Starts the program in `process`. `empty_states` is shared by all nodes: see `compare_restored_state`."""
+    """One run of the user's program on a node. `empty_states`, shared by all nodes, holds the initial state."""
 
     def __init__(self, sim: Simulation, process: Process, place: Place, disk: Disk, empty_states: list[Any]) -> None:
         self.id = place.id
@@ -45,11 +45,11 @@ class NodeProcess:
         self.place = place
         self.disk = disk
         self.handle: Any = None
-        """The `node` of the Program's methods, once `is_serving` has been True."""
+        """The `node` argument for the Program's methods. Set once the program serves."""
         self.is_serving = False
         self.is_stopping = False
         self.has_exited = False
-        """The program has ended although nobody has stopped it."""
+        """True if the program exited without being asked to stop."""
         self.raw: RawNode | None = None
         self.view_core: Callable[[], CoreView] = lambda: CoreView(0, 0)
         self.has_transport = False
@@ -60,7 +60,7 @@ class NodeProcess:
         self._origin = ""
         self._state_index = 0
         self._stored_before = Stored(0, 0, 0)
-        """What the storage held before the first transaction that is not synced yet."""
+        """The storage's durable state, from before its first unsynced transaction."""
         self._moment, self._steps_before_moment = 0.0, 0
         self._stop_requested: asyncio.Future[None] | None = None
         process.before_step = self._before_step
@@ -73,7 +73,7 @@ class NodeProcess:
         return self.process.context.copy().run(self.sim.loop.create_task, work)
 
     def tasks(self) -> set[asyncio.Task[Any]]:
-        """Return what `asyncio.all_tasks` would in a real process."""
+        """Return this process's tasks, as `asyncio.all_tasks` would."""
         return set(self.sim.loop.tasks_of(self.process))
 
     async def _run(self) -> None:
@@ -108,7 +108,7 @@ class NodeProcess:
         self.sim.report.refuse(f"is started by {returned}", advice)
 
     def stop(self) -> None:
-        """Ask a serving program to shut down in order."""
+        """Ask a serving program to shut down gracefully."""
         self.is_serving, self.is_stopping = False, True
         if self._stop_requested is not None:
             self._stop_requested.set_result(None)
@@ -117,16 +117,18 @@ class NodeProcess:
             self.sim.loop.call_soon(handler, context=self.process.context.copy())
 
     def fail(self, error: BaseException, advice: str = "") -> None:
-        """End the run because of an exception, unless it comes from the rest of the step in which the process died."""
+        """Fail the run with `error`, unless the process is already dead and merely finishing its step."""
         if self.process.is_alive:
             self.sim.report.fail_by_exception(error, self.id, advice)
 
     @property
     def has_joined(self) -> bool:
-        """True once faults may strike. Before that, an operator would repeat the first start."""
+        """True once the first start is far enough along for faults. After an earlier crash, an operator would redo
+        it.
+        """
         return not self.place.is_first_start or self.applied > 0 or (self.place.joins and self.raw is not None)
 
-    # -- what the seams report
+    # -- calls from the hooks in pyraft
 
     def found(self, raw: RawNode, view_core: Callable[[], CoreView]) -> None:
         """Begin to watch the `RawNode` that the program has just created."""
@@ -175,7 +177,7 @@ class NodeProcess:
         return True
 
     def receives(self, m: Message) -> None:
-        """Take note of a message that the transport passes to the node."""
+        """Record a message that the transport delivers to the node."""
         if not self.process.is_alive:
             return
         self.sim.report.note_message(Kind.RECEIVE, self.id, m)
@@ -208,7 +210,7 @@ class NodeProcess:
                 "of its loops wait for an event or a timer; asyncio.sleep(0) does not."
             )
             sim.report.fail("progress", sentence, self.id)
-        if self.raw is not None and not self.is_stopping:  # A program that stops may have closed its files.
+        if self.raw is not None and not self.is_stopping:  # A stopping program may have closed its files.
             try:
                 self._inspect(self.raw)
             except Exception as error:
@@ -243,7 +245,7 @@ class NodeProcess:
         return True
 
     def compare_restored_state(self) -> None:
-        """Check the state with which the Ready loop begins. The entries after a snapshot could hide its faults.
+        """Check the restored state when the Ready loop starts, because later entries could mask a faulty snapshot.
 
         A state that is still empty is not checked, because the program may restore it later.
         """

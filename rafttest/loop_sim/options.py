@@ -1,4 +1,4 @@
-"""What a seed decides before its run begins."""
+"""The options that a seed chooses for its run."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rafttest.virtual.fault_loop import COMMON_SHARES
 SIZE: Final = 3
 SECONDS: Final = 15.0
 TICK_SECONDS: Final = 0.1
-"""The unit of `--until` and of the page's ruler. A program may tick at another rate."""
+"""The time unit of `--until` and of the failure page's time axis. A program may tick at another rate."""
 
 FAULT_SHARES: Final = {
     **COMMON_SHARES,
@@ -46,7 +46,7 @@ class Options:
     applies_singly: bool
     """Each Ready has at most one committed entry, so that the states are compared at every index."""
     latency: float
-    """The shortest time that data takes between two nodes."""
+    """Minimum one-way network latency, in seconds."""
     thread_seconds: float
     """The longest time that a job waits for a thread while the faults last."""
 

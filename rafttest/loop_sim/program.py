@@ -1,4 +1,4 @@
-"""Program: what the simulator has to know about a user's code."""
+"""Defines `Program`, which describes a user's code to the simulator."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ class Program(ABC):
 
     @abstractmethod
     async def call(self, node: Any, call: Any) -> Any:
-        """Carry out a call, and return its result. This runs in the process of `node`, as a request handler would."""
+        """Execute a call and return its result. This runs in the process of `node`, as a request handler would."""
 
     def has_no_effect(self, error: Exception) -> bool:
         """Return True if a call that raised `error`, which is one of `errors`, has certainly changed nothing.
@@ -127,10 +127,10 @@ class Program(ABC):
         raise NotImplementedError
 
     def describe(self, data: bytes) -> str:
-        """Return the data of a normal entry as the page of a failure should show it."""
+        """Format a normal entry's data for the HTML page that shows a failure."""
         return quote(data)
 
 
 def defines(program: Program, method: str) -> bool:
-    """Return True if `program` has replaced an optional method."""
+    """Return True if `program` overrides the optional `method`."""
     return getattr(getattr(program, method), "__func__", None) is not getattr(Program, method)

@@ -1,4 +1,4 @@
-"""Report: what one run has seen. It collects the trace, the counters, the gaps and the first violation."""
+"""Collects a run's trace, counters, skipped checks and first violation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rafttest.view.timeline import WORLD, Kind
 from rafttest.virtual.process import PROCESS
 
 UNSUPPORTED: Final = "unsupported"
-"""The name of the violation by which the simulator refuses a program."""
+"""The violation name used when the simulator cannot run a program."""
 
 
 class Refusal(BaseException):
@@ -26,17 +26,17 @@ class Observer(Protocol):
     """Follows a run without changing it."""
 
     def add(self, kind: Kind, node: int, text: str) -> None:
-        """Take an event of the trace."""
+        """Handle an event that was added to the trace."""
 
     def add_message(self, kind: Kind, node: int, message: Message) -> None:
-        """Take a message that `node` sends, receives or misses."""
+        """Handle a message that `node` sends, receives or misses."""
 
     def add_applied(self, node: int, index: int) -> None:
-        """Take the new applied index of a node."""
+        """Handle a node's new applied index."""
 
 
 class Report:
-    """`now` returns the virtual time, and `on_end` is called when the run is over."""
+    """The record of one run. `now` returns the virtual time, and `on_end` is called when the run ends."""
 
     def __init__(self, now: Callable[[], float], on_end: Callable[[], None]) -> None:
         self.counts: Counter[str] = Counter()
@@ -46,7 +46,7 @@ class Report:
         self.violation: Violation | None = None
         self.blamed_node = WORLD
         self.cause: int | None = None
-        """The position in `lines` of the event that has caused the violation, unless it is the end of the run."""
+        """Index in `lines` of the event that caused the violation. None means the end of the run."""
         self.is_over = False
         self.observer: Observer | None = None
         self._now = now
@@ -58,7 +58,7 @@ class Report:
         self.counts[point] += 1
 
     def note_unchecked(self, sentence: str) -> None:
-        """Add something that the run cannot check to its result."""
+        """Record a check that this run had to skip."""
         if sentence not in self.unchecked:
             self.unchecked.append(sentence)
 
