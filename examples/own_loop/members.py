@@ -17,13 +17,13 @@ class ChangeRefusedError(Exception):
 
 
 def check_id(id: int) -> None:
-    """Raise ValueError unless `id` can be that of a node."""
+    """Raise ValueError unless `id` is a valid node ID."""
     if not 0 < id < 2**63:
         raise ValueError("a node id is a number from 1 to 2^63 - 1")
 
 
 def parse_address(text: str) -> str:
-    """Return `host:port` for that, or for a URL as Go's raftexample takes it. Raises ValueError."""
+    """Normalize `host:port`, or a URL as Go's raftexample accepts it, to `host:port`. Raises ValueError."""
     match = _ADDRESS.fullmatch(text.strip().lower())
     if match is None or not 0 < int(match["port"]) < 2**16:
         raise ValueError(f"expected an address such as http://127.0.0.1:42379, got {text[:80]!a}")
@@ -33,14 +33,14 @@ def parse_address(text: str) -> str:
 
 @dataclass(frozen=True)
 class Members:
-    """A change returns a new value. Repeating a change has no effect, so it is safe to retry one."""
+    """The immutable membership: each change returns a new value. Changes are idempotent, so they are safe to retry."""
 
     addresses: dict[int, str] = field(default_factory=dict)
     removed: frozenset[int] = frozenset()
-    """These ids are never used again, because their nodes may still run."""
+    """The IDs of removed members. They are never reused, because those nodes may still be running."""
 
     def changed(self, id: int, address: str | None) -> Members:
-        """Return the members with node `id` at `address`, or without it for None. Raises ChangeRefusedError."""
+        """Return the membership with node `id` added at `address`, or removed if None. Raises ChangeRefusedError."""
         others = {other: place for other, place in self.addresses.items() if other != id}
         if address is None:
             if id not in self.addresses and id not in self.removed:

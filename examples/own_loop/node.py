@@ -40,7 +40,7 @@ def change_context(address: str | None, tag: bytes = b"") -> bytes:
 
 
 class Node(StoreCalls):
-    """One member of the store. Its requests work on the leader and on followers, and raise UnavailableError."""
+    """One member of the store. Requests work on the leader and on followers, and may raise UnavailableError."""
 
     def __init__(
         self, raft: RawNode | NodeProxy, storage: SqliteStorage, transport: Transport, snapshot_entries: int = 0
@@ -53,7 +53,7 @@ class Node(StoreCalls):
         """The members that do not vote yet."""
         self.applied = 0
         self.removed = asyncio.Event()
-        """Is set when this node has learned of its own removal."""
+        """Set when this node learns of its own removal."""
         self._storage = storage
         self._transport = transport
         self._snapshot_policy = {"every": snapshot_entries} if snapshot_entries else {}
@@ -68,7 +68,7 @@ class Node(StoreCalls):
 
     async def run(self) -> None:
         """Drive the node until the transport is closed. If this raises, as on a full disk, end the process."""
-        # After a restart, the node hands out the committed entries that follow the stored snapshot again.
+        # After a restart, Raft redelivers the committed entries after the stored snapshot, so restore that first.
         if not self._storage.snapshot().is_empty():
             self._restore(self._storage.snapshot())
 
@@ -110,7 +110,7 @@ class Node(StoreCalls):
         except ChangeRefusedError as error:  # Another change came first. Every member skips this one.
             self._requests.finish(tag, error=error)
         else:
-            # A late repeat of an addition makes a voter a learner again. It is then promoted once more.
+            # A delayed duplicate of an addition demotes a voter to a learner. It is then promoted again.
             self.learners = self.raft.apply_conf_change(change).learners
             logger.info("the members are %s, and the learners %s", sorted(members.addresses), list(self.learners))
             self._set_members(members)
@@ -137,11 +137,11 @@ class Node(StoreCalls):
     # -- Snapshots
 
     def _snapshot_if_due(self) -> None:
-        """Copy the state here, and let a thread store it while the loop goes on."""
+        """If a snapshot is due, copy the state and store it in a thread while the Ready loop continues."""
         if self._storing is not None:
             if not self._storing.done():
                 return
-            self._storing.result()  # This raises if the last one has failed.
+            self._storing.result()  # Raises if the previous snapshot failed.
         if self._storage.needs_snapshot(self.raft, **self._snapshot_policy):
             store_snapshot = self._storage.begin_snapshot(self.raft)
             state = (self.store.copy(), self.members)
@@ -159,7 +159,7 @@ class Node(StoreCalls):
     # -- Writes and reads
 
     def write(self, command: Command, size: int, *, is_repeatable: bool) -> asyncio.Future[Result]:
-        """Return the result of a command. Only one that `is_repeatable` is proposed again to a new leader."""
+        """Propose a command and return a future for its result. A new leader gets it again only if `is_repeatable`."""
         return (self._repeatable_writes if is_repeatable else self._writes).add(command, size)
 
     async def _write_batch(self, repeat: Repeat, commands: list[Command]) -> list[Result]:
@@ -170,7 +170,7 @@ class Node(StoreCalls):
         return results
 
     def read(self) -> asyncio.Future[Store]:
-        """Return the state, once it has every write that ended before this call began."""
+        """Return a future for the state, resolved once it includes every write that completed before this call."""
         return self._reads.add(None)
 
     async def _read_batch(self, readers: list[None]) -> list[Store]:
@@ -198,7 +198,8 @@ class Node(StoreCalls):
         now = asyncio.get_running_loop().time
         deadline = now() + TIMEOUT_SECONDS
         await self.read()
-        while id in self._voters() and self.learners and now() < deadline:  # Let its replacement vote first.
+        # Wait for learner promotion: one may replace this voter.
+        while id in self._voters() and self.learners and now() < deadline:
             await asyncio.sleep(min(TICK_SECONDS, deadline - now()))
         if self.learners and self._voters() == {id}:
             raise ChangeRefusedError(f"node {id} is the last voter")
@@ -214,13 +215,13 @@ class Node(StoreCalls):
             else:
                 self.raft.propose_conf_change(ConfChange(kind, id, change_context(address, tag)))
 
-        # A leader takes one change at a time, so this one is repeated until it is its turn.
+        # A leader accepts one membership change at a time, so retry until this one is accepted.
         await self._requests.run(propose, Repeat.REGULARLY)
 
-    # -- What only the leader does. On other nodes, `status().progress` is empty.
+    # -- Leader-only tasks. On other nodes, `status().progress` is empty.
 
     async def promote_learners(self) -> None:
-        """Let each learner vote once it has caught up. This runs until it is cancelled."""
+        """Promote each learner to a voter once it has caught up. Runs until cancelled."""
         while True:
             goal = self.applied
             await asyncio.sleep(_CAUGHT_UP_SECONDS)
@@ -233,7 +234,7 @@ class Node(StoreCalls):
                 self._transport.wake()
 
     async def hand_over(self) -> None:
-        """Let a reachable voter with the longest log take over, so that nobody waits for an election."""
+        """Transfer leadership to the reachable voter with the longest log, to avoid waiting for an election."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_HAND_OVER_SECONDS):
                 while True:

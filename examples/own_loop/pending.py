@@ -1,4 +1,4 @@
-"""How callers wait: for the outcome of a request to Raft, and in batches that share one request."""
+"""Lets callers wait for the outcome of a Raft request, and batches concurrent calls into one request."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class UnavailableError(Exception):
 
 
 class Repeat(Enum):
-    """When a request is submitted again, although the node has accepted it."""
+    """The policy for resubmitting a request that the node has already accepted."""
 
     NEVER = auto()
     FOR_NEW_LEADER = auto()
@@ -40,7 +40,9 @@ class Repeat(Enum):
 
 
 class Requests:
-    """Raft can lose a request without a word. So each has a random tag, and waits until the Ready loop sees that."""
+    """Tracks pending requests. Raft may lose one silently, so each has a random tag that the Ready loop must
+    confirm.
+    """
 
     def __init__(self, wake_loop: Callable[[], None], current_term: Callable[[], int]) -> None:
         self._wake_loop = wake_loop
@@ -51,7 +53,7 @@ class Requests:
         self._new_leader: asyncio.Future[None] = self._loop.create_future()
 
     async def run(self, submit: Callable[[bytes], None], repeat: Repeat) -> Any:
-        """Call `submit(tag)`, and return the result that is given to `finish(tag)`. Raises UnavailableError.
+        """Call `submit(tag)`, and return the result later passed to `finish(tag)`. Raises UnavailableError.
 
         A request that the node drops, as during an election, is always submitted again.
         """
@@ -61,7 +63,7 @@ class Requests:
         accepted_in_term = 0
         try:
             while not outcome.done():
-                # A later leader has begun without the request. It is probably lost, but it could still be under way.
+                # A later term has begun without applying the request. It is probably lost, but may still be in flight.
                 is_lost = 0 < accepted_in_term < self._applied_term
                 seconds_left = deadline - self._loop.time()
                 if seconds_left <= 0 or (is_lost and repeat is Repeat.NEVER):
@@ -78,7 +80,7 @@ class Requests:
             del self._waiting[tag]
 
     def finish(self, tag: bytes, result: Any = None, *, error: Exception | None = None) -> None:
-        """End the request with this tag, if it waits on this node. A repeated request may come back twice."""
+        """Complete the request with this tag if it is pending on this node. Duplicates from retries are ignored."""
         outcome = self._waiting.get(tag)
         if outcome is None or outcome.done():
             return
@@ -88,7 +90,7 @@ class Requests:
             outcome.set_exception(error)
 
     def note_applied(self, term: int) -> None:
-        """Wake all requests if this is the first entry of a new leader."""
+        """Record the term of an applied entry. If the term is new, wake all pending requests."""
         if term > self._applied_term:
             self._applied_term = term
             self._new_leader.set_result(None)
@@ -96,15 +98,15 @@ class Requests:
 
 
 class Batcher(Generic[T]):
-    """Collects the items of one turn of the event loop for one call of `run`, which returns a result for each.
+    """Batches the items added in one event loop iteration into one call of `run`, which returns a result per item.
 
-    The callers then share an entry, a tag and a timeout, which is what makes the node fast.
+    The callers share one log entry, one tag and one timeout, which is what makes the node fast.
     """
 
     def __init__(self, run: Callable[[list[T]], Awaitable[list[Any]]]) -> None:
         self._run = run
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself keeps no reference to them
+        self._tasks: set[asyncio.Task[None]] = set()  # asyncio holds only weak references to tasks
         self._items: list[T] = []
         self._callers: list[asyncio.Future[Any]] = []
         self._room = 0
@@ -128,9 +130,9 @@ class Batcher(Generic[T]):
         task.add_done_callback(self._tasks.discard)
 
     async def _run_batch(self, items: list[T], callers: list[asyncio.Future[Any]]) -> None:
-        await asyncio.sleep(0)  # An eager task would otherwise begin before it has any item.
+        await asyncio.sleep(0)  # With an eager task factory, the batch would otherwise start empty.
         if items is self._items:
-            self._room = 0  # A read that joined from now on could miss a write that has ended before it began.
+            self._room = 0  # Close the batch: a read added later could miss a write that completed before it.
         try:
             for caller, result in zip(callers, await self._run(items), strict=True):
                 if not caller.done():  # The caller may have been cancelled.

@@ -1,4 +1,4 @@
-"""Puts a node together from a storage, a RawNode and a transport, at its first start and at a restart."""
+"""Assembles a node from a storage, a RawNode and a transport, on first start and on restart."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ async def running_node(
     record: Path | None = None,
     snapshot_entries: int = 0,
 ) -> AsyncIterator[Node]:
-    """Run a node for the duration of the block. A leader hands over when the block ends.
+    """Run a node for the duration of the block. A leader transfers leadership when the block ends.
 
     If the node's loop fails, the block is cancelled, and the error is raised in an ExceptionGroup.
 
     Args:
         id: This node's id.
-        cluster: `host:port` by id: of all initial members, or with `join` at least of this node.
+        cluster: The `host:port` of every initial member, by id. With `join`, only this node's is required.
         directory: Where the log is kept.
-        join: Whether a node without a log waits to be added to a running cluster, in place of creating one.
+        join: Whether a node without a log waits to be added to a running cluster, instead of creating one.
         record: A directory in which to record the node, for `rafttest replay` and `rafttest view`.
         snapshot_entries: The entries between two snapshots. With 0, the storage decides by the size of the log.
     """

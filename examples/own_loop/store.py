@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 MAX_KEY_BYTES: Final = 4096
 MAX_VALUE_BYTES: Final = 1 << 20
 REMEMBERED_REQUESTS: Final = 100_000
-"""All members must have the same number here, because it decides what a command does."""
+"""How many request IDs are kept for deduplication. It affects what a command does, so all members must agree on it."""
 
 Command = tuple[bytes, bytes, bytes]
 """A key, its new value, and the id of the request. An empty id means that the client does not retry."""
@@ -23,7 +23,7 @@ Result: TypeAlias = None
 """What a command returns to its caller. A write returns nothing."""
 
 StoreCopy = tuple[dict[bytes, bytes], list[bytes]]
-"""What a snapshot holds. If your commands have results, it must hold the remembered results as well as their ids."""
+"""The contents of a snapshot. If your commands return results, store those results along with the request IDs."""
 
 
 def make_command(key: bytes, value: bytes, request_id: bytes) -> Command:
@@ -36,7 +36,9 @@ def make_command(key: bytes, value: bytes, request_id: bytes) -> Command:
 
 
 class Store:
-    """Every member applies the same commands in the same order, so nothing here may depend on time or chance."""
+    """The replicated dictionary. Every member applies the same commands, so it must not depend on time or
+    randomness.
+    """
 
     def __init__(self, values: dict[bytes, bytes] | None = None, request_ids: Iterable[bytes] = ()) -> None:
         self.values = {} if values is None else values
@@ -44,7 +46,7 @@ class Store:
         self._results: dict[bytes, Result] = dict.fromkeys(self._oldest_first)
 
     def apply(self, commands: Iterable[Command]) -> list[Result]:
-        """Carry out committed commands, and return the result of each. A retry gets the result of its first run."""
+        """Apply committed commands and return their results. A retried command gets its original result."""
         results: list[Result] = []
         for key, value, request_id in commands:
             if request_id in self._results:
@@ -61,20 +63,20 @@ class Store:
         return results
 
     def copy(self) -> StoreCopy:
-        """Return the arguments for an equal Store. Later commands do not change them."""
+        """Return constructor arguments for an equal Store, copied so that later commands do not affect them."""
         return self.values.copy(), list(self._oldest_first)
 
 
 class StoreCalls(ABC):
-    """The calls of this state machine. `Node` inherits them, and supplies `write` and `read`."""
+    """The client-facing operations of the store. `Node` inherits them and implements `write` and `read`."""
 
     @abstractmethod
     def write(self, command: Command, size: int, *, is_repeatable: bool) -> Awaitable[Result]:
-        """Return the result of a command of `size` bytes. One that `is_repeatable` may reach `apply` twice."""
+        """Replicate a command of `size` bytes and return its result. If `is_repeatable`, it may reach `apply` twice."""
 
     @abstractmethod
     def read(self) -> Awaitable[Store]:
-        """Return the state, once it has every write that ended before this call began."""
+        """Return the state once it includes every write that completed before this call."""
 
     async def put(self, key: bytes, value: bytes, request_id: bytes = b"") -> None:
         """Set a key, and return once that is applied. A retry with the same `request_id` is applied only once."""

@@ -24,11 +24,11 @@ _COMMANDS: Final = {
     "convert": (".convert.command", "main"),
     "chaos": (".chaos.run", "main"),
 }
-"""The module and the function of each. Only the one that is asked for is imported."""
+"""The module and entry function of each subcommand. Only the requested module is imported."""
 
 
 def main(arguments: list[str]) -> int:
-    """Do what the first word says; return the status to exit with. Without one, be a node."""
+    """Run the subcommand named by the first argument (by default `serve`), and return the exit status."""
     command, rest = (arguments[0], arguments[1:]) if arguments else ("", [])
     if command in ("-h", "--help", "help"):
         print(__doc__)
@@ -44,7 +44,7 @@ def main(arguments: list[str]) -> int:
 
 
 def cli() -> int:
-    """Be the installed command."""
+    """Run the installed `raftexample` command."""
     return run_command("raftexample", main)
 
 

@@ -1,4 +1,4 @@
-"""Background: tasks that end with a `with` block, whatever they are doing."""
+"""Background tasks that are cancelled when an `async with` block ends."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Self
 
 
 class Background:
-    """Base of what works in tasks of its own."""
+    """Base class for async context managers that run background tasks and cancel them on exit."""
 
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[None]] = []

@@ -1,11 +1,11 @@
-"""Bookkeeping under faults: a number that must add up, and a copy that must be equal.
+"""Two consistency checks to run under faults: a counter that must add up, and a copy that must match the store.
 
-Adders read one number and write the next one, if nobody else has (compare-and-set). What is not answered they send
-again under its old name, to whichever node there is. So in the end the number is how often they have succeeded: an add
-that counted twice, or was acknowledged and lost, would show.
+Adder tasks increment one counter by compare-and-set. They resend an unanswered write to any node with the same
+idempotency key. The final counter must equal the number of successes, which exposes an increment that was applied
+twice, or acknowledged and then lost.
 
-A copier begins with nothing and applies each change that a watch brings, from one node after the other. In the end it
-must have what the store has.
+A copier task starts empty and applies every change that a watch delivers, switching nodes when a watch ends. Its final
+copy must equal the store.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _PAUSE_SECONDS: Final = 0.02
 
 
 class Bookkeeping(Background):
-    """Adders and a copier at work on a cluster, on a random one of `nodes` at a time."""
+    """Runs the tasks that increment a counter and copy the store. Each request goes to a random one of `nodes`."""
 
     def __init__(self, client: Client, nodes: Callable[[], list[int]], rng: random.Random) -> None:
         super().__init__()
@@ -48,18 +48,19 @@ class Bookkeeping(Background):
         self._is_ending = False
 
     def begin(self, adders: int) -> None:
-        """Set to work. The store has to be new."""
+        """Start the copier task and `adders` adder tasks. The store must be new."""
         self._tasks = [asyncio.create_task(self._copy()), *(asyncio.create_task(self._add()) for _ in range(adders))]
 
     def check(self) -> None:
-        """Raises what an adder or the copier met that no node may answer."""
+        """Re-raise the error of any adder or copier task that failed on an unexpected response."""
         for task in self._tasks:
             if task.done():
                 task.result()
 
     async def end(self) -> str:
-        """Finish what has been begun; return what does not add up, empty if all does. To be called when the cluster
-        serves, and nobody else writes any more.
+        """Let the adders finish, and return a description of any inconsistency, or "" if there is none.
+
+        Call this once the cluster is available and nothing else writes to it.
         """
         self._is_ending = True
         await asyncio.gather(*self._tasks[1:])
@@ -102,14 +103,14 @@ class Bookkeeping(Background):
                 await asyncio.sleep(_PAUSE_SECONDS)
 
     async def _follow(self, node: int) -> None:
-        """Apply what a watch brings until it ends."""
+        """Apply the changes from a watch on `node` to the copy until the watch ends."""
         async with aclosing(self._client.watch(node, since=self._revision + 1)) as watch:
             async for revision, changes in watch:
                 apply_changes(self.copied, changes)
                 self._revision = revision
 
     async def _ask(self, ask: Callable[[int], Awaitable[T]]) -> T:
-        """Ask one node after the other until one answers."""
+        """Retry `ask` on random nodes until one responds."""
         while True:
             try:
                 return await ask(self._rng.choice(self._nodes()))

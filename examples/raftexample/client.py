@@ -1,7 +1,7 @@
-"""Client: asks the nodes of a store, and knows what became of each request.
+"""An HTTP client for the store that reports the exact outcome of each request.
 
-A write has three ends: done, certain never to happen (RefusedError), and unknown (UnknownOutcomeError): it may have
-happened, or may yet. Nothing is sent twice behind the caller's back. To send a write again oneself, give it an `Once`.
+A write has three outcomes: done, certain never to happen (RefusedError), or unknown (UnknownOutcomeError), meaning that
+it may have happened or may still happen. The client never retries on its own. To retry a write safely, pass a `Once`.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from pyraft.pem_files import client_context, renewing_context
 from .json_bytes import from_bytes, to_bytes
 
 REQUEST_SECONDS: Final = 10.0
-"""Longer than a node keeps a request waiting, so that the node's own answer comes first."""
+"""The default request timeout. It exceeds a node's own timeout, so that the node's error response arrives first."""
 SILENCE_SECONDS: Final = 15.0
-"""A watch that has no line for so long is lost: a node sends one at least every 10."""
+"""A watch that is silent for this long counts as broken. A node sends a line at least every 10 seconds."""
 
 Key = str | bytes
 
@@ -40,7 +40,9 @@ class UnavailableError(RefusedError):
 
 
 class ConditionFailedError(RefusedError):
-    """A condition does not hold. `failed`: its place; `revision`: that of its key now, 0 if it is absent."""
+    """A write's condition is false. `failed` is its position, and `revision` its key's current revision (0 if
+    absent).
+    """
 
     def __init__(self, reason: str, failed: int, revision: int) -> None:
         super().__init__(reason)
@@ -49,7 +51,7 @@ class ConditionFailedError(RefusedError):
 
 
 class HistoryLostError(RefusedError):
-    """The changes since then are forgotten. `oldest`: the oldest revision from which a watch can begin."""
+    """The requested changes are no longer kept. `oldest` is the oldest revision from which a watch can start."""
 
     def __init__(self, reason: str, oldest: int) -> None:
         super().__init__(reason)
@@ -57,37 +59,38 @@ class HistoryLostError(RefusedError):
 
 
 class UnknownOutcomeError(Exception):
-    """The write may have happened, or may yet; a read has merely failed."""
+    """No definite response arrived. A write may have happened or may still happen; a read has simply failed."""
 
 
 class SessionExpiredError(UnknownOutcomeError):
-    """The group has forgotten the session: this attempt has changed nothing, an earlier one may have."""
+    """The session has expired. This attempt changed nothing, but an earlier attempt may have."""
 
 
 class UnauthorizedError(RefusedError):
-    """The node asks for a token, or does not know the one that it was shown."""
+    """The node requires a token, and none was sent or it is unknown."""
 
 
 class ForbiddenError(RefusedError):
-    """The node knows the token, and it may not do this there."""
+    """The node knows the token, but does not permit this request."""
 
 
 class ProtocolError(Exception):
-    """An answer that a node must not give. It does not say whether a write has happened."""
+    """The node sent an invalid response, which leaves it unknown whether a write happened."""
 
 
 class BadRequestError(ProtocolError):
-    """The node does not understand the request, and says what it expected. Nothing was changed."""
+    """The node rejected a malformed request, and the message says what it expected. Nothing was changed."""
 
 
 class Once(NamedTuple):
-    """The name of a write: sent again under the same one, by way of any node, it is applied once."""
+    """An idempotency key. A write that is resent with the same key, through any node, is applied only once."""
 
     session: int
-    """From `Client.register`."""
+    """The session ID from `Client.register`."""
     number: int
-    """Another one for each write of the session, growing; no more than 64 may be under way. One that is used again for
-    another write raises RefusedError."""
+    """The write's unique, increasing number within the session. At most 64 writes may be in flight. Reusing a number
+    for a different write raises RefusedError.
+    """
 
 
 class Found(NamedTuple):
@@ -99,7 +102,7 @@ class Found(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Some keys in order, as of `revision`. `after`: the next page begins after this key; None: it was the last."""
+    """One page of sorted keys as of `revision`. The next page starts after the key `after`; None on the last page."""
 
     revision: int
     found: list[Found]
@@ -107,8 +110,9 @@ class Page(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """All that a revision has changed below the prefix of a watch, by key; None: deleted. To go on later, watch from
-    `revision + 1`.
+    """The changes of one revision under a watch's prefix, by key. None means deleted.
+
+    To resume the watch later, start from `revision + 1`.
     """
 
     revision: int
@@ -117,7 +121,7 @@ class Changes(NamedTuple):
 
 @dataclass(frozen=True)
 class NodeStatus:
-    """The status that a node gives of itself."""
+    """The status that a node reports about itself."""
 
     id: int
     role: str
@@ -132,10 +136,10 @@ class NodeStatus:
 
 
 class Client:
-    """Speaks to the nodes whose URLs, by id, are in `urls`, a mapping that its owner may go on changing.
+    """An HTTP client for the nodes in `urls`, a mapping from node ID to URL that the caller may keep updating.
 
-    Half of the `seconds` for an answer may go by until there is a connection: a machine that is switched off has
-    certainly done nothing.
+    `seconds` is the request timeout. Connecting times out after half of it, so that a request to a machine that is
+    switched off is known to have had no effect.
     """
 
     def __init__(
@@ -146,10 +150,10 @@ class Client:
         token: str = "",
         authority: Path | None = None,
     ) -> None:
-        """Show `token`, if nodes ask for one; trust certificates of `authority`, if theirs is not a public one. Raises
-        OSError if its file cannot be read.
+        """Create a client that sends the bearer `token`, if any, and trusts the private CA file `authority`, if any.
 
-        A token for nodes that are all at https goes to no other place, whatever a node says of the others.
+        Raises OSError if that file cannot be read. If all initial `urls` use https, the token is never sent
+        unencrypted, whatever addresses a node reports.
         """
         self._urls = urls
         self._is_secret = bool(token and urls) and all(map(_is_encrypted, urls.values()))
@@ -176,15 +180,15 @@ class Client:
     async def put(
         self, node: int, key: Key, value: bytes, *, revision: int | None = None, once: Once | None = None
     ) -> int:
-        """Write by way of `node`; return the store's revision once it is committed and applied there.
+        """Write a key through `node`, and return the store's revision once that node has applied the write.
 
-        `revision`: write only if the key was last written at that revision, 0 for a key that is absent; else raises
-        ConditionFailedError.
+        With `revision`, write only if the key was last written at that revision (0: only if it is absent). Otherwise
+        raise ConditionFailedError.
         """
         return await self._write("PUT", node, key, value, revision, once)
 
     async def delete(self, node: int, key: Key, *, revision: int | None = None, once: Once | None = None) -> int:
-        """Delete by way of `node`, as `put`; a key that is absent is no error."""
+        """Delete a key through `node`, with the same options and result as `put`. An absent key is not an error."""
         return await self._write("DELETE", node, key, None, revision, once)
 
     async def _write(
@@ -197,12 +201,12 @@ class Client:
         return answer.revision
 
     async def get(self, node: int, key: Key, *, stale: bool = False) -> bytes | None:
-        """Read by way of `node`: linearizable, unless `stale` asks for what it has at hand. None: there is no value."""
+        """Return a key's value, or None if absent. The read is linearizable unless `stale` allows the local state."""
         found = await self.find(node, key, max_age=float("inf") if stale else 0.0)
         return found.value if found is not None else None
 
     async def find(self, node: int, key: Key, *, max_age: float = 0.0) -> Found | None:
-        """Return a key with its revision. `max_age`: the seconds by which it may be out of date."""
+        """Return a key's value and revision, or None if absent. The result may be up to `max_age` seconds stale."""
         query = f"?max_age={max_age}" if max_age else ""
         answer = await self._ask("GET", node, _path(key) + query, expected=(200, 404))
         if answer.status == HTTPStatus.NOT_FOUND:
@@ -212,15 +216,16 @@ class Client:
     async def page(
         self, node: int, prefix: Key = b"", *, after: Key | None = None, limit: int = 1000, max_age: float = 0.0
     ) -> Page:
-        """Return the next keys that begin with `prefix`, `limit` at most."""
+        """Return a page of up to `limit` keys that begin with `prefix`, starting after the key `after`."""
         query = {"prefix": prefix, "limit": limit, "max_age": max_age} | ({} if after is None else {"after": after})
         said = (await self._ask("GET", node, f"/-/keys?{urlencode(query)}")).json
         found = [Found(to_bytes(one["key"]), to_bytes(one["value"]), one["revision"]) for one in said["keys"]]
         return Page(said["revision"], found, to_bytes(said["after"]) if said["after"] is not None else None)
 
     async def transact(self, node: int, transaction: Mapping[str, object], *, once: Once | None = None) -> int:
-        """Carry out several writes or none; return the store's revision. `transaction`: as in docs/raftexample.md; see
-        `write_all`. Raises ConditionFailedError.
+        """Apply several writes atomically, and return the store's revision. Raises ConditionFailedError.
+
+        docs/raftexample.md describes the format of `transaction`, and `write_all` builds one.
         """
         body = json.dumps(transaction).encode()
         answer = await self._ask("POST", node, "/-/txn", body, _headers(once))
@@ -233,12 +238,11 @@ class Client:
     async def watch(
         self, node: int, prefix: Key = b"", *, since: int | None = None, until: int | None = None
     ) -> AsyncGenerator[Changes, None]:
-        """Yield what changes below `prefix`, from revision `since` or from now on, to `until` or for as long as `node`
-        serves.
+        """Yield the changes under `prefix`, from revision `since` (default: now) to `until` (default: no end).
 
-        The first one is empty, and tells from where on; more such come when nothing has changed for a while, and at the
-        end. Raises HistoryLostError if the changes since then are forgotten, UnavailableError if another node is to be
-        asked.
+        The first item has no changes and gives the starting revision. Empty items also arrive after idle periods and at
+        the end. Raises HistoryLostError if the requested changes are no longer kept, and UnavailableError if the caller
+        should continue on another node.
         """
         query: dict[str, object] = {"prefix": prefix, "from": since, "to": until}
         path = f"/-/watch?{urlencode({name: value for name, value in query.items() if value is not None})}"
@@ -256,7 +260,7 @@ class Client:
             raise UnavailableError(f"the watch at {url} has ended")
 
     async def _open_stream(self, url: str) -> aiohttp.ClientResponse:
-        """Return an answer that has to begin in the usual time, and may then go on for as long as lines come."""
+        """Open a streaming response. It must start within the request timeout, then lasts while lines keep coming."""
         self._check_place(url)
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_seconds, sock_read=SILENCE_SECONDS)
         async with asyncio.timeout(self._seconds):
@@ -290,10 +294,10 @@ class Client:
         return revision, values
 
     async def read_all(self, node: int, prefix: Key = b"") -> tuple[int, dict[bytes, bytes]]:
-        """Return all keys below `prefix` with their values, as of one revision, and that revision.
+        """Return a revision, and all keys under `prefix` with their values as of that revision.
 
-        After each page comes what has changed since the one before it. Raises HistoryLostError if that was too much:
-        read again.
+        After each page, this fetches the changes since the previous page. Raises HistoryLostError if too much changed
+        in between; retry in that case.
         """
         values: dict[bytes, bytes] = {}
         page = await self.page(node, prefix)
@@ -325,11 +329,11 @@ class Client:
         )
 
     async def describe(self, node: int) -> dict[str, Any]:
-        """Return all that a node says of itself."""
+        """Return the node's complete status as decoded JSON."""
         return (await self._ask("GET", node, "/-/status")).json
 
     async def members(self, node: int) -> dict[str, Any]:
-        """Return the members as `node` knows them, with the leader and their version."""
+        """Return the members as `node` knows them, with the leader and the membership version."""
         return (await self._ask("GET", node, "/-/members")).json
 
     async def change_members(
@@ -342,9 +346,10 @@ class Client:
         version: int | None = None,
         force: bool = False,
     ) -> None:
-        """Let several join and leave at once, by way of `node`; returning means that it is done.
+        """Add and remove several members in one change through `node`, and return once the change is complete.
 
-        `version`: only if the members are still at it (`members`). `force`: even if those left can decide nothing now.
+        With `version`, the change requires that membership version (see `members`). `force` allows it even if the
+        remaining members currently have no quorum.
         """
         change = {
             "add": {str(id): url for id, url in (add or {}).items()},
@@ -356,7 +361,7 @@ class Client:
         await self._ask("PATCH", node, f"/-/members{query}", json.dumps(change).encode())
 
     async def transfer(self, node: int, to: int = 0) -> int:
-        """Let voter `to` lead, or the one that has most of the log; return who leads then."""
+        """Transfer leadership to voter `to`, or by default to the most up-to-date one. Return the new leader's ID."""
         return int((await self._ask("POST", node, f"/-/transfer?to={to}")).json["leader"])
 
     async def snapshot(self, node: int) -> int:
@@ -364,7 +369,7 @@ class Client:
         return int((await self._ask("POST", node, "/-/snapshot")).json["index"])
 
     async def raise_format(self, node: int, to: int) -> None:
-        """Lift the store to format `to`, for ever. Each member has to know it: `newest_format` in `describe`."""
+        """Upgrade the store to format `to` permanently. All members must support it (`newest_format` in `describe`)."""
         await self._ask("POST", node, f"/-/format?to={to}")
 
     async def advance_revision(self, node: int, to: int) -> int:
@@ -380,10 +385,10 @@ class Client:
         headers: Mapping[str, str] | None = None,
         expected: Collection[int] = (200, 204),
     ) -> _Answer:
-        """Return the answer. Raises what it stands for if it has another status than `expected`."""
+        """Send a request and return the response. Raise the matching error if its status is not in `expected`."""
         url = self._urls[node] + path
         answer = await self._send(method, url, body, headers)
-        if answer.status == HTTPStatus.TEMPORARY_REDIRECT:  # aiohttp would keep the token back
+        if answer.status == HTTPStatus.TEMPORARY_REDIRECT:  # followed by hand: aiohttp would drop the token
             answer = await self._send(method, answer.place, body, headers)
         if answer.status not in expected:
             raise _error(f"{method} {url}", answer.status, answer.body)
@@ -404,20 +409,20 @@ class Client:
             raise UnknownOutcomeError(f"{_node(url)} did not answer: {_reason(error)}") from error
 
     def _check_place(self, url: str) -> None:
-        """Raise UnavailableError if others could read the token on its way."""
+        """Raise UnavailableError if a token reserved for https would be sent to `url` unencrypted."""
         if self._is_secret and not _is_encrypted(url):
             raise UnavailableError(f"{_node(url)} is not asked: the token would be sent without encryption")
 
 
 def _reason(error: Exception) -> str:
-    """Return why there was no answer, for people."""
+    """Return a readable reason for a failed request."""
     if isinstance(error, aiohttp.ClientConnectorError):
         error = error.os_error
     if isinstance(error, TimeoutError):
         return "no answer in time"
     if isinstance(error, _CutOffError):
         return "it has closed the connection"
-    if isinstance(error, ConnectionRefusedError):  # asyncio's own text has the address once more
+    if isinstance(error, ConnectionRefusedError):  # asyncio's message would repeat the address
         return "nobody listens there"
     return str(error) or repr(error)
 
@@ -427,7 +432,7 @@ def _is_encrypted(url: str) -> bool:
 
 
 def _node(url: str) -> str:
-    """Return the URL of the node itself."""
+    """Return the scheme and host part of `url`, which identifies the node."""
     return "/".join(url.split("/")[:3])
 
 
@@ -443,7 +448,7 @@ def write_all(
 
 
 def apply_changes(values: dict[bytes, bytes], changes: Mapping[bytes, bytes | None]) -> None:
-    """Bring a copy of keys and values up to date with what a watch has shown."""
+    """Apply the `changes` from a watch to the local copy `values`."""
     for key, value in changes.items():
         if value is None:
             values.pop(key, None)
@@ -456,7 +461,7 @@ class _Answer(NamedTuple):
     body: bytes
     tag: str
     place: str
-    """The URL where the request is to be sent instead."""
+    """The redirect target from the Location header; empty if there is none."""
 
     @property
     def json(self) -> dict[str, Any]:
@@ -472,17 +477,17 @@ class _Answer(NamedTuple):
     def revision(self) -> int:
         """The revision in the ETag."""
         try:
-            return int(self.tag.removeprefix("W/").strip('"'))  # a proxy that compresses makes tags weak
+            return int(self.tag.removeprefix("W/").strip('"'))  # a compressing proxy turns ETags into weak ones
         except ValueError:
             raise ProtocolError(f"expected a revision as ETag, got {self.tag[:60]!a}") from None
 
 
 class _CutOffError(Exception):
-    """The connection broke after the request had been sent, or part of it."""
+    """The connection broke after all or part of the request was sent."""
 
 
 async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """Keep aiohttp from sending a PUT again, by itself, when the connection broke: the first may have been done."""
+    """Stop aiohttp from automatically retrying a PUT on a broken connection: the first try may have been applied."""
     try:
         return await send(request)
     except aiohttp.ClientConnectorError:
@@ -500,7 +505,7 @@ def _headers(once: Once | None) -> dict[str, str]:
 
 
 def _changes(url: str, line: bytes) -> Changes:
-    """Return what a line of a watch says. Raises the error that it may say instead."""
+    """Parse one line of a watch stream. If the line reports an error, raise it."""
     said = json.loads(line)
     if "error" in said:
         raise _error(url, HTTPStatus.SERVICE_UNAVAILABLE, line)
@@ -512,7 +517,7 @@ def _value(change: Mapping[str, object]) -> bytes | None:
 
 
 def _error(request: str, status: int, body: bytes) -> Exception:
-    """Return the error that an answer stands for."""
+    """Return the exception that corresponds to an error response."""
     try:
         said = json.loads(body)
         reason, code = str(said["error"]), said["code"]
@@ -538,7 +543,7 @@ def _error(request: str, status: int, body: bytes) -> Exception:
     except (ValueError, KeyError, TypeError):
         pass
     text = f"{request} was answered with {status}: {body[:200].decode(errors='backslashreplace').strip()}"
-    if status > HTTPStatus.INTERNAL_SERVER_ERROR:  # whoever stands between may have passed the request on
+    if status > HTTPStatus.INTERNAL_SERVER_ERROR:  # a proxy may already have forwarded the request
         return UnknownOutcomeError(text)
     if HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR:
         return BadRequestError(text)

@@ -1,7 +1,7 @@
-"""A cluster of real processes on loopback: started, killed, paused and started again.
+"""Runs a cluster of real processes on the loopback interface, and kills, pauses and restarts them.
 
-Node N keeps its data in `node-N` and its log in `node-N.log` below one directory. Whatever happens, no process outlives
-the `with` block.
+Node N keeps its data in `node-N` and its log output in `node-N.log`, under one directory. No process outlives the
+`with` block.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class NodeProcess(Child):
     port: int = 0
     peer_port: int = 0
     entrance: int = 0
-    """The port at which other nodes reach it, if that is not `peer_port`."""
+    """The port through which other nodes reach this node; 0 if they use `peer_port` directly."""
 
     @property
     def url(self) -> str:
@@ -46,11 +46,10 @@ class NodeProcess(Child):
 
 
 class ClusterProcesses(Supervisor[NodeProcess]):
-    """Nodes 1..size, and those that `add` makes. `options` are appended to each node's command line.
+    """Supervises nodes 1..size and any created by `add`. `options` are appended to each node's command line.
 
-    `open_entrance`: given a node's id and the port at which it listens for the others, returns the port at which they
-    reach it, if something stands between them. `start_process`: given a command line and the file of its output, starts
-    a node, if that is to be done in another way than by `subprocess`.
+    `open_entrance` puts a proxy in front of a node: given the node's ID and peer port, it returns the port that other
+    nodes should use. `start_process` replaces `subprocess` for starting a node, given its command line and output file.
     """
 
     def __init__(
@@ -72,14 +71,14 @@ class ClusterProcesses(Supervisor[NodeProcess]):
         self._founders = {id: node.peer_url for id, node in self.nodes.items()}
 
     def add(self, id: int) -> NodeProcess:
-        """Make a node with ports of its own; it is neither started nor a member."""
+        """Create a node with its own ports, without starting it or adding it to the cluster's members."""
         node = NodeProcess(id=id, data=self.directory / f"node-{id}", log=self.directory / f"node-{id}.log", cwd=SOURCE)
         self.nodes[id] = node
         self.move(id)
         return node
 
     def move(self, id: int) -> None:
-        """Give a node that is not running other ports. From then on, nodes get the addresses of those that run."""
+        """Assign new ports to a stopped node. After a move, nodes restart with `--join` and the running nodes' URLs."""
         node = self.nodes[id]
         self._has_moved = self._has_moved or node.port != 0
         if node.process is not None:
@@ -90,7 +89,7 @@ class ClusterProcesses(Supervisor[NodeProcess]):
             node.entrance = self._open_entrance(id, node.peer_port)
 
     def command(self, id: int) -> list[str]:
-        """Return the command line of a node: a founding member, or one that finds the cluster at those that run."""
+        """Return a node's command line, with `--cluster` for an initial member or `--join` with running nodes."""
         node = self.nodes[id]
         command = [sys.executable, "-m", __package__, "--id", str(id), "--advertise", node.peer_url]
         if id in self._founders and not (self._has_moved and node.data.exists()):
@@ -133,14 +132,13 @@ class ClusterProcesses(Supervisor[NodeProcess]):
             await asyncio.sleep(0.05)
 
     async def wait_until_equal(self, client: Client, seconds: float = 20.0) -> NodeStatus:
-        """Wait until the running nodes have applied the same, and all that was acknowledged before; return what one of
-        them says.
+        """Wait until the running nodes have the same state, including all acknowledged writes. Return one's status.
 
-        Raises as `wait_for_leader`; the text of the TimeoutError tells what differs.
+        Raises the same errors as `wait_for_leader`. The message of the TimeoutError shows the differences.
         """
         deadline = time.monotonic() + seconds
         leader = await self.wait_for_leader(client, seconds)
-        await client.get(leader, "key")  # nodes that have just started may all have the same older state
+        await client.get(leader, "key")  # force a current read: freshly started nodes may agree on an older state
         while True:
             self.check()
             statuses = await self.statuses(client)
