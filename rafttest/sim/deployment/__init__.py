@@ -7,19 +7,19 @@ This is `rafttest sim-host --replicas`, one of pyraft's own tests, and not for u
     cluster         the real nodes, on virtual machines
     invariants      the invariants, and what the manual exempts from them
     checker         checks what the replicas write and answer
-    stale_volumes   tells whether an old copy of a volume can be noticed
-    health_check    checks that a green `status --check` is true
+    stale_volumes   decides whether an old copy of a volume can be detected
+    health_check    checks that `status --check` passes only on a healthy cluster
     readiness       checks that no guard takes healthy replicas out of service
     workload        the service and its callers
     versions        compatible versions of the service
     deploys         how the operator rolls versions out and back
-    disks           small volumes, and the check of what low space does
-    faults          what happens to processes and names
-    dns             the name service
-    operator        what an operator can touch: replicas, volumes and lists
+    disks           small volumes, and the check of behaviour under low disk space
+    faults          process faults and DNS faults
+    dns             simulated DNS
+    operator        an operator's actions on replicas, volumes and lists of initial members
     admin           the probe, `status --check` and `remove`
     recovery        `show`, `recover` and `restore`
-    procedures      what the operator does by the manual
-    mistakes        what the operator does against the manual
+    procedures      operator actions that follow the manual
+    mistakes        operator actions that contradict the manual
     repair          how the operator ends a run with a healthy cluster
 """

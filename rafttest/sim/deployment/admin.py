@@ -1,4 +1,4 @@
-"""Admin: what an operator asks of running replicas. The answers come from the code of the admin port, without HTTP."""
+"""An operator's admin requests to running replicas. They call the admin port's code directly, without HTTP."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ANSWER_SECONDS: Final = 2.0
 
 
 async def probe(replica: Replica) -> str:
-    """Return the reason that `/-/ready` gives; empty if the replica is ready."""
+    """Return the reason why `/-/ready` reports the replica as not ready, or "" if it is ready."""
     with suppress(HostError, TimeoutError):
         node = replica.node
         async with asyncio.timeout(_ANSWER_SECONDS):
@@ -27,7 +27,7 @@ async def probe(replica: Replica) -> str:
 
 
 async def are_ready(replicas: Sequence[Replica]) -> bool:
-    """Return True if all pass the probe, and none was killed meanwhile."""
+    """Return True if all `replicas` pass the readiness probe, and none was killed during the probes."""
     if not all(one.is_up for one in replicas):
         return False
     nodes = [one.node for one in replicas]
@@ -36,7 +36,7 @@ async def are_ready(replicas: Sequence[Replica]) -> bool:
 
 
 async def check(cluster: Replicas, asked: Replica) -> list[str]:
-    """Return the problems that `pyraft status --check` prints at one replica; none if the check is green."""
+    """Return the problems that `pyraft status --check` reports when run at `asked`. Empty means that it passes."""
     first = await _report(asked)
     if first is None:
         return ["no node answers"]
@@ -55,7 +55,7 @@ async def check(cluster: Replicas, asked: Replica) -> list[str]:
 
 
 async def problem_codes(replica: Replica) -> set[str]:
-    """Return the codes of the problems that a replica reports of itself; none if it does not answer."""
+    """Return the problem codes that `replica` reports about itself, or an empty set if it does not answer."""
     state = await _report(replica)
     return set() if state is None else {problem.code for problem in state.problems or ()}
 
@@ -69,7 +69,7 @@ async def _report(replica: Replica) -> NodeState | None:
 
 
 async def remove(asked: Replica, id: int) -> bool:
-    """Run `pyraft remove` at one replica. Return True if node `id` is no member afterwards."""
+    """Run `pyraft remove` at `asked`. Return True if node `id` is not a member afterwards."""
     with suppress(HostError):
         group = asked.node.group
         await asked.run(group.read())

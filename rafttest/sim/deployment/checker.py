@@ -1,4 +1,4 @@
-"""Judge: hears what the replicas write and answer, and checks the invariants that hold at every moment."""
+"""The deployment checker: observes the replicas' writes and answers, and checks the invariants that always hold."""
 
 from __future__ import annotations
 
@@ -18,30 +18,32 @@ from rafttest.virtual.loop import VirtualLoop
 
 
 class Judge(Trace):
-    """See the module. `recover` and `restore` begin new clusters, so it keeps the writes of each cluster apart."""
+    """Checks what replicas write and answer. Writes are tracked per cluster: `recover` and `restore` start new ones."""
 
     def __init__(self, is_careless: bool) -> None:
         super().__init__()
         self.acknowledged: defaultdict[str, dict[int, int]] = defaultdict(dict)
-        """By cluster id: the values that it must have, each with an index of the log at or after its entry."""
+        """For each cluster ID, the acknowledged values, each mapped to a log index at or after its entry."""
         self.serving: set[str] = set()
-        """The clusters that have served a call, or that began with data."""
+        """The IDs of the clusters that have served a call, or that started from recovered or restored data."""
         self.with_old_copy: set[str] = set()
-        """The clusters that have `Exemption.OLD_COPY`."""
+        """The IDs of the clusters in which an old volume copy may run undetected (`Exemption.OLD_COPY`)."""
         self.may_be_removed: set[int] = set()
-        """The nodes whose volumes were taken away once, and those that the operator has tried to remove."""
+        """The nodes that may be removed: their volume was unmounted once, or the operator tried to remove them."""
         self.wrong: set[int] = set()
-        """The nodes whose state the simulator has damaged. All others are right."""
+        """The nodes whose state the simulator has corrupted on purpose. All other nodes have the correct state."""
         self._is_careless = is_careless
         self._clusters: set[str] = set()
         self._tokens: set[int] = set()
         self._shortest_list: dict[str, int] = {}
-        """By cluster id: the length of the shortest list with which one of its replicas has run."""
+        """For each cluster ID, the length of the shortest list of initial members that any of its replicas has used."""
         self._started_at: dict[str, float] = {}
         self._started_with: dict[str, Sequence[str]] = {}
-        """By address: the list of its replica's process. The template may have another one by now."""
+        """For each address, the list of initial members that its process started with. The template may have
+        changed.
+        """
         self._empty_until: dict[str, float] = {}
-        """By address: when its replica last had a volume that was of no cluster."""
+        """For each address, the last time at which its replica's volume belonged to no cluster."""
 
     def exempt(self, exemption: Exemption, detail: str) -> None:
         """Count the use of an exemption."""
@@ -50,7 +52,7 @@ class Judge(Trace):
     # -- clusters
 
     def see_start(self, replica: Replica) -> None:
-        """Take note that a replica starts."""
+        """Record that a replica is starting."""
         self._started_at[replica.settings.advertise] = _now()
         self._started_with[replica.settings.advertise] = replica.settings.listed
         self._see_list(replica.cluster_id, len(replica.settings.listed))
@@ -59,13 +61,13 @@ class Judge(Trace):
         self._shortest_list[cluster_id] = min(length, self._shortest_list.get(cluster_id, length))
 
     def see_unmount(self, replica: Replica) -> None:
-        """Take note that a replica is about to lose its volume."""
+        """Record that a replica's volume is about to be unmounted."""
         self.may_be_removed.add(replica.id)
         if not replica.cluster_id:
             self._empty_until[replica.settings.advertise] = _now()
 
     def see_write(self, cluster: Replicas, replica: Replica, records: Sequence[Record]) -> None:
-        """Check what a replica has written."""
+        """Watch a replica's writes for admissions, and check T1 when one bootstraps a new cluster."""
         for record in records:
             if isinstance(record, Admission):
                 self.note(f"{replica} enters cluster {record.cluster_id}")
@@ -76,7 +78,7 @@ class Judge(Trace):
                     self._clusters.add(record.cluster_id)
 
     def _see_bootstrap(self, cluster: Replicas, founder: Replica) -> None:
-        # An answer may be old by the time that the founder acts on it, but not older than the founder's process.
+        # The bootstrapping replica may act on stale answers, but none is older than its process.
         since = self._started_at[founder.settings.advertise]
         listed = self._started_with[founder.settings.advertise]
         for one in cluster.all:
@@ -89,7 +91,7 @@ class Judge(Trace):
             self.exempt(Exemption.ALL_VOLUMES_LOST, f"{founder} bootstraps another cluster")
 
     def see_recovery(self, before: str, volume: VirtualDisk, last: int) -> None:
-        """Take note that a volume of the cluster `before`, which knew of the commits up to `last`, was recovered."""
+        """Record that `volume` was recovered from cluster `before`, with the entries committed up to index `last`."""
         writes = {} if before in self.with_old_copy else self.acknowledged[before]
         kept = {value: index for value, index in writes.items() if index <= last}
         if len(kept) < len(writes):
@@ -97,7 +99,7 @@ class Judge(Trace):
         self.see_successor(volume, kept)
 
     def see_successor(self, volume: VirtualDisk, writes: Mapping[int, int]) -> None:
-        """Take note that a volume is the first of a cluster that begins with these writes."""
+        """Record that `volume` starts a new cluster that must contain `writes`."""
         cluster_id = volume.identity.cluster_id
         self._clusters.add(cluster_id)
         self.serving.add(cluster_id)
@@ -106,40 +108,40 @@ class Judge(Trace):
     # -- answers
 
     def see_answer(self, replica: Replica, cluster_id: str, members: Members) -> None:
-        """Check the first call that a cluster serves. It may have begun under a shorter list than it has now."""
+        """Check the voters when a cluster serves its first call (T3), against the shortest list that it has had."""
         is_checked = cluster_id not in self.serving and cluster_id not in self.with_old_copy
         if is_checked and 2 * len(members.voters) <= self._shortest_list[cluster_id]:
             self.report("T3", f"{replica} has served a call with the voters {sorted(members.voters)}")
         self.serving.add(cluster_id)
 
     def see_read(self, replica: Replica, cluster_id: str, values: Collection[int], known: Collection[int]) -> None:
-        """Check the answer to a query that began when the writes `known` were acknowledged."""
+        """Check that a query's `values` include the writes `known` to be acknowledged when it began (T2)."""
         lost = sorted({*known}.difference(values))
         if lost and cluster_id not in self.with_old_copy:
             self.report("T2", f"{replica} answers without the acknowledged writes {lost[:5]}")
 
     def see_token(self, replica: Replica, token: int) -> None:
-        """Check the token of a lock that was granted."""
+        """Check that a granted lock's fencing token has not been issued before (T8)."""
         self.note(f"token {token} on replica {replica.number}", "tokens given")
         if token in self._tokens:
             self.report("T8", f"{replica} gives the token {token} a second time")
         self._tokens.add(token)
 
     def see_ready(self, replica: Replica) -> None:
-        """Check a replica that has become ready."""
+        """Check that a listed replica that has become ready has finished becoming a voter (T4)."""
         settings, state = replica.node.settings, replica.node.group.members.conf_state
         if settings.advertise in settings.listed and replica.id not in (state.voters_outgoing or state.voters):
             self.report("T4", f"{replica} is ready before its own change has ended: {state}")
 
     def see_problems(self, replica: Replica, problems: Sequence[Problem]) -> None:
-        """Check the problems that a replica has in its group."""
+        """Check that a replica with the correct state is not taken out of service for a state mismatch (T13)."""
         if replica.id not in self.wrong and replica.cluster_id not in self.with_old_copy:
             for problem in problems:
                 if problem.bars_serving and problem.code.startswith("differs"):
                     self.report("T13", f"{replica} has the right state, and is not ready: {problem.text}")
 
     def see_members(self, cluster: Replicas) -> None:
-        """Check who was removed. After a mistake, two replicas may claim one address, and either may win."""
+        """Check that no member was removed without cause (T11). Skip this after mistakes: two may claim one address."""
         if not self._is_careless:
             removed = {id for one in cluster.all if one.is_up for id in one.node.group.members.removed}
             for one in cluster.all:
@@ -148,7 +150,7 @@ class Judge(Trace):
 
 
 def has_quorum(cluster: Replicas, cluster_id: str) -> bool:
-    """Return True if the mounted volumes are a quorum of the newest members that a running replica knows."""
+    """Return True if the mounted volumes form a quorum of the newest membership that a running replica knows."""
     state = cluster.members(cluster_id).conf_state
     mounted = {one.id for one in cluster.all if one.cluster_id == cluster_id}
     halves = [state.voters, state.voters_outgoing or state.voters]

@@ -1,4 +1,4 @@
-"""Replicas: a virtual cluster with one template, whose volumes can be emptied, kept and mounted again."""
+"""Replicas: a virtual cluster with one settings template, whose volumes can be emptied, set aside and remounted."""
 
 from __future__ import annotations
 
@@ -74,9 +74,10 @@ class Replica(ClusterNode):
 
 
 class Replicas(Cluster):
-    """Replicas with the numbers from 1 on, the first `listed` of which are in the list. None is started yet.
+    """Replicas numbered from 1. The first `listed` are in the list of initial members. None is started yet.
 
-    `has_names`: they advertise names such as `replica-1`, which the caller has to resolve, and not IP addresses.
+    With `has_names`, they advertise host names such as `replica-1` instead of IP addresses. The caller must resolve
+    these.
     """
 
     def __init__(
@@ -90,7 +91,7 @@ class Replicas(Cluster):
     ) -> None:
         super().__init__(cast(_Loop, asyncio.get_running_loop()), service, 0, options or GroupOptions(), replay=False)
         self.wrote: Callable[[Replica, Sequence[Record]], None] = lambda *_: None
-        """Is called with what a replica has committed to its volume."""
+        """Called with a replica and the records that it has just committed to its volume."""
         self.all: list[Replica] = []
         self._service = service
         self._has_names = has_names
@@ -101,28 +102,28 @@ class Replicas(Cluster):
 
     @property
     def listed(self) -> int:
-        """The length of the template's list."""
+        """The number of initial members that the settings template lists."""
         return len(self._template.listed)
 
     def address_of(self, number: int) -> str:
-        """Return what the replica of this number advertises."""
+        """Return the address that replica `number` advertises."""
         return f"replica-{number}:9021" if self._has_names else self._address(number)
 
     def set_list(self, listed: int) -> None:
-        """Let the list name the first so many replicas, for each from its next start on."""
+        """List the first `listed` replicas as the initial members. Each replica sees the change at its next start."""
         founders = [self.address_of(number) for number in range(1, listed + 1)]
         self._template = replace(self._template, founders=founders)
         for one in self.all:
             one.settings = replace(one.settings, founders=founders)
 
     def set_service(self, service: Service) -> None:
-        """Let all replicas run this version of the application, each from its next start on."""
+        """Set the application version of all replicas. Each replica switches to it at its next start."""
         self._service = service
         for one in self.all:
             one.service = service
 
     def scale_up(self) -> Replica:
-        """Return a further replica, with an empty volume, which is not started yet."""
+        """Add and return a replica with an empty volume, without starting it."""
         number = len(self.all) + 1
         listen, clients = self._address(number), self._address(number, 8021)
         settings = replace(self._template, listen=listen, advertise=self.address_of(number), client_listen=clients)
@@ -131,23 +132,23 @@ class Replicas(Cluster):
         return replica
 
     def scale_down(self) -> Replica:
-        """Kill the last replica for good, and return it. It stays a member."""
+        """Kill and discard the last replica, and return it. It remains a member of the cluster."""
         replica = self.all.pop()
         del self._nodes[replica.number]
         replica.kill()
         return replica
 
     async def start(self) -> None:
-        """Start all that are down, at the same time."""
+        """Start all replicas that are down, concurrently."""
         await asyncio.gather(*(one.restart() for one in self.all if not one.is_up))
 
     async def are_ready(self, replicas: Sequence[Replica]) -> bool:
-        """Return True if all pass the probe, and none was killed meanwhile."""
+        """Return True if all `replicas` pass the readiness probe, and none was killed during the probes."""
         processes = [one._vm.process for one in replicas]
         answers = await asyncio.gather(*(one.is_ready() for one in replicas))
         return all(answers) and all(process.is_alive for process in processes)
 
     def members(self, cluster_id: str | None = None) -> Members:
-        """Return the newest members that a running replica knows, of any cluster or of this one."""
+        """Return the newest membership that a running replica knows. `cluster_id` limits this to one cluster."""
         known = [one.node.group.members for one in self.all if one.is_up and cluster_id in (None, one.cluster_id)]
         return max(known, key=lambda members: members.version, default=Members())

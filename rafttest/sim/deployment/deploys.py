@@ -15,11 +15,11 @@ from rafttest.sim.deployment.versions import VERSIONS, Orders
 
 _NOTICE_SECONDS: Final = 10.0
 _WRONG_SECONDS: Final = 1.0
-"""The time for which a wrong replica runs on after the others have noticed it."""
+"""How long a replica with a corrupted state keeps running after the others have detected it."""
 
 
 class Deploys:
-    """Gives the replicas a first version, and adds `deploy` to the site's faults."""
+    """Gives the replicas a random initial application version, and adds `deploy` to the site's faults."""
 
     def __init__(self, site: Site, random: Random) -> None:
         self._site = site
@@ -41,7 +41,7 @@ class Deploys:
                     self._judge.note("order", "calls among mixed versions")
 
     async def _deploy_among_faults(self) -> None:
-        """Some rollouts stall halfway. The other replicas then get the version at their next start."""
+        """Roll out another version during faults. If the rollout stalls, the rest get it at their next start."""
         self._change_version()
         for replica in self._cluster.all[::-1]:
             await self._restart(replica)
@@ -73,7 +73,7 @@ class Deploys:
         await asyncio.sleep(self._random.uniform(0.0, 1.0))
 
     async def damage_one(self) -> None:
-        """Change the state of a spare follower in a healthy cluster, let the others notice it, and empty its volume."""
+        """Corrupt the state of a dispensable follower, wait for the others to detect it, and then empty its volume."""
         followers = [one for one in self._cluster.all if one.node.group.leader != one.id]
         spare = [one for one in followers if self._cluster.listed >= 3 or not one.is_listed]
         if not spare:

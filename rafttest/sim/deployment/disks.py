@@ -20,7 +20,7 @@ from rafttest.sim.deployment.repair import explain
 from rafttest.sim.deployment.workload import Load
 
 _AMPLE_BYTES: Final = (100 << 20, 250 << 20)
-"""Thousands of times the size of the state."""
+"""Normal amounts of free space: thousands of times the size of the state."""
 _LOW_BYTES: Final = (0, 2000, 10 << 20)
 _NOTICE_SECONDS: Final = 15.0
 
@@ -42,7 +42,7 @@ class Disks:
 
     @contextmanager
     def _filled(self) -> Iterator[list[Replica]]:
-        """Leave little space on one replica or on all, and yield them."""
+        """Make disk space low on one replica or on all of them during the block, and yield those replicas."""
         replicas = self._random.sample(self._cluster.all, self._random.choice((1, len(self._cluster))))
         for replica in replicas:
             self._low[replica] = self._random.choice(_LOW_BYTES)
@@ -59,7 +59,10 @@ class Disks:
             await asyncio.sleep(self._random.uniform(0.5, 5.0))
 
     async def inspect(self, load: Load) -> None:
-        """Check T14 on a healthy cluster, at a time without faults."""
+        """Check that low disk space fails `status --check` but stops no replica from serving (T14).
+
+        The cluster must be healthy and free of faults.
+        """
         with self._filled() as low:
             if failure := await self._find_failure(load, low):
                 await explain(self._site)

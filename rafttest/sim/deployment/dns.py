@@ -1,4 +1,4 @@
-"""Names: the DNS of the replicas. It answers in place of the system's look-up, which needs a real thread."""
+"""Simulated DNS for the replicas. It replaces the system resolver, which needs a real thread."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ _LOOK_UP_SECONDS: Final = (0.0,) * 12 + (0.01, 0.01, 0.3, 3.0)
 
 
 class Names:
-    """See the module. A name leads to its replica, unless it is in `missing` or `wrong`."""
+    """Simulated DNS. A host name resolves to its replica, unless the replica is in `missing` or `wrong`."""
 
     def __init__(self, random: Random) -> None:
         self.replicas: list[Replica] = []
-        """Those that have a name."""
+        """The replicas that have a host name."""
         self.missing: list[Replica] = []
-        """Those without a record, once for each fault that withholds it."""
+        """The replicas whose DNS record is missing, listed once for each fault that withholds it."""
         self.wrong: dict[Replica, Replica] = {}
-        """Whose name leads to whom."""
+        """Maps a replica to the other replica that its name wrongly resolves to."""
         self.is_slow = False
-        """Look-ups take time, and a replica that is down has no record, as in Kubernetes."""
+        """If True, lookups take time, and a replica that is down has no record, as in Kubernetes."""
         self._random = random
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
-        """Answer all look-ups of hosts within the block."""
+        """Resolve all host names through this object during the block."""
         with patch.object(Resolver, "resolve", self._resolve):
             yield
 

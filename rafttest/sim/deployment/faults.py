@@ -1,4 +1,4 @@
-"""Faults: what happens to the processes of replicas, and to their names."""
+"""The faults that affect the replicas' processes and their DNS records."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _LOOK_SECONDS: Final = 0.05
 
 
 class Nemesis(NodeFaults[Replica]):
-    """Causes the faults, from before the bootstrap on, and starts the replicas."""
+    """Starts the replicas and injects faults, beginning before the cluster is bootstrapped."""
 
     pause_seconds = 1.0
 
@@ -55,16 +55,16 @@ class Nemesis(NodeFaults[Replica]):
     # -- processes
 
     def nodes(self) -> list[Replica]:
-        """As NodeFaults."""
+        """Return the replicas that faults may target."""
         return self._cluster.all
 
     def check(self, node: Replica) -> None:
-        """As NodeFaults. An old copy that nobody has noticed breaks Raft's rules, and may stop any node."""
+        """Raise the node's failure, unless its cluster has an undetected old volume copy, which may stop any node."""
         if node.cluster_id not in self._judge.with_old_copy:
             super().check(node)
 
     async def restart(self, node: Replica) -> None:
-        """As NodeFaults."""
+        """Restart a reserved replica after a random delay, and possibly withhold DNS records meanwhile."""
         await self.wait(self._random.choice((0.05, 0.7)))
         self._judge.note(f"start {node}")
         self._judge.see_start(node)
@@ -82,7 +82,7 @@ class Nemesis(NodeFaults[Replica]):
             self._judge.counts.update(reached)
 
     async def _reload_snapshots(self) -> None:
-        """Kill some of the replicas that have a new snapshot, until the faults are over."""
+        """Until the faults end, restart some of the replicas that have a new snapshot, so that they load it."""
         seen: dict[tuple[Node, str], int] = {}
         while not self.is_over():
             await asyncio.sleep(_LOOK_SECONDS)
@@ -110,7 +110,7 @@ class Nemesis(NodeFaults[Replica]):
 
     @contextmanager
     def separate(self, replica: Replica, others: Sequence[Replica]) -> Iterator[None]:
-        """Let nothing pass between `replica` and `others` within the block."""
+        """Block all traffic between `replica` and `others` for the duration of the block."""
         outwards = {(replica.number, other.number) for other in others}
         directions = outwards | {(to, sender) for sender, to in outwards}
         self._judge.note(f"cut {sorted(directions)}")
@@ -120,7 +120,7 @@ class Nemesis(NodeFaults[Replica]):
         finally:
             self._network.open(directions)
 
-    # -- names
+    # -- DNS
 
     async def _drop_names(self) -> None:
         replicas = self._random.sample(self._cluster.all, self._random.randint(1, len(self._cluster)))

@@ -1,4 +1,4 @@
-"""Inspection: whether a green `status --check` is true, at a time without faults (T7, T9 and T10)."""
+"""Checks, while there are no faults, that `status --check` passes only on a healthy cluster (T7, T9 and T10)."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from rafttest.sim.deployment.options import TICK_SECONDS
 from rafttest.sim.deployment.workload import Load
 
 _NOTICE_SECONDS: Final = 5.0
-"""The time in which the replicas have to notice what is wrong."""
+"""How long the replicas may take to notice a problem."""
 _SERVE_SECONDS: Final = 10.0
 
 
 async def inspect(site: Site, load: Load) -> bool:
-    """Ask for the check at each replica, and test what it promises. Return True if it is green at any."""
+    """Run `status --check` at each replica, and verify its guarantees. Return True if it passes at any replica."""
     cluster = site.cluster
     for _ in range(round(_NOTICE_SECONDS / TICK_SECONDS / 5)):
         green = [one for one in cluster.all if not await admin.check(cluster, one)]
@@ -35,7 +35,7 @@ async def inspect(site: Site, load: Load) -> bool:
 
 
 async def _find_falsehood(site: Site, asked: Replica, green: list[Replica]) -> tuple[str, str] | None:
-    """Return the invariant that the green check at `asked` breaks, and how."""
+    """Return the invariant that the passing check at `asked` violates and a description, or None if there is none."""
     said = f"the check is green at {asked}, and"
     for other in green:
         if other.cluster_id != asked.cluster_id and other.settings.advertise in asked.node.settings.listed:
@@ -58,14 +58,14 @@ async def _find_falsehood(site: Site, asked: Replica, green: list[Replica]) -> t
 
 
 def _members_of(site: Site, asked: Replica) -> list[Replica]:
-    """Return the replicas that run at the addresses where `asked` knows the members of its cluster."""
+    """Return the replicas that are members of the cluster of `asked`, and are at the address it knows for them."""
     ids, host = site.cluster.members(asked.cluster_id).ids, asked.node.host
     same = [one for one in site.cluster.all if one.cluster_id == asked.cluster_id and one.id in ids]
     return [one for one in same if one is asked or host.addresses_of(one.id).address == one.settings.advertise]
 
 
 async def _stop_one(site: Site, load: Load, asked: Replica) -> None:
-    """Kill a member, and expect the others to serve. With one or two voters, nobody expects that of a voter."""
+    """Kill a member, and check that the others still serve (T10). With fewer than three voters, spare the voters."""
     voters, members = site.cluster.members(asked.cluster_id).voters, _members_of(site, asked)
     spare = [one for one in members if len(voters) >= 3 or one.id not in voters]
     if not spare:
@@ -78,7 +78,7 @@ async def _stop_one(site: Site, load: Load, asked: Replica) -> None:
 
 
 async def do_all_serve(load: Load, replicas: list[Replica]) -> bool:
-    """Return True if each of the replicas soon serves a write and a read."""
+    """Return True if each of the replicas serves a write and a read within `_SERVE_SECONDS`."""
     try:
         async with asyncio.timeout(_SERVE_SECONDS):
             await asyncio.gather(*(_until_served(load, one) for one in replicas))

@@ -1,4 +1,4 @@
-"""Laws: the invariants of replicas with one template, and the exemptions from them."""
+"""The invariants of identically configured replicas, and the exemptions from them."""
 
 from __future__ import annotations
 
@@ -37,25 +37,27 @@ LAWS: Final = {
 
 
 class Exemption(Enum):
-    """What no running replica can tell. The values are the items of "What cannot be known" in docs/deploying.md."""
+    """Situations that replicas cannot detect. Each value is an item of "What cannot be known" in docs/deploying.md."""
 
     ALL_VOLUMES_LOST = "Whether all volumes were lost, or this is the first start."
-    """From T1: a careless operator has left every listed replica empty."""
+    """Exempts from T1: an operator's mistakes have left every listed replica empty."""
     LONE_SURVIVOR = "Whether a lone survivor has every acknowledged write."
-    """From T2: a recovered cluster may lack the writes that come after the survivor's log."""
+    """Exempts from T2: a recovered cluster may lack the writes beyond the end of the survivor's log."""
     ABSENT_REPLICA = "Whether an absent replica will return."
-    """From T5: the check may fail until the operator removes a member that has no replica."""
+    """Exempts from T5: `status --check` may fail until the operator removes a member that has no replica."""
     OLD_COPY = "Whether a volume is an old copy of a present member's."
-    """From T2, T3, T5, T6 and T13, in that cluster: the copy runs, and not all other volumes know of a later start."""
+    """Exempts a cluster from T2, T3, T5, T6 and T13: an old copy runs, and not all other volumes know of a later
+    start.
+    """
 
     @property
     def point(self) -> str:
-        """The coverage point that counts its uses."""
+        """The name of the coverage point that counts uses of this exemption."""
         return f"exempted: {self.name.lower().replace('_', ' ')}"
 
 
 SHOWN: Final = ("crashes", "volumes emptied", "volumes returned", "writes acknowledged")
-"""The counts that a campaign shows while it runs."""
+"""The names of the counters in a campaign's summary line."""
 COVERAGE_POINTS: Final = {
     "names missing": "some names had no record",
     "names wrong": "a name led to another replica",

@@ -1,4 +1,4 @@
-"""Mistakes: what an operator does against the manual, at any moment and without a look at the cluster."""
+"""Operator mistakes: actions that contradict the manual, taken at any time and without checking the cluster."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from rafttest.virtual.disk import VirtualDisk
 
 
 class Mistakes:
-    """Adds the mistakes to the site's faults."""
+    """Registers each kind of operator mistake as a fault of the site."""
 
     def __init__(self, site: Site) -> None:
         self._site = site
         self._cluster = site.cluster
         self._random = site.random
         self._copies: dict[int, VirtualDisk] = {}
-        """By the number of a replica: a disk snapshot that was not used yet."""
+        """Volume snapshots that have not been mounted yet, by replica number."""
         site.add("lose", self._lose, 1.2)
         site.add("swap", self._swap, 3.0)
         site.add("copy", self._copy, 1.5)
@@ -27,7 +27,7 @@ class Mistakes:
         site.add("fork", self._fork, 5.0)
 
     async def _lose(self) -> None:
-        """Empty any volume, or mount one that any replica had before."""
+        """Give a random replica an empty volume, or a volume that any replica used earlier."""
         site, replica = self._site, self._random.choice(self._cluster.all)
         shelved = [volume for volumes in site.shelf.values() for volume in volumes]
         async with site.stopped([replica]):
@@ -41,7 +41,7 @@ class Mistakes:
                 self._site.mount(one, self._site.mount(other, volume), "volumes swapped")
 
     async def _copy(self) -> None:
-        """Take disk snapshots of all members. The next time put some or all back, or give one to another replica."""
+        """Snapshot all members' volumes. On the next call, restore some or all, or mount one on another replica."""
         site, random = self._site, self._random
         replicas = [one for one in self._cluster.all if one.number in self._copies]
         if not replicas:
@@ -58,7 +58,7 @@ class Mistakes:
                 site.shelf.setdefault(replica.number, []).append(before)
 
     async def _give_other_list(self) -> None:
-        """Restart some replicas with another list, as in a rollout that has stalled."""
+        """Restart some replicas with a different list of initial members, as in a stalled rollout."""
         cluster, random = self._cluster, self._random
         numbers = range(1, min(MOST_REPLICAS, len(cluster) + 1) + 1)
         listed = sorted(random.sample(numbers, random.randint(1, len(numbers))))
@@ -82,12 +82,12 @@ class Mistakes:
                 await site.roll_out(cluster.all)
 
     async def _remove(self) -> None:
-        """Remove a member whose replica runs on."""
+        """Remove a member from the cluster while its replica keeps running."""
         removed, asked = self._random.choices(self._cluster.all, k=2)
         await self._site.remove(removed.id, asked)
 
     async def _fork(self) -> None:
-        """Recover one replica while the others run on."""
+        """Run `recover` on one replica while the others keep running."""
         replica = self._random.choice(self._cluster.all)
         async with self._site.stopped([replica]):
             self._site.recover([replica])

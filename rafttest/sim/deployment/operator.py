@@ -1,4 +1,4 @@
-"""Site: what an operator can touch, which is replicas, volumes and lists. It does not know what is wise."""
+"""Site: an operator's actions on replicas, volumes and lists of initial members. It does not check their safety."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ _REFUSALS: Final = ("the cluster refuses this volume", "neither votes nor serves
 
 @dataclass
 class Site:
-    """See the module. A method that changes a volume needs its replica to be reserved."""
+    """The actions available to an operator. Reserve a replica before calling a method that changes its volume."""
 
     cluster: Replicas
     judge: Judge
     nemesis: Nemesis
     random: Random
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """The operator does one thing after the other."""
+    """Ensures that the operator performs one action at a time."""
     shelf: dict[int, list[VirtualDisk]] = field(default_factory=dict)
-    """By the number of a replica: the volumes that it had before, the oldest first."""
+    """The volumes that each replica had earlier, oldest first, by replica number."""
 
     def add(self, name: str, step: Callable[[], Awaitable[object]], mean_seconds: float) -> None:
-        """Add something that the operator does to the faults, with the average time between two of them."""
+        """Register the operator action `step` as a fault that happens every `mean_seconds` on average."""
 
         async def run() -> None:
             async with self.lock:
@@ -46,7 +46,7 @@ class Site:
     # -- volumes
 
     def mount(self, replica: Replica, volume: VirtualDisk | None, point: str = "") -> VirtualDisk:
-        """Kill a replica, and give it this volume or an empty one. Return the volume that it had."""
+        """Kill `replica`, and mount `volume`, or an empty volume if it is None. Return the previous volume."""
         replica.kill(loses_power=self.random.random() < 0.3)
         self.judge.see_unmount(replica)
         before = replica.empty() if volume is None else replica.mount(volume)
@@ -54,7 +54,7 @@ class Site:
         return before
 
     def exchange(self, replica: Replica, volume: VirtualDisk | None) -> None:
-        """Mount an empty volume or one from the shelf, and put the present one on the shelf."""
+        """Mount `volume` from `shelf`, or an empty volume if it is None, and move the previous volume to `shelf`."""
         for volumes in self.shelf.values():
             if volume in volumes:
                 volumes.remove(volume)
@@ -62,7 +62,7 @@ class Site:
         self.shelf.setdefault(replica.number, []).append(before)
 
     async def find_refused(self, replicas: Sequence[Replica]) -> list[Replica]:
-        """Return those of the replicas whose probe asks for another volume."""
+        """Return the replicas whose readiness probe says that the cluster refuses their volume."""
         refused = []
         for replica in replicas:
             reason = await admin.probe(replica)
@@ -79,7 +79,7 @@ class Site:
         return bool(replicas)
 
     def recover(self, survivors: Sequence[Replica]) -> Replica | None:
-        """Recover the best of these replicas, which are down. Return it, or None if none has data."""
+        """Run `recover` on the most up-to-date of the stopped `survivors`. Return it, or None if none has data."""
         result = directories.recover(self.cluster._loop, [one.volume for one in survivors])
         if result is None:
             return None
@@ -89,12 +89,12 @@ class Site:
         return chosen
 
     def recover_cluster(self, survivors: Sequence[Replica]) -> None:
-        """Recover the best survivor, and empty all other volumes. All replicas are down."""
+        """Recover the most up-to-date survivor, and empty all other volumes. All replicas must be down."""
         chosen = self.recover(survivors)
         for replica in self.cluster.all:
             if replica is not chosen:
                 self.exchange(replica, None)
-        if chosen is not None and not chosen.is_listed:  # Empty replicas ask only the listed ones for a cluster.
+        if chosen is not None and not chosen.is_listed:  # Empty replicas contact only listed ones to find a cluster.
             self.mount(self.cluster.all[0], self.mount(chosen, None))
 
     # -- replicas
@@ -110,7 +110,7 @@ class Site:
             await asyncio.gather(*map(self.nemesis.restart, replicas))
 
     async def scale_up(self, volume: VirtualDisk | None = None) -> None:
-        """Start a further replica, with this volume or an empty one."""
+        """Start an additional replica with `volume`, or with an empty volume if it is None."""
         replica = self.cluster.scale_up()
         self.judge.note(f"scale up {replica}", "" if replica.is_listed else "replicas added")
         async with self.stopped([replica]):
@@ -118,7 +118,7 @@ class Site:
                 self.mount(replica, volume, "volumes returned")
 
     async def scale_down(self) -> Replica:
-        """Switch the last replica off for good, and return it."""
+        """Shut the last replica down permanently, and return it."""
         async with self.nemesis.take(self.cluster.all[-1]) as last:
             self.judge.see_unmount(last)
             self.cluster.scale_down()
@@ -126,7 +126,7 @@ class Site:
         return last
 
     async def roll_out(self, replicas: Sequence[Replica], waits: bool = False) -> None:
-        """Restart one replica after the other, the last first. `waits`: until each is ready, as Kubernetes does."""
+        """Restart the replicas one by one, last first. With `waits`, wait until each is ready, as Kubernetes does."""
         for replica in reversed(replicas):
             async with self.nemesis.take(replica):
                 await replica.stop()
@@ -135,12 +135,12 @@ class Site:
                 await self.until_ready([replica])
 
     async def until_ready(self, replicas: Sequence[Replica]) -> None:
-        """Return when these replicas pass the probe."""
+        """Wait until all `replicas` pass the readiness probe."""
         while not await admin.are_ready(replicas):
             await asyncio.sleep(2 * TICK_SECONDS)
 
     async def remove(self, id: int, asked: Replica) -> bool:
-        """Run `pyraft remove` at one replica. Return True if node `id` is no member afterwards."""
+        """Run `pyraft remove` at `asked`. Return True if node `id` is not a member afterwards."""
         self.judge.may_be_removed.add(id)
         is_done = await admin.remove(asked, id)
         if is_done:
@@ -148,5 +148,5 @@ class Site:
         return is_done
 
     def others(self, replica: Replica) -> list[Replica]:
-        """Return all replicas but this one."""
+        """Return all replicas except `replica`."""
         return [one for one in self.cluster.all if one is not replica]

@@ -1,4 +1,4 @@
-"""Options: what a seed decides."""
+"""The faults and settings that a seed chooses for the deployment simulator."""
 
 from __future__ import annotations
 
@@ -35,32 +35,32 @@ MISTAKES: Final = {
     "remove": 0.25,
     "fork": 0.15,
 }
-"""Only the seeds with the fault `careless` have any of these."""
+"""Operator mistakes, with their probabilities. They occur only in seeds that have the fault `careless`."""
 _USUAL: Final = {**COMMON_SHARES, **_NAMES, **_PROCEDURES, "careless": 0.45, **MISTAKES}
 _SMALL: Final = {"thresholds": 1.0, "reload": 1.0}
-"""Only the seeds of `thresholds.is_small` have these."""
+"""Faults that occur only in the seeds for which `thresholds.is_small` is true."""
 _APART: Final = {"deploy": 0.25, "small-disk": 0.2}
-"""Each of these is drawn from a random stream of its own, and leaves the seeds without it as they are."""
+"""Faults that are each chosen by a separate random stream, so that seeds without them are unaffected."""
 FAULTS: Final = {**_USUAL, **_SMALL, **_APART}
-"""Each kind, and the share of the seeds that have it."""
+"""Every kind of fault, and the fraction of seeds that enable it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The decisions of a seed. Times are in virtual seconds."""
+    """The settings that a seed chooses. Times are in virtual seconds."""
 
     listed: int
     seconds: float
-    """The time for which there are faults."""
+    """The duration of the fault phase."""
     latency: float
     thread_seconds: float
-    """The longest time before work in a thread has its effect, and again before its result comes."""
+    """The maximum delay before a thread's work takes effect, and again before its result is delivered."""
     snapshot_entries: int
     faults: tuple[str, ...]
 
     @property
     def is_careless(self) -> bool:
-        """True if the operator does not keep to the manual."""
+        """True if the operator makes mistakes instead of always following the manual."""
         return "careless" in self.faults
 
 
@@ -70,13 +70,13 @@ def with_small_sizes(options: Options) -> Options:
 
 
 def with_deploys_and_disks(options: Options, seed: int) -> Options:
-    """Return the options with `deploy` and `small-disk`, as far as the seed has them."""
+    """Return `options` with the faults `deploy` and `small-disk` added, if the seed chooses them."""
     drawn = [name for name, share in _APART.items() if Random(f"{seed} has {name}").random() < share]
     return replace(options, faults=(*options.faults, *drawn))
 
 
 def draw_options(random: Random) -> Options:
-    """Return the options of a seed."""
+    """Generate the options of a seed from `random`."""
     faults = [name for name, share in _USUAL.items() if random.random() < share]
     return Options(
         listed=random.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 5)),

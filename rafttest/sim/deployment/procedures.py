@@ -1,4 +1,4 @@
-"""Procedures: what an operator does who follows docs/deploying.md. Each waits for what the manual says to wait for."""
+"""The procedures of an operator who follows docs/deploying.md, including every wait that the manual prescribes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _TRIES: Final = 20
 
 
 class Procedures:
-    """Adds the procedures to the site's faults. `is_careless`: there are mistakes too, so a procedure may never end."""
+    """Registers the manual's procedures as faults. With `is_careless`, mistakes may keep one from finishing."""
 
     def __init__(self, site: Site, is_careless: bool) -> None:
         self._site = site
@@ -29,7 +29,7 @@ class Procedures:
         self._random = site.random
         self._is_careless = is_careless
         self._backup: tuple[bytes, dict[int, int]] | None = None
-        """An archive, and the writes that were acknowledged before it."""
+        """The last backup archive, and the writes that were acknowledged before it was taken."""
         site.add("empty", self._empty, 0.7)
         site.add("return", partial(self._change_volume, returns=True), 2.5)
         site.add("late-request", self._overtake_request, 1.2)
@@ -39,7 +39,7 @@ class Procedures:
         site.add("restore", self._restore, 2.0)
 
     async def _is_healthy(self) -> bool:
-        """Return True if the cluster has served, and all replicas become ready within a few looks."""
+        """Return True if the cluster has served a call, and all replicas become ready within a few probes."""
         for _ in range(_TRIES // 4):
             if self._judge.serving and await admin.are_ready(self._cluster.all):
                 return True
@@ -47,21 +47,26 @@ class Procedures:
         return False
 
     async def _wait(self, step: Awaitable[None]) -> None:
-        """Wait for a step to end. After a mistake it may not, and then the operator goes on without it."""
+        """Wait for `step` to finish. If the operator makes mistakes it may never finish, so give up after a timeout."""
         with suppress(TimeoutError):
             await asyncio.wait_for(step, 3.0 if self._is_careless else None)
 
     # -- volumes
 
     async def _empty(self) -> None:
-        """Empty a volume. Sometimes empty it again soon, while the request of the first to join is in flight."""
-        first = self._cluster.all[0] if self._random.random() < 0.3 else None  # Only it can bootstrap a cluster.
+        """Empty a replica's volume. Sometimes empty it again while the first empty volume's join request is in
+        flight.
+        """
+        first = self._cluster.all[0] if self._random.random() < 0.3 else None  # Only this replica can bootstrap.
         replica = await self._change_volume(returns=False, only=first)
         while replica is not None and self._random.random() < 0.4:
             replica = await self._change_volume(returns=False, only=replica)
 
     async def _change_volume(self, returns: bool, only: Replica | None = None) -> Replica | None:
-        """Take the volume of a replica that may be spared. Any that is not ready is such a one, if the others are."""
+        """Swap a replica's volume for an empty or (with `returns`) an earlier one, once all other replicas are ready.
+
+        The replica itself need not be ready.
+        """
         site = self._site
         for _ in range(_TRIES):
             await asyncio.sleep(self._random.random() * TICK_SECONDS / 2)
@@ -82,7 +87,7 @@ class Procedures:
         return None
 
     async def _overtake_request(self) -> None:
-        """Let the request to join of an empty volume wait at a member that is cut off, until its successor has joined.
+        """Delay an empty volume's join request at a disconnected member until the replica's next volume has joined.
 
         The others need a quorum without that member and the last replica, so a small cluster gets a learner first.
         """
@@ -99,7 +104,10 @@ class Procedures:
                 await self._empty_twice(last, self._random.choice(site.others(last)[: cluster.listed]))
 
     async def _empty_twice(self, replica: Replica, member: Replica) -> None:
-        """The first empty volume reaches only `member`, and the second all others. A request waits for 2 s at most."""
+        """Empty `replica` twice: the first volume reaches only `member`, and the second reaches all the others.
+
+        A join request waits for at most 2 s.
+        """
         site, nemesis = self._site, self._site.nemesis
         rest = [one for one in site.others(replica) if one is not member]
         with ExitStack() as later:
@@ -108,7 +116,7 @@ class Procedures:
                 with nemesis.separate(replica, rest):
                     await nemesis.restart(replica)
                     await asyncio.sleep(self._random.uniform(0.2, 0.6))
-                if replica.cluster_id:  # It was let in after all, so the manual asks for a new look at the others.
+                if replica.cluster_id:  # It was admitted after all, so the manual requires checking the others again.
                     return
                 self._judge.note(f"{replica} has asked only {member}", "requests overtaken")
                 site.exchange(replica, None)
@@ -120,7 +128,7 @@ class Procedures:
     # -- scaling
 
     async def _scale(self) -> None:
-        """Add a learner, or switch one off and remove it."""
+        """Add a learner, or shut one down and remove it."""
         if len(self._cluster) > self._cluster.listed and self._random.random() < 0.5:
             await self._drop_learner()
         elif len(self._cluster) < MOST_REPLICAS:
@@ -132,7 +140,7 @@ class Procedures:
         await self._wait(self._remove(last))
 
     async def _remove(self, replica: Replica) -> None:
-        """A removal waits for a replacement that is under way, and that cannot end on a refused volume."""
+        """Retry the removal until it succeeds. It waits for any pending replacement, which a refused volume blocks."""
         site = self._site
         while not await site.remove(replica.id, self._random.choice(site.others(replica))):
             await site.nemesis.wait(0.3)
@@ -140,7 +148,7 @@ class Procedures:
                 await site.empty(await site.find_refused(site.others(replica)))
 
     async def _change_list(self) -> None:
-        """Lengthen the list by one or two, or shorten it by one."""
+        """Lengthen the list of initial members by one or two, or shorten it by one."""
         cluster = self._cluster
         if len(cluster) < cluster.listed or not await self._is_healthy():
             return
@@ -160,7 +168,7 @@ class Procedures:
         last = cluster.all[-1]
         self._judge.note(f"remove {last}", "lists shortened")
         await self._wait(self._remove(last))
-        if self._random.random() < 0.5:  # The operator is slow, and the removed replica runs on.
+        if self._random.random() < 0.5:  # A slow operator leaves the removed replica running.
             await site.nemesis.wait(2.0)
             await self._wait(site.until_ready(site.others(last)))
         await site.scale_down()
@@ -190,7 +198,7 @@ class Procedures:
         await self._wait(site.until_ready(cluster.all))
 
     async def _restore(self) -> None:
-        """Take a backup, or lose all volumes and restore the last one, perhaps for the second time."""
+        """Take a backup, or discard all volumes and restore the last backup, which may have been restored before."""
         site, cluster = self._site, self._cluster
         if self._backup is None or self._random.random() < 0.3:
             await self._take_backup(self._random.choice(cluster.all))

@@ -1,4 +1,4 @@
-"""Readiness: no guard takes right replicas out of service (T12 and T13)."""
+"""Checks that no safeguard takes replicas with the correct state out of service (T12 and T13)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _READY_SECONDS: Final = 15.0
 
 
 async def holds_within(seconds: float, condition: Callable[[], Awaitable[bool]]) -> bool:
-    """Return True as soon as the condition holds, and False if it does not within this time."""
+    """Poll `condition`. Return True as soon as it holds, or False after `seconds`."""
     clock = asyncio.get_running_loop().time
     end = clock() + seconds
     while not await condition():
@@ -29,7 +29,7 @@ async def holds_within(seconds: float, condition: Callable[[], Awaitable[bool]])
 
 
 async def watch_problems(site: Site) -> None:
-    """Show the judge the problems of each replica, until cancelled. This sends nothing."""
+    """Pass each replica's problems to the checker periodically, until cancelled. This sends no messages."""
     while True:
         await asyncio.sleep(_LOOK_SECONDS)
         for replica in site.cluster.all:
@@ -38,7 +38,9 @@ async def watch_problems(site: Site) -> None:
 
 
 async def expect_one_ready(site: Site) -> None:
-    """Check T12, at a time when all replicas run, there are no faults, and no mistake is left."""
+    """Check that at least one correct replica is ready (T12). Call this with all replicas up and no fault or mistake
+    left.
+    """
 
     async def is_one_ready() -> bool:
         right = [one for one in site.cluster.all if one.id not in site.judge.wrong]

@@ -1,4 +1,4 @@
-"""Directories: `show`, `recover` and `restore` for virtual volumes.
+"""Runs the commands `show`, `recover` and `restore` on virtual volumes.
 
 These commands work on real directories. So a volume is written to one, the real command runs, and the directory is read
 back as a new volume.
@@ -30,14 +30,14 @@ class Recovery:
     """The result of `recover`."""
 
     survivor: VirtualDisk
-    """The volume that `show` has named, as it was."""
+    """The volume that `show` selected, as it was before the recovery."""
     recovered: VirtualDisk
     committed: int
     """The last index that the survivor knew to be committed."""
 
 
 def recover(loop: _Loop, volumes: Sequence[VirtualDisk]) -> Recovery | None:
-    """Compare stopped volumes of one cluster, and recover the one that has the most. Return None if none has data."""
+    """Recover the most up-to-date of a cluster's stopped `volumes`. Return None if none has data."""
     with _workplace(loop) as home:
         paths = {_write(volume, home / str(number)): volume for number, volume in enumerate(volumes)}
         choices = survivors.compare(paths)
@@ -51,7 +51,7 @@ def recover(loop: _Loop, volumes: Sequence[VirtualDisk]) -> Recovery | None:
 
 
 def restore(loop: _Loop, archive: bytes, settings: Settings) -> VirtualDisk:
-    """Return the volume that `restore` makes of a backup, for the replica with these settings."""
+    """Restore the backup `archive` to a new volume for the replica with these `settings`, and return the volume."""
     with _workplace(loop) as home:
         path, directory = home / "backup", home / "restored"
         path.write_bytes(archive)
@@ -63,7 +63,7 @@ def restore(loop: _Loop, archive: bytes, settings: Settings) -> VirtualDisk:
 
 @contextmanager
 def _workplace(loop: _Loop) -> Iterator[Path]:
-    """Yield a temporary directory. Meanwhile the seed decides what the module `secrets` draws."""
+    """Yield a temporary directory. During the block, the `secrets` module is seeded, so that runs repeat."""
     with TemporaryDirectory() as home, patch("random._urandom", loop.random.randbytes):
         yield Path(home)
 
@@ -97,7 +97,7 @@ def _read(loop: _Loop, directory: Path) -> VirtualDisk:
 
     def make_log() -> MemoryLog:
         log = _in_memory(content)
-        log.reopen()  # A virtual disk makes its store as the first process finds it.
+        log.reopen()  # A virtual disk expects the store as a newly started process would find it.
         return log
 
     volume = VirtualDisk(content.identity.node, loop.random, loop.spend, make_log)

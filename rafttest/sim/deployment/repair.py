@@ -1,7 +1,7 @@
-"""Repair: how the operator ends a run with a healthy cluster, by steps that the manual and the replicas advise (T5).
+"""Repair: the operator returns the cluster to health at the end of a run, as the manual and the replicas advise (T5).
 
-One who has followed the manual only empties the volumes that are refused, and removes replicas that were switched off.
-One who has made mistakes also corrects the list, chooses one cluster, and gives it a quorum.
+An operator who has followed the manual only empties refused volumes, and removes replicas that were shut down. An
+operator who has made mistakes also corrects the list of initial members, chooses one cluster, and restores its quorum.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from rafttest.sim.deployment.options import TICK_SECONDS
 
 _READY_SECONDS: Final = 15.0
 _REFUSED_SECONDS: Final = 50.0
-"""The same while a removed volume is mounted: one without a log hears of that only after 30 s."""
+"""The readiness timeout while a removed node's volume is mounted. Without a log, it learns of that only after 30 s."""
 _PATIENT_SECONDS: Final = 3.0
-"""The time that the replicas get before the operator takes a step that they have not asked for."""
+"""How long the operator waits before taking a step that the replicas have not asked for."""
 _MOST_STEPS: Final = 30
 
 
 class Repair:
-    """See the module."""
+    """Takes an operator's repair steps, one at a time, until the cluster is healthy."""
 
     def __init__(self, site: Site, is_careless: bool) -> None:
         self._site = site
@@ -34,10 +34,10 @@ class Repair:
         self._judge = site.judge
         self._is_careless = is_careless
         self._kept = ""
-        """The id of the cluster that the operator wants to keep; empty while there is none."""
+        """The ID of the cluster that the operator has chosen to keep, or empty if there is none."""
 
     async def run(self) -> bool:
-        """Return True once the cluster is healthy. Report a violation if it does not get so."""
+        """Repair the cluster, and return True once it is healthy. If that fails, report a T5 violation."""
         if self._is_careless:
             await self._correct_lists()
         for _ in range(_MOST_STEPS):
@@ -66,7 +66,7 @@ class Repair:
             await self._site.scale_up()
 
     def _choose_cluster(self) -> None:
-        """Keep the cluster that has the most volumes with data. Stay with it as long as it has one."""
+        """Choose the cluster that has the most volumes with data. Keep that choice while it has any such volume."""
         counts = Counter(one.cluster_id for one in self._cluster.all if one.node.group.members.ids)
         if self._kept not in counts:
             self._kept = max(counts, key=counts.__getitem__, default="")
@@ -79,7 +79,7 @@ class Repair:
         return await admin.are_ready(cluster.all) and not await admin.check(cluster, cluster.all[0])
 
     async def _take_step(self, is_patient: bool) -> bool:
-        """Return True if there was something to do."""
+        """Take the next repair step, and return True if there was one. With `is_patient`, take only urgent steps."""
         if self._kept in self._judge.with_old_copy:
             return await self._recover()
         if await self._empty_refused():
@@ -100,14 +100,14 @@ class Repair:
     # -- the steps
 
     async def _empty_refused(self) -> bool:
-        """Empty the volumes of the replicas that ask for it, unless none with data would be left."""
+        """Empty the volumes that the cluster refuses, unless that would leave no volume with data."""
         refused = await self._site.find_refused(self._cluster.all)
         if refused and not any(one not in refused for one in self._survivors()):
             return self._is_careless and await self._recover()
         return await self._site.empty(refused)
 
     async def _remove_members(self) -> bool:
-        """Remove a member that the check names, and that has no replica or votes though it is not listed."""
+        """Remove a member that `status --check` reports, if it has no replica or is an unlisted voter."""
         cluster, members = self._cluster, self._cluster.members(self._kept)
         asked = self._site.random.choice(self._survivors() or cluster.all)
         problems = " ".join(await admin.check(cluster, asked))
@@ -116,7 +116,7 @@ class Repair:
         goal = members.goal
         for id in sorted(members.ids if goal is None else members.ids | goal.voters | goal.learners):
             address = asked.node.host.addresses_of(id).address
-            # A member at the address of a replica is replaced without an operator, unless there were mistakes.
+            # Unless there were mistakes, a member whose address has a new replica is replaced automatically.
             is_absent = id not in replicas and (self._is_careless or address not in addresses)
             is_unlisted = self._is_careless and id in members.voters and id in replicas and not replicas[id].is_listed
             is_named = str(id) in problems or address in problems or goal is not None
@@ -127,7 +127,7 @@ class Repair:
         return False
 
     async def _bring_volumes_back(self) -> bool:
-        """Mount a volume of a voter from the shelf, in place of one that does not vote. Copies are left there."""
+        """Remount a missing voter's volume from `shelf` in place of a non-voter's volume. Copies are not used."""
         site, cluster = self._site, self._cluster
         voters = cluster.members(self._kept).voters
         wanted = voters - {one.id for one in cluster.all}
@@ -151,7 +151,7 @@ class Repair:
 
 
 async def explain(site: Site) -> None:
-    """Add to the trace what each replica knows and says."""
+    """Add each replica's membership, probe result and `status --check` result to the trace."""
     for replica in site.cluster.all:
         members = replica.node.group.members if replica.is_up else None
         site.judge.note(f"{replica} of cluster {replica.cluster_id} has {members}")

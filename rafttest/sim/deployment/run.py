@@ -1,7 +1,7 @@
-"""Run: one seed from beginning to end, and the search for a smaller run that fails.
+"""Runs one deployment seed from beginning to end, and shrinks a failing run.
 
-faults and the operator's work ─> inspection of what mistakes have left ─> repair
-    ─> low space, a deploy and a damaged state, if the seed has them, each followed by a repair ─> inspection
+faults and operator actions ─> health check of what mistakes have left ─> repair
+    ─> low disk space, a deploy and a corrupted state, if the seed has them, each followed by a repair ─> health check
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ _FAULTS_END_SECONDS: Final = 90.0
 _SETTLE_SECONDS: Final = 2.0
 _CALLERS: Final = 2
 _DIGEST_ENTRIES: Final = 16
-"""With deploys, members compare their states this often. A run is too short for the real interval."""
+"""With deploys, members compare their states every this many entries. A run is too short for the real interval."""
 _EARLY_SNAPSHOTS: Final = {"pyraft.host.snapshots.space.LEAST_FREED_BYTES": 100}
-"""With small disks, the short log of a run is enough for an early snapshot."""
+"""With small disks, lower this threshold so that a run's short log can trigger an early snapshot."""
 _MOST_RUNS: Final = 30
 
 _Trial = Callable[[], Awaitable[None]]
-"""Does something to a healthy cluster at a time without faults, and checks the outcome."""
+"""An experiment on a healthy, fault-free cluster that also checks its own outcome."""
 
 
 class ReplicasRun(Seed):
-    """A run of replicas."""
+    """Identifies one run of the deployment simulator."""
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown fault."""
@@ -69,7 +69,7 @@ class ReplicasRun(Seed):
 
 
 def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
-    """Run a seed: faults first, then a time without. It stops at the first violation."""
+    """Run a seed: a fault phase, and then a fault-free phase. Stop at the first violation."""
     options = one.options()
     judge = Judge(options.is_careless)
     names = Names(Random(f"{one.seed} names"))
@@ -141,7 +141,7 @@ async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial
 
 
 def shrink(one: ReplicasRun, law: str) -> ReplicasRun:
-    """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
+    """Return the smallest variant of `one` that still violates the invariant `law`, within `_MOST_RUNS` attempts."""
     options = one.options()
     ticks = round(options.seconds / TICK_SECONDS)
     return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)

@@ -1,7 +1,7 @@
-"""Copies: which volumes are old copies, and whether the other replicas can tell.
+"""Tracks which volumes are old copies, and whether the other replicas can detect that.
 
-Nodes tell copies apart by the number of starts, which each of them remembers of the others. So a copy is certain to be
-noticed only if it needs another voter, and every other volume of its cluster knows of a later start.
+Nodes detect an old copy by its start count, which each node remembers for the others. So a copy is certain to be
+detected only if it needs another voter, and every other volume of its cluster knows of a later start.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from rafttest.virtual.disk import VirtualDisk
 
 
 class Copies:
-    """See the module."""
+    """Takes volume copies, and exempts a cluster from some invariants if it cannot detect an old copy."""
 
     def __init__(self, cluster: Replicas, judge: Judge) -> None:
         self.old: list[VirtualDisk] = []
-        """The volumes that have started after another volume of the same node."""
+        """The stale volumes: each was started after a different volume with the same node ID had run."""
         self._cluster = cluster
         self._judge = judge
         self._last_started: dict[tuple[str, int], VirtualDisk] = {}
         self._of_sole_voters: list[VirtualDisk] = []
 
     def take(self, replica: Replica) -> VirtualDisk:
-        """Return a copy of the volume of a running member, as a disk snapshot makes it."""
+        """Return a copy of a running member's volume, like a disk snapshot."""
         copy = replica.volume.copy()
         self._last_started[replica.cluster_id, replica.id] = replica.volume
         if len(replica.node.group.members.conf_state.voters) == 1:
@@ -34,7 +34,7 @@ class Copies:
         return copy
 
     def see_start(self, replica: Replica) -> None:
-        """Take note that a replica starts, and exempt its cluster if an old copy may now go unnoticed."""
+        """Record that a replica is starting, and exempt its cluster if an old copy may now go undetected."""
         key, volume = (replica.cluster_id, replica.id), replica.volume
         if key in self._last_started:
             if self._last_started[key] is not volume:
@@ -46,7 +46,7 @@ class Copies:
                 self._judge.exempt(Exemption.OLD_COPY, str(one))
 
     def _is_noticed(self, copy: Replica) -> bool:
-        if "stale" in json.loads(copy.volume.nodes or "{}"):  # It was refused once, and stays so.
+        if "stale" in json.loads(copy.volume.nodes or "{}"):  # A volume that was refused once stays refused.
             return True
         starts = copy.volume.identity.incarnation + (0 if copy.is_up else 1)
         others = [one.volume for one in self._cluster.all if one.cluster_id == copy.cluster_id and one is not copy]
@@ -56,7 +56,7 @@ class Copies:
 
 
 def _knows_later_start(volume: VirtualDisk, node: int, starts: int) -> bool:
-    """Return True if the table of nodes in `volume` has a later start of `node`, or its removal."""
+    """Return True if the node table on `volume` records that `node` was removed, or has started over `starts` times."""
     table = json.loads(volume.nodes or '{"nodes": [], "removed": []}')
     known = {id: incarnation for id, _, _, _, incarnation, _ in table["nodes"]}
     return node in table["removed"] or known.get(node, 0) > starts

@@ -1,4 +1,4 @@
-"""Versions: compatible versions of the application. Their replies differ, and their states never do."""
+"""Compatible versions of the test application. Their replies differ, but their states never do."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ class Receipt:
 
 @dataclass
 class LongerReceipt(Receipt):
-    """The same with a further field."""
+    """A Receipt with an additional field."""
 
     note: str = ""
 
 
 class Orders(Numbers):
-    """The first version."""
+    """The first version of the application."""
 
     orders: int = 0
 
     @command(raises=ValueError)
     def order(self, amount: int) -> Receipt:
-        """Count an order, unless it is for nothing."""
+        """Count an order. Raise ValueError if `amount` is zero."""
         if not amount:
             raise ValueError(self._refusal())
         self.orders += 1
@@ -41,20 +41,20 @@ class Orders(Numbers):
 
 
 class WithFurtherField(Orders):
-    """The result has a further field."""
+    """The second version, whose `order` result has an additional field."""
 
     @command(raises=ValueError)
     def order(self, amount: int) -> LongerReceipt:
-        """As Orders."""
+        """Count an order like the first version, but return a LongerReceipt."""
         return LongerReceipt(super().order(amount).number, "thank you")
 
 
 class WithOtherText(WithFurtherField):
-    """The exception has another text as well."""
+    """The third version, which also changes the text of the exception."""
 
     def _refusal(self) -> str:
         return "the amount must not be zero"
 
 
 VERSIONS: Final = (Orders, WithFurtherField, WithOtherText)
-"""The oldest first."""
+"""The application's versions, oldest first."""

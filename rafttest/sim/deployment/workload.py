@@ -1,4 +1,4 @@
-"""Load: the service, its callers, and the prober. All use any replica, ready or not."""
+"""The test service, its callers, and the readiness prober. They use any replica, whether it is ready or not."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ _LOCKS: Final = 4
 
 
 class Numbers(State):
-    """The state of the service."""
+    """The test service's state: a list of numbers."""
 
     values: list[int] = []  # noqa: RUF012
 
     @command
     def add(self, value: int) -> None:
-        """Write a number."""
+        """Append a number to the list."""
         self.values.append(value)
 
     @query
     def read(self) -> list[int]:
-        """Return all."""
+        """Return all numbers."""
         return self.values
 
 
 class Load:
-    """Makes calls, and shows the judge their answers. A call that is not served raises HostError."""
+    """Calls the service, and passes the results to the checker. A call that is not served raises HostError."""
 
     def __init__(self, cluster: Replicas, judge: Judge) -> None:
         self._cluster = cluster
@@ -54,7 +54,7 @@ class Load:
                     await replica.run(self._lock(replica, f"lock {random.randrange(_LOCKS)}"))
 
     async def write(self, replica: Replica) -> None:
-        """Write a new number."""
+        """Write a unique number through `replica`, and record it as acknowledged."""
         node, value = replica.node, next(self._values)
         await replica.call(Numbers.add, value)
         self._see_answer(replica, node)
@@ -62,7 +62,7 @@ class Load:
         self._judge.note(f"write {value} on replica {replica.number}", "writes acknowledged")
 
     async def read(self, replica: Replica) -> None:
-        """Read all numbers."""
+        """Read all numbers through `replica`, and check that no acknowledged write is missing."""
         node = replica.node
         known = [*self._judge.acknowledged[node.host.cluster_id]]
         values = await replica.call(Numbers.read)
@@ -79,7 +79,7 @@ class Load:
         self._judge.see_answer(replica, node.host.cluster_id, node.group.members)
 
     async def probe(self) -> None:
-        """Show the judge each process at the moment when it becomes ready, and the members, until cancelled."""
+        """Until cancelled, show the checker the membership, and each process when it first becomes ready."""
         seen: dict[Replica, Node] = {}
         while True:
             await asyncio.sleep(TICK_SECONDS / 2)

@@ -1,10 +1,10 @@
 """Mailbox: messages that wait until a test delivers or drops them.
 
     waiting          sent, and neither delivered nor dropped
-    held             waiting, and not delivered while everything runs: only by name
+    held             waiting, and skipped by `run_until_idle`: only `deliver` delivers it
     cut              lost when sent
 
-Messages are chosen by type, sender and receiver. If one of these is not given, it can be any. If no message is found,
+Messages are selected by type, sender and receiver. An omitted criterion matches everything. If no message matches,
 ScheduleError is raised.
 """
 
@@ -23,32 +23,32 @@ class ScheduleError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Which:
-    """Choice of messages by type, sender and receiver; None: any."""
+    """A message filter by type, sender and receiver. None matches any value."""
 
     type: MessageType | None
     from_: int | None
     to: int | None
 
     def takes(self, m: Message) -> bool:
-        """True if `m` is one of them."""
+        """Return True if `m` matches this filter."""
         return self.type in {None, m.type} and self.from_ in {None, m.from_} and self.to in {None, m.to}
 
 
 class Mailbox:
-    """Messages on their way. A class that derives from it says how they arrive, and keeps the scenario."""
+    """Holds the messages in flight. A subclass implements their delivery (`arrive`) and the event log (`note`)."""
 
     def __init__(self) -> None:
         self.mailbox: list[Message] = []
-        """On its way, oldest first."""
+        """The messages in flight, oldest first."""
         self._cut: list[Which] = []
         self._held: list[Which] = []
 
     def note(self, text: str) -> None:
-        """Add an event to the scenario."""
+        """Add a line to the schedule's event log."""
         raise NotImplementedError
 
     def arrive(self, m: Message, at: int | None = None) -> None:
-        """Let `m` reach its receiver, or node `at`."""
+        """Deliver `m` to its receiver, or to node `at` if that is given."""
         raise NotImplementedError
 
     def post(self, m: Message) -> None:
@@ -61,7 +61,7 @@ class Mailbox:
     def deliver(
         self, type: MessageType | None = None, from_: int | None = None, to: int | None = None
     ) -> list[Message]:
-        """Deliver these messages, also those that are held."""
+        """Deliver and return the matching messages, including those that are held."""
         taken = self._take(Which(type, from_, to))
         for m in taken:
             self.remove(m)
@@ -69,7 +69,7 @@ class Mailbox:
         return taken
 
     def drop(self, type: MessageType | None = None, from_: int | None = None, to: int | None = None) -> list[Message]:
-        """Lose these messages. They are returned, and may `arrive` after all."""
+        """Drop and return the matching messages. You can still deliver them later with `arrive`."""
         taken = self._take(Which(type, from_, to))
         for m in taken:
             self.note(f"drop {describe(m)}")
@@ -79,7 +79,7 @@ class Mailbox:
     def duplicate(
         self, type: MessageType | None = None, from_: int | None = None, to: int | None = None
     ) -> list[Message]:
-        """Copy these messages, so that each is on its way twice. They are returned, to `arrive` at any time later."""
+        """Queue a second copy of each matching message. Return the messages, which you can also pass to `arrive`."""
         taken = self._take(Which(type, from_, to))
         for m in taken:
             self.note(f"duplicate {describe(m)}")
@@ -87,20 +87,20 @@ class Mailbox:
         return taken
 
     def hold(self, type: MessageType | None = None, from_: int | None = None, to: int | None = None) -> None:
-        """Hold such messages from now on, until `release`."""
+        """Keep matching messages from being delivered automatically, until `release`."""
         self.note(f"hold {type} {from_}->{to}")
         self._held.append(Which(type, from_, to))
 
     def release(self) -> None:
-        """Hold nothing any more."""
+        """Cancel all `hold` calls."""
         self._held.clear()
 
     def is_held(self, m: Message) -> bool:
-        """True if `m` does not arrive by itself."""
+        """Return True if `m` matches a `hold`, and so is not delivered automatically."""
         return any(one.takes(m) for one in self._held)
 
     def cut(self, type: MessageType | None = None, from_: int | None = None, to: int | None = None) -> None:
-        """Lose such messages from now on, until `heal`."""
+        """Drop matching messages that are sent from now on, until `heal`."""
         self.note(f"cut {type} {from_}->{to}")
         self._cut.append(Which(type, from_, to))
 
@@ -115,12 +115,12 @@ class Mailbox:
         self.cut(to=n)
 
     def heal(self) -> None:
-        """Mend all links."""
+        """Restore all links that were cut."""
         self.note("heal")
         self._cut.clear()
 
     def remove(self, m: Message) -> None:
-        """Remove this very copy."""
+        """Remove `m` from the mailbox. It is matched by identity, so equal messages stay."""
         del self.mailbox[next(place for place, one in enumerate(self.mailbox) if one is m)]
 
     def _take(self, which: Which) -> list[Message]:

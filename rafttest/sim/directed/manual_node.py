@@ -1,11 +1,13 @@
-"""Manual node: takes each step of `ready_driver` only when a test calls for it.
+"""ManualNode: takes each step of `ready_driver` only when a test asks for it.
 
-synchronous    ready: take a Ready and write it, unsynced · persist: sync it · send: its messages leave · apply: apply
-               it and advance; each of them first does those before it
-asynchronous   ready: messages leave, work is queued · persist: the oldest write, synced; its answers leave, and the
-               node hears of it, at once or when somebody lets it `hear` · apply: the oldest application, likewise
+    step      synchronous writes                     asynchronous writes
+    ready     take a Ready and write it, unsynced    send its messages, and queue its storage work
+    persist   sync the write                         do and sync the oldest write, and send its responses
+    send      send the Ready's messages              (not available)
+    apply     apply the entries, and advance         apply the oldest batch of entries
 
-A crash may come between any two.
+With synchronous writes, each step first runs the earlier steps that are still missing. With asynchronous writes,
+responses to the node itself wait until `hear_all` passes them to the core. A crash may come between any two steps.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ _SENT: Final = 3
 
 
 class Knobs(TypedDict, total=False):
-    """Knobs that a schedule may set for its nodes; see `pyraft.Config`, whose defaults hold for the rest."""
+    """The `pyraft.Config` options that a schedule may set for its nodes. All other options keep their defaults."""
 
     election_tick: int
     heartbeat_tick: int
@@ -65,7 +67,7 @@ class Knobs(TypedDict, total=False):
 
 
 class _Exactly(Random):
-    """Random numbers that are always the same, as far as that is in the range."""
+    """A fake random source that always returns `number`, capped to the requested range."""
 
     def __init__(self, number: int) -> None:
         super().__init__(0)
@@ -76,7 +78,7 @@ class _Exactly(Random):
 
 
 class ManualNode(ReadyDriver):
-    """A node that does nothing by itself."""
+    """A node that takes a step only when a test tells it to."""
 
     def __init__(
         self,
@@ -89,7 +91,7 @@ class ManualNode(ReadyDriver):
     ) -> None:
         super().__init__(id, disk, checker, judge)
         self.answers: dict[bytes, int] = {}
-        """Index of each read of this node that was answered."""
+        """The read index of each answered read, by its context."""
         self.aborted: list[AbortedRead] = []
         self._config = config
         self._send = send
@@ -98,23 +100,23 @@ class ManualNode(ReadyDriver):
     # -- starts and crashes
 
     def start(self) -> None:
-        """Read the disk and run."""
+        """Start the node from the contents of its disk."""
         self.load_disk()
         self._stage = 0
         self.unheard: deque[Message] = deque()
-        """Answers of its own storage threads, oldest first."""
+        """The storage threads' responses that the core has not received yet, oldest first."""
         config = self._config(self.disk.cache)
         self.lets_forget = config.read_only_option is ReadOnlyOption.ReadOnlySafe
         self.start_core(config)
         self.observe()
 
     def crash(self, keep: int) -> int:
-        """Stop, and keep the first `keep` records of those that are not synced; how many were lost."""
+        """Crash the node, keeping only the first `keep` unsynced records. Return the number of records lost."""
         self.is_up = False
         return self.disk.crash(SOME, _Exactly(keep))
 
     def replace_disk(self, durable: MemoryStorage) -> None:
-        """Put a copy of `durable` on the disk of a node that is down; nothing that it promised counts."""
+        """Replace the disk of a stopped node with a copy of `durable`. The checker forgets the node's promises."""
         self.disk.replace(copy_of(durable))
         self._checker.lost.add(self.id)
         self._checker.last_promise.pop(self.id, None)
@@ -128,7 +130,7 @@ class ManualNode(ReadyDriver):
                 self._checker.progress_seen(self.id, self.raw.status())
 
     def receive(self, m: Message) -> StepError | None:
-        """Take a message from the network; why it was refused, or None."""
+        """Receive a message from the network. Return the error if the core rejects it, and otherwise None."""
         refusal = self.step(m)
         self.observe()
         return refusal
@@ -137,7 +139,7 @@ class ManualNode(ReadyDriver):
         self._send(m)
 
     def tick(self) -> None:
-        """Pass a tick on this node's clock."""
+        """Advance this node's clock by one tick."""
         self._checker.ticked(self.id, 1)
         self.raw.tick()
         self.observe()
@@ -145,12 +147,12 @@ class ManualNode(ReadyDriver):
     # -- Ready
 
     def is_idle(self) -> bool:
-        """True if nothing is half done, and there is nothing to do."""
+        """Return True if the node has no unfinished work and no new Ready."""
         has_work = self.opened is not None or self.append_work or self.apply_work or self.unheard
         return not has_work and not self.raw.has_ready()
 
     def handle(self) -> None:
-        """Do everything that is to be done."""
+        """Take all pending steps until the node is idle."""
         while not self.is_idle():
             if not self.is_asynchronous:
                 self.apply()
@@ -164,7 +166,9 @@ class ManualNode(ReadyDriver):
                 self.apply()
 
     def ready(self) -> Ready:
-        """Take a Ready; see the module for what happens to it at once."""
+        """Take and return a Ready. Write it without syncing or, with asynchronous writes, send and queue its
+        messages.
+        """
         if self.opened is not None or not self.raw.has_ready():
             raise ScheduleError(f"node {self.id} has no Ready to hand out now")
         ready = self.raw.ready()
@@ -179,7 +183,7 @@ class ManualNode(ReadyDriver):
         self.aborted.append(read)
 
     def persist(self) -> None:
-        """Make durable what was written; with asynchronous writes the node is yet to hear of it."""
+        """Make the pending write durable. With asynchronous writes, the core learns of it only at `hear_all`."""
         if not self.is_asynchronous:
             self._go_to(_DURABLE)
         elif not self.append_work:
@@ -191,7 +195,7 @@ class ManualNode(ReadyDriver):
         self.unheard.append(response)
 
     def hear_all(self) -> None:
-        """Report to the core all that its storage threads have answered."""
+        """Pass all pending storage-thread responses to the core."""
         while self.unheard:
             self.raw.step_storage(self.unheard.popleft())
             self.observe()
@@ -203,7 +207,7 @@ class ManualNode(ReadyDriver):
         self._go_to(_SENT)
 
     def apply(self) -> None:
-        """Apply what was handed out."""
+        """Apply the committed entries of the current Ready or, with asynchronous writes, the oldest queued batch."""
         if not self.is_asynchronous:
             self.apply_ready(self._go_to(_SENT))
         elif not self.apply_work:

@@ -1,6 +1,6 @@
 """Directed schedule: a cluster that does only what a test says, for schedules that random events hardly ever produce.
 
-    s = DirectedSchedule(3)              nodes 1, 2, 3: each with a disk, none with a clock of its own
+    s = DirectedSchedule(3)              nodes 1, 2, 3: each has a disk, and ticks only when told to
     s.elect(1)
     s.propose(1, b"x")
     s.persist(1)                         written and synced, nothing sent yet
@@ -9,11 +9,11 @@
     s.run_until_idle()                   nodes work and messages arrive until there is nothing left to do
     s.converge()                         faults end; there must be a leader, a write and equal states
 
-Nothing happens without a line for it: no ticks, no time-outs, no losses. A message waits until it is delivered or
-dropped, or until everything runs. A call that finds nothing to do raises ScheduleError, so every step of a scenario has
-really happened. The checker checks every law at each step (`checker.safety`). The first broken law raises Violation,
-with the end of the scenario attached. The same schedule gives the same trace hash in every process: the election
-time-outs of a node depend only on its id, and begin anew at each start.
+Nothing happens unless the test asks for it: no ticks, no timeouts, no losses. A message waits until it is delivered or
+dropped, or until `run_until_idle`. A call that finds nothing to do raises ScheduleError, so every step of a scenario
+has really happened. The checker checks every invariant at each step (`checker.safety`). The first violation raises
+Violation, with the end of the scenario attached. The same schedule gives the same trace hash in every process: the
+election timeouts of a node depend only on its id, and their sequence restarts when the node does.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from rafttest.sim.directed.mailbox import Mailbox, ScheduleError
 from rafttest.sim.directed.manual_node import Knobs, ManualNode
 
 FIRST: Final = 3
-"""Index of the first entry: every founding member begins with a snapshot at 2, of term 1."""
+"""The index of the first entry. Every initial member starts from a snapshot at index 2, term 1."""
 
 _MOST_ROUNDS: Final = 1000
 _ROOM: Final = 1 << 20
@@ -59,7 +59,7 @@ _SHOWN: Final = 40
 
 
 class _Judge(AbstractContextManager[None]):
-    """Surrounds a check, and goes on after it if the violation is forgiven."""
+    """A context manager around a check. It suppresses a Violation if `forgive` returns True for it."""
 
     def __init__(self, forgive: Callable[[Violation], bool]) -> None:
         self._forgive = forgive
@@ -108,7 +108,7 @@ class DirectedSchedule(Mailbox):
         self.forgiven: list[str] = []
         self.scenario: list[str] = []
         self.refused: list[StepError] = []
-        """Errors of nodes that refused a message."""
+        """The errors with which nodes have rejected messages."""
         self.checker = self._checker()
         self._judge = _Judge(self.forgive)
         self._paused: set[int] = set()
@@ -138,7 +138,7 @@ class DirectedSchedule(Mailbox):
         return Checker(self.beginning, limits, config.read_only_option is not ReadOnlyOption.ReadOnlySafe)
 
     def forgive(self, error: Violation) -> bool:
-        """True if the law may be broken here; else the end of the scenario goes with the error."""
+        """Return True if `forgives` allows this violation. Otherwise attach the last events to `error`."""
         if error.law not in self.forgives:
             error.add_note("".join(f"  {line}\n" for line in self.scenario[-_SHOWN:]))
             return False
@@ -150,11 +150,11 @@ class DirectedSchedule(Mailbox):
         self.scenario.append(text)
 
     def trace_hash(self) -> str:
-        """Hash of the whole scenario."""
+        """Return a hash of all events so far."""
         return hashlib.blake2b("\n".join(self.scenario).encode(), digest_size=16).hexdigest()
 
     def node(self, n: int) -> ManualNode:
-        """Node `n`, for what has no verb here."""
+        """Return node `n`, for operations that this class has no method for."""
         return self._nodes[n]
 
     def _up(self, n: int) -> ManualNode:
@@ -196,7 +196,7 @@ class DirectedSchedule(Mailbox):
             self._up(n).observe()
 
     def change(self, n: int, steps: str, transition: ConfChangeTransition = TRANSITION_AUTO) -> None:
-        """Propose a membership change, such as "v4 r1 l2"; without steps, to leave a joint configuration."""
+        """Propose a membership change such as "v4 r1 l2". Empty `steps` proposes leaving a joint configuration."""
         self.note(f"change {n} {steps} {transition.name}")
         self._up(n).raw.propose_conf_change(ConfChangeV2(parse_changes(steps), transition) if steps else None)
         self._up(n).observe()
@@ -209,7 +209,7 @@ class DirectedSchedule(Mailbox):
         self._up(n).observe()
 
     def answer(self, n: int, context: bytes) -> int | None:
-        """Index that a read was answered with; None if it was not."""
+        """Return the read index with which node `n` answered the read `context`, or None if it has not answered."""
         return self._nodes[n].answers.get(context)
 
     def transfer(self, leader: int, target: int) -> TransferRefusal | None:
@@ -220,19 +220,19 @@ class DirectedSchedule(Mailbox):
         return refusal
 
     def forget_leader(self, n: int) -> None:
-        """Let node `n` forget its leader, as if that were dead."""
+        """Make node `n` forget its leader, as if the leader had died."""
         self.note(f"forget {n}")
         self._up(n).raw.forget_leader()
         self._up(n).observe()
 
     def tick(self, n: int, count: int = 1) -> None:
-        """Pass time on the clock of node `n` alone."""
+        """Advance only the clock of node `n`, by `count` ticks."""
         for _ in range(count):
             self.note(f"tick {n}")
             self._up(n).tick()
 
     def pass_time(self, ticks: int, *nodes: int) -> None:
-        """Pass time on all clocks, or on those of `nodes`, and let everything run after each tick."""
+        """Tick all running nodes, or only `nodes`, `ticks` times. Call `run_until_idle` after each tick."""
         for _ in range(ticks):
             for n, node in self._nodes.items():
                 if node.is_up and n not in self._paused and (not nodes or n in nodes):
@@ -258,30 +258,30 @@ class DirectedSchedule(Mailbox):
         return self._up(n).ready()
 
     def persist(self, n: int, heard: bool = True) -> None:
-        """Let node `n` write, durably. With asynchronous writes and not `heard`, it is yet to `hear` of that."""
+        """Make node `n` write and sync. With asynchronous writes and `heard=False`, the core learns of it at `hear`."""
         self.note(f"persist {n}")
         self._up(n).persist()
         if heard:
             self._up(n).hear_all()
 
     def hear(self, n: int) -> None:
-        """Let node `n` hear of all the writes that its disk has finished."""
+        """Tell the core of node `n` about all asynchronous writes that have finished."""
         self.note(f"hear {n}")
         self._up(n).hear_all()
 
     def send(self, n: int) -> None:
-        """Let node `n` write and send; not with asynchronous writes."""
+        """Make node `n` persist its Ready and send the messages. This is not available with asynchronous writes."""
         self.note(f"send {n}")
         self._up(n).send()
 
     def apply(self, n: int) -> None:
-        """Let node `n` apply, which with synchronous writes is the end of its Ready."""
+        """Make node `n` apply its committed entries. With synchronous writes, this completes its Ready."""
         self.note(f"apply {n}")
         self._up(n).apply()
         self._up(n).hear_all()
 
     def handle(self, *nodes: int) -> None:
-        """Let each of `nodes` do all there is to do; nothing is delivered."""
+        """Make each of `nodes` finish all its pending work. No messages are delivered."""
         for n in nodes:
             self.note(f"handle {n}")
             self._up(n).handle()
@@ -289,7 +289,8 @@ class DirectedSchedule(Mailbox):
     # -- messages
 
     def arrive(self, m: Message, at: int | None = None) -> None:
-        """Let `m` reach its receiver, or node `at`. It may arrive a second time. A node that is down ignores it.
+        """Deliver `m` to its receiver, or to node `at`, even if it was delivered before. A node that is down ignores
+        it.
 
         The sender of a snapshot is informed when it arrives, but not when it is lost; use `report_snapshot` for this.
         """
@@ -318,7 +319,7 @@ class DirectedSchedule(Mailbox):
             self._nodes[n].start()
 
     def backup(self, n: int) -> MemoryStorage:
-        """Copy what the disk of node `n` holds durably now."""
+        """Return a copy of the durable contents of node `n`'s disk."""
         return copy_of(self._nodes[n].disk.durable)
 
     def wipe(self, n: int) -> None:
@@ -333,19 +334,19 @@ class DirectedSchedule(Mailbox):
         self.restart(n)
 
     def compact(self, n: int, behind: int = 0) -> None:
-        """Let node `n` make a snapshot of all it has applied, and compact its log but for the last `behind` entries."""
+        """Make node `n` snapshot its applied state, and compact its log except for the last `behind` entries."""
         self.note(f"snapshot {n} {behind}")
         if not self._up(n).keep_snapshot(behind):
             raise ScheduleError(f"node {n} has applied nothing since its last snapshot that it may forget")
 
-    # -- everything at once
+    # -- running all nodes
 
     def pause(self, *nodes: int) -> None:
-        """Pause these nodes while everything runs; no message reaches them."""
+        """Pause `nodes`: `run_until_idle` and `pass_time` skip them, and deliver no messages to them."""
         self._paused.update(nodes)
 
     def resume(self, *nodes: int) -> None:
-        """Let these nodes continue."""
+        """Resume `nodes` after `pause`."""
         self._paused.difference_update(nodes)
 
     def run_until_idle(self) -> None:
@@ -366,35 +367,35 @@ class DirectedSchedule(Mailbox):
                 return
         raise ScheduleError(f"no rest within {_MOST_ROUNDS} rounds; on its way: {self.mailbox[:10]}")
 
-    # -- what there is to see
+    # -- inspection
 
     def status(self, n: int) -> BasicStatus:
-        """State that node `n` shows."""
+        """Return the basic status of node `n`."""
         return self._up(n).raw.basic_status()
 
     def leads(self, n: int) -> bool:
-        """True if node `n` runs and takes itself for the leader."""
+        """Return True if node `n` is running and considers itself the leader."""
         return self._nodes[n].is_up and self.status(n).soft_state.role is Role.StateLeader
 
     def leaders(self) -> list[int]:
-        """Nodes that take themselves for the leader, ascending; they may lead different terms."""
+        """Return the sorted IDs of the nodes that consider themselves leader. They may be in different terms."""
         return [n for n in self._nodes if self.leads(n)]
 
     def data(self, n: int) -> list[bytes]:
-        """Data that the application of node `n` has applied, without membership changes and empty entries."""
+        """Return the data of the entries that node `n` has applied, without membership changes and empty entries."""
         applied = [self.checker.truth[index] for index in range(FIRST, self._nodes[n].applied + 1)]
         return [truth.data for truth in applied if truth.data and truth.type is ENTRY_NORMAL]
 
     def terms(self, n: int) -> list[int]:
-        """Terms of the entries of node `n` that were handed out and are not compacted."""
+        """Return the terms of the uncompacted entries of node `n` that have appeared in a Ready."""
         return list(self.checker.lives[n].mirror.terms)
 
     # -- the end of faults
 
     def converge(self, ticks: int = 200) -> None:
-        """End all faults, and check that these hold within so many ticks: all members follow one leader (L1), all of
-        them apply a new write (L2, L4), no joint configuration remains that should have been left (L3), and the leader
-        replicates to all members (L5).
+        """End all faults, and check that the cluster recovers within `ticks` ticks: all members follow one leader (L1),
+        all of them apply a new write (L2, L4), no joint configuration remains that should have been left (L3), and the
+        leader replicates to all members (L5).
 
         Raises Violation.
         """
@@ -417,7 +418,7 @@ class DirectedSchedule(Mailbox):
         return 0
 
     def _led(self) -> int:
-        """Leader that all members follow, or 0."""
+        """Return the ID of the leader that all members follow, or 0 if there is none."""
         shown = [self.status(n) for n in oracle.members_of(self.checker.conf)]
         leader = shown[0].soft_state.leader
         is_known = all(one.soft_state.leader == leader and one.term == shown[0].term for one in shown)

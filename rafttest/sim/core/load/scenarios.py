@@ -1,16 +1,17 @@
-"""Scenarios: schedules that chance hardly ever finds, played at the beginning of some seeds; everything else that the
-seed has begins afterwards. Whatever gets in the way ends a scenario early.
+"""Scripted scenarios: schedules that random faults almost never produce, run at the start of some seeds.
 
-Figure 8 of the Raft paper, with three voters A, R and S; x2 is an entry of term 2, all at one index:
+The seed's workload and faults begin afterwards. A scenario ends early if one of its steps does not happen in time.
+
+Figure 8 of the Raft paper, with three voters A, R and S. x2 and x3 are entries of terms 2 and 3, at the same index:
 
     A  x2         A leads, appends, and reaches nobody
     R  x3         R leads with the vote of S, appends, and reaches nobody
-    S  x2         A leads term 4 with the vote of S, which takes x2 and not yet what A has appended in term 4:
+    S  x2         A leads term 4 with the vote of S, which receives x2 but not yet A's entry of term 4:
                   a majority holds x2, which must not count as committed
-    S  x3         R leads again, with the vote of S, and overwrites it
+    S  x3         R leads again, with the vote of S, and overwrites x2
 
-Snapshot and entries: a follower that is busy with a long write is sent a snapshot, and entries after it, because
-answers that it gave before are still on their way. Its next Ready brings both.
+Snapshot and entries: a follower that is busy with a long write is sent a snapshot and then further entries, because its
+earlier responses are still in flight. Its next Ready contains both.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ Condition = Callable[[], bool]
 
 
 def play_scenario(sim: Simulation, workload: Workload) -> None:
-    """Play the scenario of this seed, if it has one, until it is over."""
+    """Run this seed's scripted scenario, if it has one, and then heal the network."""
     if sim.options.scenario:
         sim.note(f"scenario {sim.options.scenario}")
         patience = 10 * sim.options.election_tick * TICK
@@ -65,7 +66,7 @@ class _Scenario:
 
 class _Figure8(_Scenario):
     def steps(self) -> Iterator[Condition]:
-        """Conditions, each of which must hold before the scenario goes on."""
+        """Run the scenario, yielding each condition that must hold before the next step."""
         yield lambda: len(self._leaders()) == 1 and self._all_applied()
         [a] = self._leaders()
         others = [id for id in self.sim.checker.conf.voters if id != a]
@@ -88,7 +89,7 @@ class _Figure8(_Scenario):
         yield lambda: term_on(self.sim.checker.lives[s].durable, place) not in {old, None}
 
     def _connect(self, *ids: int) -> None:
-        """Cut all links but those between these nodes."""
+        """Cut all links except those between the nodes in `ids`."""
         everybody = list(self.sim.nodes)
         links = {(one, other) for one in everybody for other in everybody if one != other}
         self.sim.network.cut.clear()
@@ -97,7 +98,7 @@ class _Figure8(_Scenario):
 
 class _SnapshotAndEntries(_Scenario):
     def steps(self) -> Iterator[Condition]:
-        """Conditions, each of which must hold before the scenario goes on."""
+        """Run the scenario, yielding each condition that must hold before the next step."""
         yield lambda: len(self._leaders()) == 1 and self._all_applied()
         sim, network = self.sim, self.sim.network
         [a] = self._leaders()

@@ -1,4 +1,4 @@
-"""Workload: the requests of clients and operators, and the usual faults, each at random intervals."""
+"""Workload: client and operator requests, crashes, pauses and partitions, each at random intervals."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ _TRANSITIONS: Final = (TRANSITION_AUTO, TRANSITION_JOINT_IMPLICIT, TRANSITION_JO
 
 
 class Workload:
-    """Source of requests and usual faults for a simulation, as its options say."""
+    """Generates the requests and common faults that a simulation's options enable."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
         self.sent = 0
 
     def begin(self) -> None:
-        """Plan all that this seed has."""
+        """Schedule every kind of workload event that this seed enables."""
         for name in self.sim.options.intervals:
             if name in _HAPPENINGS:
                 self._arrange(name)
@@ -49,7 +49,7 @@ class Workload:
         self.sim.schedule.after(self.sim.random.randrange(1, 2 * interval), happen)
 
     def _pick(self) -> SimNode | None:
-        """Choose a node that runs, a leader rather often."""
+        """Choose a random running, unpaused node, with a bias towards leaders. Return None if there is none."""
         random, awake = self.sim.random, [node for node in self.sim.up() if not node.is_paused()]
         leaders = [node for node in awake if self.sim.checker.lives[node.id].role is Role.StateLeader]
         if leaders and random.random() < 0.6:
@@ -59,13 +59,13 @@ class Workload:
     # -- clients
 
     def propose(self) -> None:
-        """Write something, or several things at once."""
+        """Propose one write, or a burst of several, at random nodes."""
         for _ in range(self.sim.random.choice((1, 1, 3, 8))):
             if (node := self._pick()) is not None:
                 self.propose_to(node)
 
     def propose_to(self, node: SimNode) -> bytes | None:
-        """Propose a write that is unlike any other; None if it was dropped."""
+        """Propose a write with unique data at `node`. Return the data, or None if the proposal was dropped."""
         sim = self.sim
         self.sent += 1
         data = (b"%d " % self.sent).ljust(sim.random.choice((1, 10, 40, MAX_PROPOSAL_BYTES)), b".")
@@ -76,17 +76,17 @@ class Workload:
         return data
 
     def client(self) -> None:
-        """Let a client of the map do something."""
+        """Have a key-value client start a read or a write."""
         if (node := self._pick()) is not None:
             self.sim.clients.act(node)
 
     def read(self) -> None:
-        """Ask for a read index."""
+        """Request a read index at a random node."""
         if (node := self._pick()) is not None:
             self.read_from(node)
 
     def read_from(self, node: SimNode) -> bytes | None:
-        """Ask for a read that is unlike any other; None if it was dropped."""
+        """Request a read index with a unique context at `node`. Return the context, or None if it was dropped."""
         sim = self.sim
         self.sent += 1
         context = b"read %d" % self.sent
@@ -99,7 +99,7 @@ class Workload:
     # -- operators
 
     def change(self) -> None:
-        """Ask for a membership change, or to leave a joint configuration."""
+        """Propose a random membership change, or propose leaving a joint configuration."""
         if (node := self._pick()) is not None:
             joint = bool(node.conf.voters_outgoing)
             leave = self.sim.random.random() < (0.7 if joint else 0.03)
@@ -129,7 +129,7 @@ class Workload:
             node.keep_snapshot(self.sim.random.choice((0, 0, 2, 10)))
 
     def transfer(self) -> None:
-        """Ask for another leader."""
+        """Ask a random node to transfer leadership to a random target."""
         if (node := self._pick()) is not None:
             target = self.sim.random.choice(list(self.sim.nodes))
             self.sim.note(f"transfer {node.id} {target}")
@@ -146,7 +146,7 @@ class Workload:
             node.settle()
 
     def forget(self) -> None:
-        """Let a node forget its leader, as if that were dead, and a leader its lease."""
+        """Call `end_lease` and `forget_leader` on a random node."""
         if (node := self._pick()) is not None:
             self.sim.note(f"forget {node.id}")
             node.raw.end_lease()
@@ -158,7 +158,7 @@ class Workload:
             node.settle()
 
     def report(self) -> None:
-        """Let the transport of a node be wrong about another one."""
+        """Give a random node a spurious report of an unreachable peer or a failed snapshot."""
         if (node := self._pick()) is not None:
             random = self.sim.random
             other = random.choice(list(self.sim.nodes))
@@ -169,10 +169,10 @@ class Workload:
                 node.raw.report_snapshot(other, SnapshotStatus.SnapshotFailure)
             node.settle()
 
-    # -- nemesis
+    # -- faults
 
     def crash(self) -> None:
-        """Crash a node. Messages that it sent before may arrive once it runs again."""
+        """Crash a random node, and redeliver a few old messages from or to it, which may arrive after its restart."""
         if (node := self._pick()) is not None:
             node.crash()
             for _ in range(self.sim.random.randrange(3)):
@@ -185,7 +185,7 @@ class Workload:
         self.sim.count("power cuts")
 
     def pause(self) -> None:
-        """Let a node stand still for a while, without its knowing."""
+        """Suspend a random node for a while. Unless `stalls` is set, the node does not notice the pause."""
         if (node := self._pick()) is not None:
             sim = self.sim
             ticks = sim.random.randrange(1, 4 * sim.options.election_tick)
@@ -200,9 +200,9 @@ class Workload:
                 self._stall(node, ticks)
 
     def _stall(self, node: SimNode, ticks: int) -> None:
-        """End the lease of a node that pauses. What is on its way still arrives; of a new leader it hears later."""
+        """End the lease of a pausing node. Messages in flight still reach it, but news of a new leader is delayed."""
         sim = self.sim
-        node.raw.end_lease()  # it does nothing until the pause is over, so this is its first call afterwards
+        node.raw.end_lease()  # The node is idle during the pause, so this acts as its first call afterwards.
         links = [(id, node.id) for id in sim.nodes if id != node.id]
         if sim.checker.lives[node.id].role is Role.StateLeader:
             sim.count("leases ended by a pause")
@@ -214,7 +214,7 @@ class Workload:
         self._cut(both_ways=True)
 
     def partition_one_way(self) -> None:
-        """Cut the network from one group of nodes to the other."""
+        """Drop messages from one group of nodes to another, in one direction only."""
         self._cut(both_ways=False)
 
     def _cut(self, both_ways: bool) -> None:
@@ -233,7 +233,7 @@ class Workload:
         sim.schedule.after(ticks * TICK, lambda: sim.network.cut.difference_update(links))
 
     def clog(self) -> None:
-        """Let some links hold their messages, one link after the other, and release them in another order."""
+        """Congest some links: each holds its messages, and releases them after its own random delay."""
         sim, random = self.sim, self.sim.random
         ids = list(sim.nodes)
         for _ in range(random.choice((1, 1, len(ids)))):
@@ -245,7 +245,7 @@ class Workload:
         sim.count("clogs")
 
     def repeat(self) -> None:
-        """Let a message of the past arrive again."""
+        """Deliver an old message again."""
         id = self.sim.random.choice(list(self.sim.nodes))
         self.sim.count("old messages repeated", int(self.sim.network.repeat_one_of_old(id)))
 
