@@ -3,7 +3,7 @@
     level   shard group                                 meta group
     1       clients can fill it up to 48 MiB            its members are the initial members
     2       no limit; a slot may have more than 4 GiB   its members are in the map and can change; nodes can be replaced
-    3       session numbers derive from a nonce       the map skips versions after a restore or a recovery (`origin`)
+    3       session numbers are made from a nonce       the map skips versions after a restore or a recovery (`origin`)
 
 The library says "version", but here that word means the map's version. A level 1 node would treat the request that
 raises the level as an unknown command, and its state would diverge. So:

@@ -1,18 +1,18 @@
 """Derives a move's next step from the slot's state in both groups, so no process has to store a move's progress.
 
     receiver      source       next
-    older epoch any          PREPARE, or CANCEL if the move is to be undone
-    IMPORTING     RUNNING      COPY what differs, while the source goes on; FREEZE when little is left
+    older epoch   any          PREPARE, or CANCEL if the move is to be undone
+    IMPORTING     RUNNING      COPY what differs, while the source serves; FREEZE when little is left
     IMPORTING     MIGRATING    COPY the rest; OWN when nothing differs
     RUNNING       not UNSET    DROP
     RUNNING       UNSET        MOVED: the meta group is informed
-    UNSET         before it    THAW, so that late steps of this move find its number used up
+    UNSET         older epoch  THAW, so that late steps of this move find its number used up
     UNSET         MIGRATING    THAW
     UNSET         RUNNING      UNDONE: the meta group is informed
     any           taken back   UNDONE (`Carrier.take_back`)
 
-A step's preconditions hold until the step is done or the move has ended. So the views may be stale, and two
-movers may carry out the same move at the same time.
+A step's preconditions hold until the step is done or the move has ended. So the views may be stale, and two movers may
+carry out the same move at the same time.
 """
 
 from __future__ import annotations
