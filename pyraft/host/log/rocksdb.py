@@ -1,4 +1,4 @@
-"""RocksLog: stores the logs of all of a node's groups in RocksDB, using rocksdict (the `rocksdb` extra). The keys are:
+"""RocksLog: stores the logs of all of a node's groups in RocksDB, using rocksdict (the `rocksdb` extra).
 
     i                  the node's identity, and the number of the last transaction
     n                  the text of the last NodesRecord

@@ -1,14 +1,14 @@
-"""The tables of a SQLite log: how a row looks, how it is read, and how it is checked.
+"""The schema of a SQLite log, and the code that reads and verifies its rows.
 
-    identity     one row: whose the directory is, how many groups there are, the number of the last transaction
-    group_records, logs      a row for each group; without `logs` if it was destroyed
-    entries, snapshots       what the groups' logs hold
+    identity     one row: the node's identity, the number of groups, the number of the last transaction
+    group_records, logs      a row for each group; a destroyed group has none in `logs`
+    entries, snapshots       the contents of the groups' logs
     entry_spans  which rows of `entries` belong to which group (`pyraft.host.log.entry_table`); not in format 2
     nodes        one row, or none: the text of the last NodesRecord
 
-Every row carries a checksum of its table and its values: SQLite's own check sees a broken tree, but not a changed
-value. The counts close the gap that is left, a row that is gone. A file that fails any check, or lacks a transaction
-that the mark counts, is never repaired and never used.
+Every row has a checksum of its table name and values, because SQLite's own check detects a broken b-tree but not a
+changed value. Stored counts detect missing rows. A file that fails any check, or lacks a transaction that the mark file
+records as durable, is never repaired and never used.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from pyraft.host.log.transaction import Contents, LogSummary, restored
 from raftpb import DecodeError, Entry, EntryType, Snapshot, SnapshotMetadata, decode_conf_state
 
 FORMAT: Final = 3
-"""That of a new log. An existing one keeps its format."""
+"""The format version of a new log. An existing log keeps its format."""
 
 SPAN: Final = 1 << 32
-"""How many indexes a row of `entry_spans` stands for."""
+"""The number of log indexes that one row of `entry_spans` covers."""
 CRC_BIAS: Final = 1 << 31
 """Format 3 subtracts this from the checksum of an entry, so that SQLite stores it in four bytes and never in six."""
 
@@ -90,7 +90,7 @@ _READ_ENTRIES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """All that a database holds."""
+    """The verified contents of a SQLite log."""
 
     contents: Contents
     sequence: int
@@ -101,17 +101,17 @@ class Found:
 
 
 class Reader:
-    """Reads the tables. Raises DataDirectoryError for whatever was not written so, and what SQLite raises."""
+    """Reads and verifies the tables. Raises DataDirectoryError for damaged data, and lets SQLite's errors through."""
 
     def __init__(self, connection: sqlite3.Connection, path: Path) -> None:
-        """Use `connection`, which returns texts as bytes."""
+        """`connection` must return TEXT values as bytes."""
         self._run = connection.execute
         self._path = path
 
     def read(self, mark: int) -> Found | None:
-        """Read and check everything; None for a database without tables that nothing was written to.
+        """Read and verify the whole database; return None if it is new and has no tables.
 
-        `mark`: the number of the last transaction that must be there.
+        `mark` is the number of the last transaction known to be durable, which must be present.
         """
         tables = dict(self._run("SELECT name, sql FROM sqlite_master ORDER BY name").fetchall())
         if not tables and mark == 0:
@@ -139,7 +139,7 @@ class Reader:
         return Found(Contents(identity, groups, self._nodes(), summaries), sequence, storages, format)
 
     def logs(self, group: int | None = None) -> dict[int, tuple[LogSummary, MemoryStorage]]:
-        """Read and check the logs of all groups, in four queries however many they are, or that of one."""
+        """Read and verify the log of `group`, or by default of all groups. This always takes four queries."""
         which = "" if group is None else f" WHERE group_id = {group:d}"
         summaries: dict[int, LogSummary] = {}
         columns = 'group_id, term, vote, "commit", "offset", offset_term, last, crc'
@@ -257,7 +257,7 @@ class Reader:
 
 
 def checksum(table: str, numbers: Sequence[object], *contents: object) -> int:
-    """Return the CRC-32 over a row; -1 for values that no row of ours has."""
+    """Return the CRC-32 of a row; -1 if a value has a type or range that a valid row cannot have."""
     try:
         crc = crc32(struct.pack(f">{len(numbers)}q", *numbers), crc32(table.encode()))
         for content in contents:

@@ -1,10 +1,10 @@
-"""TailStorage: the log of a group as the core reads it, with old entries left in the store.
+"""TailStorage: a group's log for the Raft core, with recent entries in memory and old ones left in the store.
 
     first_index() ......... tail.first_index() .......... last_index()
-       in the store, read back     |  in memory too: `Memory` has a bound for the tails of all groups
+      in the store, read on demand  |  also in memory: `Memory` limits the total size of all groups' tails
 
-What was written last is what followers need; one that is far behind has to wait for the disk. It reads as much as one
-message holds, most often from the system's cache, and the event loop waits for that.
+Followers usually need the latest entries; only one that is far behind needs disk reads. Each read fetches one message's
+worth, usually from the OS page cache, and blocks the event loop.
 """
 
 from __future__ import annotations
@@ -20,26 +20,26 @@ from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from raftpb.errors import with_cause
 
 MEMORY_BYTES: int = 16 << 20
-"""Bytes of entries that the tails of all groups of a store may have."""
+"""The limit in bytes for the in-memory entries of all groups of a store."""
 
 _STEP: int = 4096
-"""Bytes of entries that are counted, and forgotten, together."""
+"""In-memory entries are counted and evicted in chunks of at least this many bytes."""
 
 Read = Callable[[int, int, int], list[Entry]]
-"""Return the entries [lo, hi) within so many encoded bytes, at least one. Raises CompactedError if they are gone."""
+"""Returns entries [lo, hi) up to a limit in encoded bytes, but at least one. Raises CompactedError if they are gone."""
 
 
 class Memory:
-    """Counts what the tails of all groups of a store have in memory: the oldest goes first, of whichever group."""
+    """The shared memory budget for the cached entries of a store's groups. It evicts the oldest, of any group."""
 
     def __init__(self) -> None:
-        """Allow MEMORY_BYTES."""
+        """Start with an empty budget of MEMORY_BYTES."""
         self._limit = MEMORY_BYTES
         self._size = 0
         self._parts: deque[tuple[TailStorage, int, int]] = deque()
 
     def add(self, storage: TailStorage, last: int, size: int) -> None:
-        """Count `size` bytes of entries, up to `last`, and forget others if it is too much."""
+        """Count `size` bytes of entries up to index `last`, and evict the oldest entries while over the limit."""
         self._parts.append((storage, last, size))
         self._size += size
         while self._size > self._limit:
@@ -49,7 +49,7 @@ class Memory:
 
 
 class TailStorage:
-    """A WritableStorage. All methods are called in one thread, which need not be that of the store."""
+    """A WritableStorage that reads old entries from the store. Use it in one thread, which need not be the store's."""
 
     def __init__(
         self,
@@ -61,8 +61,8 @@ class TailStorage:
         read: Read,
         memory: Memory,
     ) -> None:
-        """Begin with what the store holds. `base`: index and term of the last entry that was compacted. `terms`: the
-        terms of what follows, up to `last`, each with the index at which it begins.
+        """Start from the stored log. `base` is the index and term of the last compacted entry. `terms` lists the first
+        index and the term of each run of entries after it, up to `last`.
         """
         self._hard_state = state
         self._snapshot = snapshot
@@ -76,23 +76,23 @@ class TailStorage:
     # -- what the core reads
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """As in Storage."""
+        """Return the hard state, and the snapshot's configuration."""
         return self._hard_state, self._snapshot.metadata.conf_state
 
     def first_index(self) -> int:
-        """As in Storage."""
+        """Return the index of the first entry that is not compacted."""
         return self._offset + 1
 
     def last_index(self) -> int:
-        """As in Storage."""
+        """Return the index of the last entry."""
         return self._tail.last_index()
 
     def snapshot(self) -> Snapshot:
-        """As in Storage."""
+        """Return the latest snapshot."""
         return self._snapshot
 
     def term(self, index: int) -> int:
-        """As in Storage; never waits."""
+        """Return the term at `index`, without disk I/O. Raises CompactedError or UnavailableError."""
         if index <= self._offset:
             if index == self._offset:
                 return self._offset_term
@@ -102,7 +102,9 @@ class TailStorage:
         raise UnavailableError
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """As in Storage; may wait for the disk. Raises LogError if it cannot be read, or is not what was written."""
+        """Return entries [lo, hi) like `Storage.entries`. May block on disk; raises LogError if the data is unreadable
+        or damaged.
+        """
         tail = self._tail
         first = tail.first_index()
         if lo >= first or lo >= hi:
@@ -124,11 +126,11 @@ class TailStorage:
     # -- what the application writes
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """As in MemoryStorage."""
+        """Replace the hard state."""
         self._hard_state = hard_state
 
     def append(self, entries: list[Entry]) -> None:
-        """As in MemoryStorage."""
+        """Append `entries`, replacing any existing entries from their first index on."""
         entries = [entry for entry in entries if entry.index > self._offset] if self._overlaps(entries) else entries
         if not entries:
             return
@@ -151,7 +153,7 @@ class TailStorage:
         return bool(entries) and entries[0].index <= self._offset
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """As in MemoryStorage."""
+        """Replace the whole log with `snapshot`. Raises SnapshotOutOfDateError if it is not newer."""
         index, term, current = snapshot.metadata.index, snapshot.metadata.term, self._snapshot.metadata.index
         if 0 < current >= index or index < self._offset or (index == 0 and self.last_index() > 0):
             raise SnapshotOutOfDateError(f"a snapshot at {index} cannot replace a log with one at {current}")
@@ -161,14 +163,14 @@ class TailStorage:
         self._tail = _tail_after(index, term)
 
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes) -> Snapshot:
-        """As in MemoryStorage."""
+        """Record and return a snapshot at `index`. Raises SnapshotOutOfDateError if it is not newer."""
         if index <= self._snapshot.metadata.index:
             raise SnapshotOutOfDateError(f"a snapshot at {self._snapshot.metadata.index} is already there")
         self._snapshot = Snapshot(data, SnapshotMetadata(conf_state, index, self.term(index)))
         return self._snapshot
 
     def compact(self, index: int) -> None:
-        """As in MemoryStorage."""
+        """Discard the entries up to and including `index`. Raises CompactedError if that was done already."""
         if index <= self._offset:
             raise CompactedError(f"the log is compacted up to {self._offset} already")
         term = self.term(index)
@@ -181,7 +183,7 @@ class TailStorage:
             self._terms = []
 
     def forget(self, index: int) -> None:
-        """Have entries up to `index` in memory no more."""
+        """Evict the entries up to `index` from memory; they stay in the store."""
         tail = self._tail
         if tail.first_index() <= index <= tail.last_index():
             tail.compact(index)
@@ -192,7 +194,7 @@ def _index(run: tuple[int, int]) -> int:
 
 
 def _tail_after(index: int, term: int) -> MemoryStorage:
-    """Return a log that begins after the entry at `index`."""
+    """Return an empty log that begins after the entry with `index` and `term`."""
     tail = MemoryStorage()
     if index > 0:
         tail.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState(), index, term)))

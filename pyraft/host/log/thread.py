@@ -1,7 +1,7 @@
-"""LogThread: the thread of a log, as an executor for `run_in_executor`.
+"""LogThread: a lightweight single-thread executor for the log store, for use with `run_in_executor`.
 
-Each write of each node goes to it and back. The futures of a ThreadPoolExecutor have locks, and are copied into those
-of the loop: that would be a sixth of all Python code that a single write runs.
+Every write makes a round trip through it. ThreadPoolExecutor's futures have locks and are copied into the loop's
+futures, which would be a sixth of all the Python code that a single write runs.
 """
 
 from __future__ import annotations
@@ -18,34 +18,36 @@ Job = tuple[Callable[[], object], asyncio.Future[Any]]
 
 
 class LogThread(Executor):
-    """One thread, started for the first job. It does all jobs, in order; the interpreter's exit waits for them."""
+    """An executor with one lazily started thread. It runs all jobs in order, and interpreter exit waits for them."""
 
     _thread_name_prefix = "log"
 
     def __init__(self) -> None:
-        self._shutdown = False  # the simulator reads this and the prefix, as it does of a ThreadPoolExecutor
+        self._shutdown = False  # the simulator reads this and the prefix, as on a ThreadPoolExecutor
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._end: weakref.finalize[Any, Any] | None = None
         """Ends the thread: at `shutdown`, when this object is collected, or at the interpreter's exit."""
 
     def submit(self, work: Callable[[], object], /) -> asyncio.Future[Any]:  # type: ignore[override]
-        """Return a future of the running loop, which `run_in_executor` passes on as it is. Raises RuntimeError after
-        `shutdown`, and if no thread can be started.
+        """Queue `work`, and return an asyncio future, which `run_in_executor` passes on unwrapped.
+
+        Raises RuntimeError after `shutdown`, or if the thread cannot be started.
         """
         if self._shutdown:
             raise RuntimeError("the thread of the log has ended")
         thread = self._thread or self._start()
         done = asyncio.get_running_loop().create_future()
         self._jobs.put((work, done))
-        if self._end is not None and not self._end.alive:  # a later function of `atexit` still uses the host
+        # the thread ended at exit, but a later `atexit` handler uses the host
+        if self._end is not None and not self._end.alive:
             thread.join()
             self._jobs.put(None)
             _work(self._jobs)
         return done
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more jobs. The thread ends after those that it has."""
+        """Refuse new jobs. The thread ends after running the queued ones."""
         self._shutdown = True
         if self._thread is not None and self._end is not None:
             self._end()
@@ -68,7 +70,7 @@ def _end(jobs: SimpleQueue[Job | None], thread: threading.Thread) -> None:
 def _work(jobs: SimpleQueue[Job | None]) -> None:
     while (job := jobs.get()) is not None:
         _run(*job)
-        del job  # it must not keep the log alive while the thread waits
+        del job  # an idle thread must not keep the log alive
 
 
 def _run(work: Callable[[], object], done: asyncio.Future[Any]) -> None:

@@ -1,10 +1,10 @@
-"""Transaction: what a batch of records makes of a log store, and the rules that the batch must keep.
+"""Transaction: validates a batch of records, and applies it to a log store.
 
-    records ─> Transaction ─┬─> rows of the store: entries, snapshots       written at once, undone if a rule is broken
-                            └─> Contents: numbers, groups, identity         taken over once the store has committed
+    records ─> Transaction ─┬─> the store's rows: entries, snapshots      written at once, undone if a check fails
+                            └─> Contents: summaries, groups, identity     updated after the store has committed
 
-The rules are the same for every store: whatever breaks an invariant of `pyraft.host.log.interface`, or takes back what
-this node has promised, raises ValueError. A store adds how rows are kept (`Rows`) and made durable (`CheckedStore`).
+All stores share the checks: a record raises ValueError if it breaks an invariant of `pyraft.host.log.interface` or
+retracts a promise of this node. A backend adds how rows are stored (`Rows`) and made durable (`CheckedStore`).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftpb import Entry, HardState, Snapshot, SnapshotMetadata
 
 @dataclass(slots=True)
 class LogSummary:
-    """The numbers of one group's log: what is known of it without reading it."""
+    """The hard state and index bounds of one group's log, which are known without reading its entries."""
 
     group: int
     term: int = 0
@@ -39,13 +39,13 @@ class LogSummary:
     snapshot: int = 0
 
     def copy(self) -> LogSummary:
-        """Return an equal one; `dataclasses.replace` takes ten times as long, and this is done with every write."""
+        """Return a copy. Every write calls this, and `dataclasses.replace` takes ten times as long."""
         return LogSummary(
             self.group, self.term, self.vote, self.commit, self.offset, self.offset_term, self.last, self.snapshot
         )
 
     def promises(self) -> tuple[int, ...]:
-        """Return all but how far the log goes, and how far it is committed."""
+        """Return the term, vote, compaction point and snapshot index: everything but `last` and `commit`."""
         return self.term, self.vote, self.offset, self.offset_term, self.snapshot
 
 
@@ -55,10 +55,10 @@ class Contents:
 
     identity: Identity
     groups: Mapping[int, GroupRecord] = field(default_factory=dict)
-    """Replaced, and never changed: other threads may read it."""
+    """The records by group number. The mapping is replaced and never mutated, since other threads may read it."""
     nodes: str = ""
     logs: dict[int, LogSummary] = field(default_factory=dict)
-    """One for each group that is not destroyed."""
+    """A summary of the log of each group that is not destroyed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,22 +71,22 @@ class View:
 
 
 class Rows(Protocol):
-    """Entries and snapshots, as the transaction under way sees them."""
+    """A backend's entries and snapshots, including the changes of the current transaction."""
 
     def term_at(self, group: int, index: int) -> int | None:
         """Return the term of an entry; None if it is not there."""
         ...
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
-        """Delete the entries of [first, last] that are there."""
+        """Delete the group's entries with indexes in [first, last]."""
         ...
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """Add entries that follow the last one."""
+        """Append `entries` to the group's log."""
         ...
 
     def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
-        """Keep `snapshot` in place of the last one."""
+        """Store the group's snapshot, replacing the previous one."""
         ...
 
     def delete_snapshot(self, group: int) -> None:
@@ -95,10 +95,10 @@ class Rows(Protocol):
 
 
 class Transaction:
-    """The changes of one batch: each holds what is new, and nothing that stays as it was."""
+    """The changes of one batch of records. `groups` and `logs` hold only the groups that the batch touches."""
 
     def __init__(self, before: Contents, rows: Rows) -> None:
-        """Begin with what the store holds."""
+        """Start a transaction on a store whose current contents are `before`."""
         self.identity = before.identity
         self.nodes = before.nodes
         self.groups: dict[int, GroupRecord] = {}
@@ -118,18 +118,18 @@ class Transaction:
             self.nodes = record.text
 
     def refound(self, record: GroupRecord) -> None:
-        """Give a group another founding number, which no record may do: for its recovery."""
+        """Give a group a new founding number (the id of its history). This is for recovery; `add` forbids it."""
         _check_range(record.founding)
         self._log(record.group)
         self.groups[record.group] = record
 
     def clear(self, group: int) -> None:
-        """Empty the log of a group and forget its hard state, which no record may do."""
+        """Empty a group's log and reset its hard state, which `add` forbids."""
         self._rows.delete_entries(group, 0, self._log(group).last)
         self._rows.delete_snapshot(group)
         self.logs[group] = LogSummary(group)
 
-    # -- who, and which groups
+    # -- identity and groups
 
     def _admit(self, cluster_id: str) -> None:
         if not cluster_id or self.identity.cluster_id not in ("", cluster_id):
@@ -154,7 +154,7 @@ class Transaction:
             self._log(group)
 
     def _log(self, group: int) -> LogSummary:
-        """Return the numbers of a group's log, to be changed."""
+        """Return this transaction's mutable copy of a group's LogSummary."""
         log = self.logs.get(group)
         if log is None:
             record = self.groups.get(group) or self._before.groups.get(group)
@@ -172,7 +172,7 @@ class Transaction:
         if write.snapshot is not None:
             self._write_snapshot(write.snapshot, log)
         if write.entries:
-            self._write_entries(list(write.entries), log)  # compiled rows take no other sequence
+            self._write_entries(list(write.entries), log)  # compiled `Rows` accept only a list
         if write.hard_state is not None:
             self._write_hard_state(write.hard_state, log)
         if write.compact_to > log.offset:
@@ -189,7 +189,7 @@ class Transaction:
 
     def _write_snapshot(self, snapshot: Snapshot, log: LogSummary) -> None:
         index, term = snapshot.metadata.index, snapshot.metadata.term
-        if index < log.snapshot:  # one of the same index takes the place of a damaged one
+        if index < log.snapshot:  # an equal index is allowed, to replace a damaged snapshot
             raise ValueError(f"group {log.group}: a snapshot at {index} is older than the one at {log.snapshot}")
         _check_range(index, term)
         if self._term(index, log) != term:
@@ -224,35 +224,35 @@ class Transaction:
         log.offset, log.offset_term = index, term
 
     def _term(self, index: int, log: LogSummary) -> int | None:
-        """Return the term at `index`; None if the log does not show it."""
+        """Return the term at `index`; None if the index is outside the log."""
         return log.offset_term if index == log.offset else self._rows.term_at(log.group, index)
 
 
 class CheckedStore:
-    """A LogStore that keeps the rules of `Transaction`. After an error it neither writes nor reads any more."""
+    """A base class for log stores that validate writes with `Transaction`. After an error, it refuses all I/O."""
 
     def __init__(self, contents: Contents) -> None:
-        """Begin with what was found."""
+        """Start from the `contents` that were read at opening."""
         self._contents = contents
         self._is_usable = True
 
     @property
     def identity(self) -> Identity:
-        """As in LogStore."""
+        """The identity of this node."""
         return self._contents.identity
 
     @property
     def groups(self) -> Mapping[int, GroupRecord]:
-        """As in LogStore; a value that later commits do not change."""
+        """The records of all groups, by number. Later commits do not mutate the returned mapping."""
         return self._contents.groups
 
     @property
     def nodes(self) -> str:
-        """As in LogStore."""
+        """The text of the last NodesRecord; empty if none was written."""
         return self._contents.nodes
 
     def commit(self, records: Sequence[Record]) -> None:
-        """Write all of `records`, in order, or nothing. Raises as LogStore says."""
+        """Write `records` atomically and in order. Raises like `LogStore.commit`."""
         sync = any(map(needs_sync, records))
         try:
             transaction = self._open_transaction(sync)
@@ -276,7 +276,7 @@ class CheckedStore:
 
     @contextmanager
     def transaction(self, *, sync: bool) -> Iterator[Transaction]:
-        """Commit what is added to the transaction inside the block; durable after it if `sync`."""
+        """Yield a Transaction, and commit it when the block ends. With `sync`, the commit is durable."""
         with system_errors(self.place):
             transaction = self._open_transaction(sync)
             yield transaction
@@ -309,40 +309,40 @@ class CheckedStore:
     @property
     @abstractmethod
     def place(self) -> str:
-        """As in LogStore."""
+        """The store's path or name, for error messages."""
 
     @abstractmethod
     def maintain(self) -> bool | None:
-        """As in LogStore."""
+        """Do housekeeping between commits; return True to be called again even without a write."""
 
     @abstractmethod
     def close(self) -> None:
-        """As in LogStore."""
+        """Close the store, and release its files and locks."""
 
     @abstractmethod
     def _begin(self, sync: bool) -> Transaction:
-        """Begin a transaction on the rows."""
+        """Begin a backend transaction."""
 
     @abstractmethod
     def _commit(self, transaction: Transaction, sync: bool) -> None:
-        """Keep the rows, and what `transaction` has changed besides."""
+        """Commit the written rows together with the other changes in `transaction`."""
 
     @abstractmethod
     def _read(self, group: int) -> WritableStorage:
-        """Return the log of a group that is there."""
+        """Load the log of an existing group."""
 
     def _new_log(self, group: int) -> WritableStorage:
-        """Return the empty log of a group that is not there yet. The group uses it for as long as it is open."""
+        """Return an empty log for a group that is not recorded yet. The group keeps using it while it is open."""
         return MemoryStorage()
 
 
 def needs_sync(record: Record) -> bool:
-    """Return whether `record` must be durable before anybody learns of it."""
+    """Return whether `record` must be synced before its write is acknowledged."""
     return record.sync if isinstance(record, Write) else isinstance(record, GroupRecord | Admission)
 
 
 def restored(log: LogSummary, snapshot: Snapshot, entries: list[Entry]) -> MemoryStorage:
-    """Return the log that has these numbers, this snapshot, and the entries offset+1 .. last."""
+    """Build a MemoryStorage from a log's summary, its snapshot, and its entries offset+1 .. last."""
     storage = MemoryStorage()
     is_within = log.snapshot > log.offset
     base = Snapshot(b"", SnapshotMetadata(snapshot.metadata.conf_state, log.offset, log.offset_term))

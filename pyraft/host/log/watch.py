@@ -1,11 +1,11 @@
-"""FileWatch: notices that files in use were deleted, renamed, replaced or truncated.
+"""FileWatch: detects that files in use were deleted, renamed, replaced or truncated.
 
-The system lets a process write to an open file that has lost its name, and syncs it without an error. The next start
-would not find what was written, so a store asks its FileWatch before each commit.
+The OS lets a process write and sync an open file that was unlinked, without an error. The next start would not find
+that data, so a store checks its FileWatch before each commit.
 
-A check usually costs one `stat` of the directory, whose times change with every name in it, and one call for each
-file whose size is watched. That is `lseek` where the file's descriptor is known: after a `stat`, Linux may give the
-file a new time at its next write, and the sync then has to write the inode too.
+A check usually costs one `stat` of the directory, whose timestamps change with any of its entries, and one call for
+each file whose size is watched. That call is `lseek` if the descriptor is known: after a `stat`, Linux may update the
+file's timestamp at its next write, and the sync then has to write the inode too.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ from typing import Final
 
 _FINE_SECONDS: Final = 0.05
 _COARSE_SECONDS: Final = 2.5
-"""Two changes of a directory may get the same time: within a tick of the kernel, or within 2 s where times are whole
-seconds. So an unchanged time proves nothing until all names were checked this long after it was first seen."""
+"""Two changes to a directory can get the same timestamp: within a kernel tick (fine), or within 2 s where timestamps
+are whole seconds (coarse). So a timestamp is trusted only after a full check this long after it was first seen.
+"""
 
 
 class HasFiles:
-    """A log store that watches its files. It is no protocol: a user's store may have its own `check_files`."""
+    """A log store that watches its files. Not a Protocol, since a user's store may have an unrelated `check_files`."""
 
     @abstractmethod
     def check_files(self) -> None:
@@ -34,7 +35,7 @@ class HasFiles:
 
 @dataclass(slots=True)
 class WatchedFile:
-    """A file that this process has open. `size`: the least that it may have. Others: as in `FileWatch.add`."""
+    """An open file under watch. `size` is its minimum valid size; `FileWatch.add` describes `grows_to` and `fd`."""
 
     path: str
     inode: tuple[int, int]
@@ -44,12 +45,12 @@ class WatchedFile:
 
     @staticmethod
     def of(path: Path, found: os.stat_result, grows_to: int, fd: int = -1) -> WatchedFile:
-        """Return the file at `path`, as it was `found`."""
+        """Build a WatchedFile from `path` and its stat result `found`."""
         return WatchedFile(str(path), (found.st_dev, found.st_ino), min(found.st_size, grows_to), grows_to, fd)
 
 
 class FileWatch:
-    """The files of one directory. `check` may run in several threads, but not beside `add` or `forget`."""
+    """Watches the files of one directory. `check` may run in several threads, but not during `add` or `forget`."""
 
     def __init__(
         self,
@@ -57,8 +58,8 @@ class FileWatch:
         error: Callable[[Path, str], Exception],
         check_others: Callable[[], None] = lambda: None,
     ) -> None:
-        """`error` makes the exception for a path and its problem. `check_others` is called whenever names may have
-        changed, for files that come and go by themselves.
+        """`error` builds the exception for a path and a problem. `check_others` is called whenever the directory may
+        have changed, to check files that are not registered because they come and go.
         """
         self._directory = directory.absolute()
         self._error = error
@@ -66,11 +67,13 @@ class FileWatch:
         self._files: dict[str, WatchedFile] = {}
         self._sized: list[WatchedFile] = []
         self._seen: tuple[tuple[int, ...], float, bool] = ((), 0.0, False)
-        """The directory as it was last checked, since when it is so, and whether its times can be trusted."""
+        """The directory's last stat stamp, the time when it was first seen, and whether it can be trusted yet."""
 
     def add(self, name: str, *, fd: int = -1, grows_to: int = 0) -> None:
-        """Watch the file `name`, which this process has open, as `fd` if that is given. `grows_to`: the file never
-        becomes shorter, unless it is longer than this; checks then move the position of `fd`.
+        """Watch the open file `name`, whose descriptor is `fd` if given.
+
+        With `grows_to`, also report the file if it shrinks, unless it keeps at least that size. These checks move the
+        file position of `fd`.
         """
         path = self._directory / name
         found = os.fstat(fd) if fd >= 0 else self._stat(path)
@@ -83,7 +86,7 @@ class FileWatch:
         self._sized = [file for file in self._files.values() if file.grows_to]
 
     def check(self) -> None:
-        """Raise unless each name still leads to its file."""
+        """Raise if a watched file was deleted, renamed, replaced or truncated."""
         found, now = self._stat(self._directory), time.monotonic()
         stamp = (found.st_dev, found.st_ino, found.st_ctime_ns, found.st_mtime_ns)
         before, since, is_settled = self._seen
@@ -105,7 +108,7 @@ class FileWatch:
         return self._error(path, "was deleted or renamed while it was in use")
 
     def check_file(self, file: WatchedFile) -> None:
-        """Raise unless the name of `file` still leads to it."""
+        """Raise if `file` was deleted, renamed, replaced or truncated."""
         found = self._stat(file.path)
         if (found.st_dev, found.st_ino) != file.inode:
             raise self._error(Path(file.path), "was replaced while it was in use")

@@ -1,13 +1,12 @@
-"""LogWriter: writes to a LogStore without holding up the event loop.
+"""LogWriter: writes to a LogStore without blocking the event loop, and batches concurrent writes.
 
     submit() ─┐
-    submit() ─┼─> waiting ─> one commit in the store's thread, durable ─> both hear of it
-              └──── what arrives meanwhile waits for the next one
+    submit() ─┼─> queue ─> one durable commit in the store's thread ─> both callers are notified
+              └──── records that arrive meanwhile wait for the next commit
 
-Invariants: a write is done once what it holds is durable, and never after an error; records are committed in the
-order in which they were given, those of one call together or not at all. The first error is the last thing that the
-store does: a sync that failed may have thrown the data away and succeed the second time, so it is not tried a second
-time. What the store holds then is decided by the next start.
+Invariants: a write completes only once it is durable, and never after an error. Records are committed in the order of
+submission, and those of one call atomically. The store stops at its first error: a failed sync may have discarded the
+data, and a retry could falsely succeed. The next start determines what the store holds.
 """
 
 from __future__ import annotations
@@ -36,21 +35,21 @@ _Load = tuple[int, asyncio.Future[WritableStorage]]
 
 _WATCH_SECONDS: Final = 1.0
 _MAINTENANCE_PAUSE_SECONDS: Final = 0.01
-"""Between two calls of `maintain` on an idle log, so that a store which always has more to do takes no whole core."""
+"""The pause between calls of `maintain` on an idle log, so that a store with endless work does not use a full core."""
 
 
 class Done(Protocol):
     """A function that is called when a write has ended, with the error if it failed."""
 
     def __call__(self, failure: LogError | None, /) -> None:
-        """Take the end of a write."""
+        """Receive the outcome of a write: None on success, or the error."""
         ...
 
 
 def answer(written: Work, failure: LogError | None) -> None:
-    """Inform whoever waits for the end of a write."""
+    """Complete the future `written` with the outcome of a write."""
     if written.done():
-        return  # whoever waited has given up
+        return  # the waiter was cancelled
     if failure is None:
         written.set_result(None)
     else:
@@ -58,7 +57,7 @@ def answer(written: Work, failure: LogError | None) -> None:
 
 
 class LogWriter:
-    """An open store, and the one thread that works with it. All methods are called on one event loop."""
+    """Runs an open log store in one worker thread. All methods are called on one event loop."""
 
     def __init__(
         self,
@@ -67,14 +66,14 @@ class LogWriter:
         figures: Figures | None = None,
         failed: Callable[[Exception], None] = lambda _: None,
     ) -> None:
-        """Take `store`, which nobody else may use until `close` has returned.
+        """Take exclusive use of `store` until `close` has returned.
 
-        `executor` does one thing at a time, in order; without it, the writer makes a thread of its own. `figures`:
-        where commits are counted. `failed` is called with the first error of a commit or a `load`, whoever asked for
-        it and before he learns of it; also with what a `done` raises, because nobody else would learn of that.
+        `executor` must run one job at a time, in order; by default, the writer starts its own thread. `figures`
+        receives the commit metrics. `failed` is called with the first error of any commit or `load`, before the caller
+        is told. It also gets exceptions from `done` callbacks, which would otherwise go unnoticed.
         """
         self.store = store
-        """For its properties: they may be read at any time."""
+        """The log store. Others may only read its properties, at any time."""
         self._failed = failed
         self._figures = Figures() if figures is None else figures
         self._own = LogThread() if executor is None else None
@@ -82,11 +81,11 @@ class LogWriter:
         self._working = threading.Lock()
         self._waiting: list[tuple[tuple[Record, ...], Done]] = []
         self._loads: list[_Load] = []
-        """The logs that were asked for in this turn of the loop."""
+        """The `load` requests of this event loop iteration, which share one job."""
         self._is_busy = False
-        """A commit is under way, or begins with the loop's next turn."""
+        """True if a commit is running, or scheduled for the next loop iteration."""
         self._wants_maintenance = False
-        """The store has more to do, also if nothing is written."""
+        """True if the store wants `maintain` to be called again, even without a write."""
         self._maintenance_timer: asyncio.TimerHandle | None = None
         self._began: float | None = None
         self._idle = Flag()
@@ -96,14 +95,14 @@ class LogWriter:
 
     @property
     def busy_seconds(self) -> float:
-        """The time since the commit that is under way began; 0 if there is none."""
+        """The seconds since the running commit began; 0 if there is none."""
         return 0.0 if self._began is None else asyncio.get_running_loop().time() - self._began
 
     def submit(self, records: tuple[Record, ...], done: Done) -> None:
-        """Write `records` together with what others submit at this time, in one commit; then call `done` on the event
-        loop, with the error if they may not be durable.
+        """Queue `records` for the next commit, which concurrent submissions share.
 
-        Raises LogError after an earlier error.
+        Afterwards, `done` is called on the event loop, with the error if the records may not be durable. Raises
+        LogError after an earlier error.
         """
         self._check_open()
         self._waiting.append((records, done))
@@ -113,18 +112,18 @@ class LogWriter:
             asyncio.get_running_loop().call_soon(self._begin)
 
     async def write(self, *records: Record) -> None:
-        """Write, and return once it is durable. Raises LogError if it may not be, and from then on always."""
+        """Write `records`, and wait until they are durable. Raises LogError on failure, and on every later call."""
         written: Work = asyncio.get_running_loop().create_future()
         self.submit(records, partial(answer, written))
         await written
 
     async def load(self, group: int) -> WritableStorage:
-        """Return the log of `group` with all that was ever given to `write`. Raises LogError."""
-        await self.write()  # what nobody waits for any more is written all the same, and before this
+        """Return the log of `group`, including all writes submitted so far. Raises LogError."""
+        await self.write()  # flush earlier writes, including those whose callers were cancelled
         return await self.load_committed(group)
 
     async def load_committed(self, group: int) -> WritableStorage:
-        """As `load`, for a caller that has awaited the group's writes. The calls of one turn share a job."""
+        """Like `load`, for a caller that has awaited the group's writes. Calls in one loop iteration share a job."""
         self._check_open()
         loop = asyncio.get_running_loop()
         if not self._loads:
@@ -159,8 +158,9 @@ class LogWriter:
                 loaded.set_exception(failure)
 
     async def watch_files(self, store: HasFiles) -> None:
-        """Raise LogError once the store has lost a file. Each commit checks that, but an idle node makes none, and
-        would count as healthy without its data.
+        """Check the store's files periodically, and raise LogError if one is lost.
+
+        Each commit checks them too, but an idle node makes no commits, and would seem healthy without its data.
         """
         while True:
             await asyncio.sleep(_WATCH_SECONDS)
@@ -176,14 +176,14 @@ class LogWriter:
             raise with_cause(failure, error) from error
 
     async def close(self) -> None:
-        """Finish what is being written, and close the store.
+        """Finish the pending writes, and close the store.
 
-        Raises LogError if it could not be closed in order; it is closed all the same.
+        Raises LogError if closing fails; the store is closed anyway.
         """
         if self._closed:
             return
         self._closed = True
-        self._begin_loads()  # The store must still be open for them.
+        self._begin_loads()  # Start pending loads while the store is still open.
         if self._maintenance_timer is not None:
             self._maintenance_timer.cancel()
         await self._idle.wait()
@@ -196,7 +196,7 @@ class LogWriter:
                 self._own.shutdown(wait=False)
 
     def _begin(self) -> None:
-        """Commit what waits, in the thread."""
+        """Start committing the queued records in the store's thread."""
         batch, self._waiting = self._waiting, []
         records = [record for records, _ in batch for record in records]
         loop = asyncio.get_running_loop()
@@ -207,7 +207,7 @@ class LogWriter:
     def _end(
         self, batch: list[tuple[tuple[Record, ...], Done]], records: list[Record], began: float, work: Work
     ) -> None:
-        """Inform those whose records were committed, and go on after what they do next."""
+        """Call the commit's `done` callbacks, then schedule the next commit, which includes what they submit."""
         error = asyncio.CancelledError() if work.cancelled() else work.exception()
         loop = asyncio.get_running_loop()
         self._began = None
@@ -221,7 +221,7 @@ class LogWriter:
         for _, done in batch:
             try:
                 done(failure if failure is None else log_error(self.store, failure.problem))
-            except Exception as problem:  # the others have to hear of it all the same
+            except Exception as problem:  # the other callbacks must still run
                 text = "what followed a write to the log has failed"
                 loop.call_exception_handler({"message": text, "exception": problem})
                 self._failed(problem)
@@ -234,14 +234,15 @@ class LogWriter:
             self._maintenance_timer = loop.call_later(_MAINTENANCE_PAUSE_SECONDS, self._maintain)
 
     def _maintain(self) -> None:
-        """Begin an empty commit, which gives the store a call of `maintain`."""
+        """Submit an empty commit, which triggers the store's `maintain`."""
         self._maintenance_timer = None
         if self._problem is None:
             self.submit((), lambda _: None)
 
     def _commit(self, records: list[Record]) -> None:
-        # Here, and not after the commit: nobody waits for it who need not, and no turn is lost.
-        # Compiled code would check the declared result, and a store written for a release may return anything.
+        # Maintain before the commit, not after it, so that finished writes do not wait and no loop iteration is lost.
+        # The result is typed as `object`: compiled code would check it, and a store written for an earlier release may
+        # return anything.
         maintain: Callable[[], object] = self.store.maintain
         self._wants_maintenance = maintain() is True
         if records:
@@ -264,7 +265,7 @@ class LogWriter:
 
     def _in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
         def alone() -> T:
-            with self._working:  # at the interpreter's exit the thread may still be at its last job
+            with self._working:  # at interpreter exit, the thread may still be running its last job
                 return work()
 
         return in_thread(self._executor, alone)

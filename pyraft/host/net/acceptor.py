@@ -1,6 +1,6 @@
-"""Acceptor: takes connections at an address, before anybody knows whose they are.
+"""Acceptor: accepts connections on a port, and tracks them until the peer has identified itself.
 
-Whoever connects has `handshake_seconds` to say what it wants. It makes way for others if too many do that at a time.
+A peer has `handshake_seconds` for its handshake. If too many handshakes are pending, the oldest one is dropped.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from pyraft.host.net.streams import Streams, StreamServer
 
 
 class Acceptor:
-    """A port. Each connection is given to `serve(connection, place)`, which has a task of its own, and reads the first
-    frame; `place` is where the other side is. It calls `admit` once it knows who that is, or returns.
+    """A listening port. Each connection is passed to `serve(connection, place)`, where `place` is the peer's address.
+
+    `serve` runs in its own task and reads the first frame. It then calls `admit` once it has identified the peer, or
+    returns.
     """
 
     def __init__(
@@ -35,20 +37,20 @@ class Acceptor:
         self._log = log
         self._open_ones = open_ones
         self._tasks: dict[asyncio.Task[None], Connection] = {}
-        self._strangers: dict[asyncio.Task[None], None] = {}  # those who have not said who they are, the oldest first
+        self._strangers: dict[asyncio.Task[None], None] = {}  # pending handshakes, oldest first
         self._server: StreamServer | None = None
         self._closings = 0
 
     @property
     def strangers(self) -> int:
-        """The number of connections of which nobody knows yet whose they are."""
+        """The number of connections whose peer is not identified yet."""
         return len(self._strangers)
 
     async def start(self, listen: str, streams: Streams) -> str:
-        """Listen at `listen` (host:port; 0 has the system choose) and return where: `host:port`.
+        """Listen on `listen` (host:port, with port 0 for any free one), and return the bound `host:port`.
 
-        Raises ValueError if it is no such text, OSError if it cannot be bound; RuntimeError if it listens already, or
-        is closed during the call.
+        Raises ValueError for a malformed address, OSError if it cannot be bound, and RuntimeError if the acceptor is
+        already listening or is closed during the call.
         """
         split_address(listen)
         closings = self._closings
@@ -74,7 +76,7 @@ class Acceptor:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def admit(self) -> None:
-        """Let the connection that the current task serves make way for nobody any more."""
+        """Mark the current task's connection as identified, so that new connections cannot evict it."""
         task = asyncio.current_task()
         assert task is not None
         self._strangers.pop(task, None)
@@ -90,7 +92,7 @@ class Acceptor:
             return
         if len(self._strangers) >= self._limits.handshakes:
             oldest = next(iter(self._strangers))
-            del self._strangers[oldest]  # it takes some turns to end, and others come meanwhile
+            del self._strangers[oldest]  # remove it now: cancelling takes a while, and more connections arrive
             oldest.cancel()
             self._log.warn(0, "a connection was given up: it has not said yet what it wants, and others wait")
         task = asyncio.ensure_future(self._serve(connection, place))
@@ -102,5 +104,5 @@ class Acceptor:
     def _forget(self, task: asyncio.Task[None]) -> None:
         connection = self._tasks.pop(task)
         self._strangers.pop(task, None)
-        if task.cancelled():  # perhaps before it began
+        if task.cancelled():  # possibly before `serve` started
             connection.end(ConnectionResetError("hung up"))

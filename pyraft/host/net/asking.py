@@ -1,4 +1,4 @@
-"""ask_for_snapshot: how a node that has lost the state of a group gets it from another."""
+"""ask_for_snapshot: fetches a group's snapshot from another node, when this node has lost its state."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ class NoSnapshotError(Exception):
 
 
 class NodeRemovedError(NoSnapshotError):
-    """The node that was asked refuses this one, which has left all groups of that node."""
+    """The peer refused this node, because this node was removed from all of the peer's groups."""
 
 
 async def ask_for_snapshot(shared: Collaborators, peer: int, ask: Ask) -> Snapshot:
-    """Return a snapshot of node `peer`, whose files are here then; one at a time. Raises NoSnapshotError."""
+    """Download a snapshot from node `peer` and return it, one at a time per peer. Raises NoSnapshotError."""
     asks = shared.transfers.asks[peer]
     try:
         async with asyncio.timeout(shared.limits.handshake_seconds):
@@ -56,7 +56,8 @@ async def _ask(shared: Collaborators, peer: int, ask: Ask) -> Snapshot:
     connection.allow(CONTROL_BYTES)
     try:
         connection.write(encode_ask(ask))
-        kind, body = await shared.transfers.read(connection, shared.limits.snapshot_bytes)  # it may have to make files
+        # the peer may first have to write the snapshot's files
+        kind, body = await shared.transfers.read(connection, shared.limits.snapshot_bytes)
         if kind == Kind.NOT_TAKEN:
             raise NoSnapshotError(decode_not_taken(body))
         if kind == Kind.GROUP_REFUSED:

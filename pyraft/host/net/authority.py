@@ -1,4 +1,4 @@
-"""The certificate authority that a secret stands for. Only this module needs the package `cryptography`.
+"""A certificate authority derived from a shared secret. Only this module needs the package `cryptography`.
 
     secret ─ HKDF-SHA256 ─> a key on P-256 ─ signs ─> a certificate for a new random key
 
@@ -20,12 +20,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 _LABEL: Final = b"pyraft authority 1"
 _ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-"""Of the curve P-256. 48 bytes are reduced by it, which leaves no usable bias (FIPS 186-5, A.2.1)."""
+"""The order of the curve P-256. Reducing 48 bytes modulo it leaves no usable bias (FIPS 186-5, A.2.1)."""
 _PEM: Final = serialization.Encoding.PEM
 
 
 class Authority:
-    """The authority of one secret. Its key and its subject must be the same in every release."""
+    """The certificate authority derived from one secret. Its key and subject must be the same in every release."""
 
     def __init__(self, secret: bytes) -> None:
         number = int.from_bytes(HKDF(hashes.SHA256(), 48, salt=None, info=_LABEL).derive(secret))

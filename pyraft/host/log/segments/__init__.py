@@ -1,1 +1,1 @@
-"""Segments: one log for all groups of a node, in files that are written from front to back."""
+"""The segments backend: one log for all groups of a node, in files that are written sequentially."""

@@ -14,41 +14,42 @@ from raftpb import Entry, Snapshot
 
 
 class SegmentBatch(PendingRows):
-    """The rows of a transaction (`pyraft.host.log.transaction`). What is deleted is forgotten by the numbers of the
-    log, which are written as well.
+    """Buffers a transaction's entries and snapshots (`pyraft.host.log.transaction`).
+
+    Deletions need no record of their own: the log's index bounds, which are written too, imply them.
     """
 
     def __init__(self, locations: Locations) -> None:
-        """Begin with what the store holds."""
+        """Start an empty batch on top of the stored entries in `locations`."""
         super().__init__()
         self._locations = locations
         self._added: list[tuple[int, list[Entry] | Snapshot]] = []
 
     def stored_term(self, group: int, index: int) -> int | None:
-        """As in PendingRows."""
+        """Return the term of a stored entry; None if there is no such entry."""
         here = self._locations.groups.get(group)
         return None if here is None else here.term_at(index)
 
     def stored_last(self, group: int) -> int:
-        """As in PendingRows."""
+        """Return the index of the last stored entry; 0 if there is none."""
         here = self._locations.groups.get(group)
         return here.firsts[-1] + here.counts[-1] - 1 if here is not None and here.firsts else 0
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """As in Rows."""
+        """Add `entries` to the batch."""
         super().add_entries(group, entries)
         self._added.append((group, entries))
 
     def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
-        """As in Rows."""
+        """Add the group's new snapshot to the batch."""
         self._added.append((group, snapshot))
 
     def delete_snapshot(self, group: int) -> None:
-        """As in Rows: it goes with its group."""
+        """Do nothing: a snapshot is dropped when its group is destroyed."""
 
     def items(self, before: Mapping[int, LogSummary], after: Mapping[int, LogSummary]) -> Iterator[Item]:
-        """Yield what is to be written: what was added, and the numbers of the logs that are new `after` it, unless the
-        entries say enough. Nothing of a group that was destroyed.
+        """Yield the items to write: the added entries and snapshots, and each log summary in `after` that the entries
+        do not already imply. Destroyed groups are skipped.
         """
         complete = set()
         for group, added in self._added:

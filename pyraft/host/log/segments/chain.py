@@ -1,7 +1,8 @@
-"""Chain: the segments of a log, and the frames that are written to the last of them.
+"""Chain: the segment files of a log, and appending frames to the last one.
 
-A new segment begins in this order, each step durable before the next: the file under its new name; its head; the frame
-NEXT in the segment before, which names it. A crash leaves a file that nothing names, or a log that goes on there.
+A new segment is started in three steps, each durable before the next: the file gets its name; its head frame is
+written; a NEXT frame in the previous segment points to it. A crash leaves either an unreferenced file, or a log that
+continues in the new segment.
 """
 
 from __future__ import annotations
@@ -19,16 +20,16 @@ from pyraft.host.log.watch import FileWatch
 
 
 class Chain:
-    """Open segments; the last one grows."""
+    """The open segment files of a log. Frames are appended to the last one."""
 
     def __init__(self, directory: Path, found: FoundInSegments, random: Callable[[int], int]) -> None:
-        """Go on after what was `found`, once all of that is durable. `random` returns so many random bits."""
+        """Continue the log that was `found`, after making all of it durable. `random(n)` returns n random bits."""
         self.segments = found.segments
-        """The oldest first."""
+        """The open segments, oldest first."""
         self.sequence = found.sequence
-        """Number of the last frame."""
+        """The sequence number of the last frame."""
         self.durable = found.sequence
-        """Number of the last one that is durable."""
+        """The sequence number of the last durable frame."""
         self._crc = found.crc
         self._directory = directory
         self._random = random
@@ -37,8 +38,8 @@ class Chain:
             self._watch(segment, is_last=segment is self.last)
         for number in numbers_in(directory):
             if not self.segments or number > self.last.number:
-                path_of(directory, number).unlink()  # it was being prepared
-        # After a failed sync the system may show data that the disk does not have: it is written once more.
+                path_of(directory, number).unlink()  # a segment whose creation was interrupted
+        # After a failed sync, the OS may show data that is not on disk, so rewrite the frames not known to be durable.
         for part in found.doubtful:
             part.segment.rewrite(0 if part.begin == frames.HEADER_BYTES else part.begin, part.end)
             part.segment.sync()
@@ -47,11 +48,11 @@ class Chain:
 
     @property
     def last(self) -> Segment:
-        """The one that is written to."""
+        """The segment that frames are appended to."""
         return self.segments[-1]
 
     def append(self, items: Sequence[Item], sync: bool) -> Iterator[tuple[Item, Location]]:
-        """Write `items` as one frame; return where each of them is."""
+        """Append `items` as one frame; return each item with its location."""
         segment = self.last
         frame = encode_frame(segment.salt, self.sequence + 1, self.durable, self._crc, items)
         at = segment.write(frame, sync)
@@ -68,8 +69,8 @@ class Chain:
             self.durable = self.sequence
 
     def begin_segment(self, head: Sequence[Item], used: Segment | None) -> None:
-        """Let the log go on in another file, which begins with `head`: in that of `used`, if there is one that is not
-        needed any more.
+        """Continue the log in a new segment whose first frame is `head`. If given, reuse the file of the free segment
+        `used`.
         """
         number = self.last.number + 1 if self.segments else 1
         path = path_of(self._directory, number)

@@ -1,4 +1,4 @@
-"""Copier: finds what is still needed of a segment that holds little of that, a little at a time."""
+"""Copier: incrementally collects the live data of a mostly obsolete segment, so that it can be rewritten."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _READ_BYTES = 256 << 10
 
 
 class Copier:
-    """A position in a segment."""
+    """Scans one segment for live entries and snapshots, a few frames at a time."""
 
     def __init__(self, segment: Segment) -> None:
         """Begin with the first frame."""
@@ -26,11 +26,11 @@ class Copier:
 
     @property
     def is_done(self) -> bool:
-        """True if nothing is left to look at."""
+        """True once the whole segment has been scanned."""
         return self._at >= self.segment.end
 
     def next(self, locations: Locations, budget: int) -> list[Item]:
-        """Look at `budget` bytes, or at one frame if that is longer; return what is needed of them."""
+        """Scan the next `budget` bytes, rounded up to whole frames, and return the live items in them."""
         found: list[Item] = []
         end = self._at + budget
         while self._at < end and not self.is_done:
@@ -40,7 +40,7 @@ class Copier:
         return found
 
     def _frame(self) -> Frame:
-        """Return the frame at the present position of `_data`, which is read as far as needed."""
+        """Return the frame at the scan position, reading more of the file into `_data` if necessary."""
         length = _READ_BYTES
         while True:
             frame = decode_frame(self._data, self._at - self._data_at, self.segment.salt)

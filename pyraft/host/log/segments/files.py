@@ -1,7 +1,7 @@
-"""Files of segments: written from front to back, into space that is there already, and synced with the write.
+"""Segment files: written sequentially into preallocated space, and synced with the write.
 
-A file gets zeros before it gets frames, some at a time, or was a segment before: so a sync has no new size and no new
-blocks to make durable, which would cost it a second write elsewhere on the disk.
+A file is zero-filled in chunks ahead of its frames, or is a reused segment. So a sync need not persist a new size or
+new blocks, which would cost a second write elsewhere on the disk.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 from pyraft.host.log.directory import write_all
 
 ZEROED_BYTES: int = 256 << 10
-"""Zeros that a file gets at a time, at least; a quarter of its length if that is more."""
+"""The minimum number of zero bytes by which a file is extended; a quarter of its length is used if that is more."""
 
 _ZEROS: Final = bytes(1 << 18)
 _DSYNC: Final = int(getattr(os, "RWF_DSYNC", 0))  # Linux alone has it
@@ -26,21 +26,21 @@ _NAME: Final = re.compile(r"(\d{8,})\.log")
 
 @dataclass(slots=True)
 class Segment:
-    """An open file, and how far it is used."""
+    """An open segment file, and its write position."""
 
     number: int
     salt: int
     path: Path
     fd: int
     size: int
-    """Bytes of the file."""
+    """The file's size in bytes, including preallocated space."""
     end: int
-    """The place of the next frame."""
+    """The offset at which the next frame is written."""
     is_synced: bool = True
-    """Nothing was written that is not durable."""
+    """True if everything written to the file is durable."""
 
     def write(self, data: bytes, sync: bool) -> int:
-        """Write `data` after the last frame, durable on return if `sync`; return where it is."""
+        """Append `data` after the last frame, and return its offset. With `sync`, it is durable on return."""
         at, end = self.end, self.end + len(data)
         if end > self.size:
             self.extend(end)
@@ -53,12 +53,12 @@ class Segment:
         return at
 
     def rewrite(self, begin: int, end: int) -> None:
-        """Write once more what the file seems to hold there."""
+        """Read the bytes [begin, end) and write them back, so that the next sync writes them to disk."""
         self.is_synced = False
         write_all(self.fd, self.read(begin, end - begin), begin)
 
     def extend(self, least: int) -> None:
-        """Make the file longer than `least`."""
+        """Extend the file with zeros to more than `least` bytes."""
         size = least + max(ZEROED_BYTES, least // 4)
         self.is_synced = False
         for at in range(self.size, size, len(_ZEROS)):
@@ -71,7 +71,7 @@ class Segment:
         self.is_synced = True
 
     def read(self, at: int, length: int) -> bytes:
-        """Return what is there: less, if the file ends before. In any thread."""
+        """Read `length` bytes at offset `at`, or fewer at the end of the file. Any thread may call this."""
         return read(self.fd, at, length)
 
     def close(self) -> None:
@@ -91,7 +91,7 @@ def numbers_in(directory: Path) -> list[int]:
 
 
 def open_file(path: Path, *, create: bool = False) -> int:
-    """Open a file to read and write it; an empty one, if it is to be created."""
+    """Open a file for reading and writing. With `create`, create or truncate it."""
     return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_TRUNC if create else 0), 0o600)
 
 
@@ -106,7 +106,7 @@ def read(fd: int, at: int, length: int) -> bytes:
 
 
 def sync_file(fd: int) -> None:
-    """Make what was written to a file durable, also where the drive has a cache."""
+    """Sync a file's data to disk, including the drive's cache on macOS."""
     if sys.platform == "darwin":
         import fcntl
 
@@ -116,7 +116,7 @@ def sync_file(fd: int) -> None:
 
 
 def _write_synced(fd: int, data: bytes, at: int) -> bool:
-    """Write `data`, durable on return, in one call; return whether all of it was, and the system can do that."""
+    """Write and sync `data` in one system call; return False after a short write, or if the OS lacks support."""
     try:
         return _DSYNC != 0 and os.pwritev(fd, [data], at, _DSYNC) == len(data)
     except OSError as error:

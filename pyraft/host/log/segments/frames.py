@@ -1,17 +1,16 @@
-"""The bytes of a segment: a header, and one frame for each commit.
+"""The binary format of a segment: a header, and one frame for each commit.
 
     header    magic, format, number, salt, checksum
     frame     checksum, salt, sequence, behind, count, previous    `previous`: the checksum of the frame before
               kind, group, length, checksum                        `count` times: a table of the items
               the contents of the items, one after the other
 
-A frame counts only with the salt of its segment and after the frame whose checksum it names; the first names that of
-the header. So an old frame of a file that is used again is never taken for a new one. A frame says by itself up to
-which sequence everything was durable when it was written, `behind` its own: whoever finds one behind a damaged one
-learns whether something was lost that had been acknowledged.
+A frame is valid only if it has its segment's salt and the previous frame's checksum (the header's, for the first
+frame). So a stale frame in a reused file is never taken for a new one. When a frame was written, all frames up to
+`sequence - behind` were durable. An intact frame after a damaged one thus shows whether acknowledged data was lost.
 
-The table has a checksum of its own, so that the entries of one group are read back without those of others. An item of
-entries has one term, and at most ITEM_BYTES unless a single entry is longer.
+The item table has its own checksum, so that one group's entries can be read without those of others. The entries of an
+item share one term, and take at most ITEM_BYTES unless a single entry is longer.
 """
 
 from __future__ import annotations
@@ -33,17 +32,19 @@ IDENTITY: Final = 1
 NODES: Final = 2
 GROUP: Final = 3
 NUMBERS: Final = 4
-"""The numbers of a group's log; what lies outside of them is not there any more."""
+"""The item kind for a group's hard state and index bounds. Entries outside the bounds are deleted."""
 ENTRIES: Final = 5
-"""They replace whatever was at or above the first, and say how far the log is committed."""
+"""The item kind for new entries, which replace the log from their first index on and carry the commit index."""
 SNAPSHOT: Final = 6
 COPIED: Final = 7
-"""Entries that were there already, written once more so that an old segment can go."""
+"""The item kind for existing entries that were rewritten so that an old segment can be freed."""
 NEXT: Final = 8
-"""The log goes on in another segment: its number and its salt."""
+"""The item kind that points to the next segment, by its number and salt."""
 
 HELD: Final = 9
-"""The segments of which something is needed when another begins: in its head. They stay until the next one begins."""
+"""The item kind, in a segment's first frame, that lists the segments with live data. These are kept until the next
+segment begins.
+"""
 
 _HEADER: Final = struct.Struct(">8sIQQI")
 _MAGIC: Final = b"pyraftlg"
@@ -51,18 +52,18 @@ CRC_BYTES: Final = 4
 FRAME: Final = struct.Struct(">QQIII")
 ITEM: Final = struct.Struct(">BQII")
 ENTRIES_HEAD: Final = struct.Struct(">QQIi")
-"""Index of the first entry, term of all, count; by how much the commit index is higher than that of the first."""
+"""The header of an item of entries: first index, term, count, and the commit index minus the first index."""
 _ENTRY: Final = struct.Struct(">BI")
 _NEXT: Final = struct.Struct(">QQ")
 
 HEADER_BYTES: Final = _HEADER.size
 
 Item = tuple[int, int, bytes]
-"""Kind, group, content."""
+"""One record in a frame: its kind, group and content."""
 
 
 class Header(NamedTuple):
-    """Which segment it is. `crc` begins the chain of its frames."""
+    """A segment's header. `crc` is the start of its frames' checksum chain."""
 
     number: int
     salt: int
@@ -70,7 +71,7 @@ class Header(NamedTuple):
 
 
 class Frame(NamedTuple):
-    """A frame that is whole, but for the contents of its items."""
+    """A decoded frame whose header and item table are verified, but whose item contents are not."""
 
     sequence: int
     durable: int
@@ -78,7 +79,7 @@ class Frame(NamedTuple):
     previous: int
     crc: int
     items: list[tuple[int, int, int, int]]
-    """Kind, group, length, checksum."""
+    """The kind, group, length and checksum of each item."""
     content_at: int
     end: int
 
@@ -90,7 +91,7 @@ def encode_header(number: int, salt: int) -> bytes:
 
 
 def decode_header(data: bytes | memoryview) -> Header | None:
-    """Return what the header says; None if it is none. Raises ValueError for another format."""
+    """Parse a segment's header; return None if it is invalid. Raises ValueError for another format version."""
     if len(data) < HEADER_BYTES:
         return None
     magic, format, number, salt, crc = _HEADER.unpack_from(data)
@@ -102,7 +103,7 @@ def decode_header(data: bytes | memoryview) -> Header | None:
 
 
 def encode_frame(salt: int, sequence: int, durable: int, previous: int, items: Sequence[Item]) -> bytes:
-    """Return the bytes of a frame. Its checksum is `checksum_of` them."""
+    """Serialize a frame. `checksum_of` extracts its checksum from the result."""
     head = FRAME.pack(salt, sequence, sequence - durable, len(items), previous)
     table = [ITEM.pack(kind, group, len(data), crc32(data)) for kind, group, data in items]
     guarded = b"".join([head, *table])
@@ -110,12 +111,12 @@ def encode_frame(salt: int, sequence: int, durable: int, previous: int, items: S
 
 
 def checksum_of(frame: bytes) -> int:
-    """Return the checksum that the next frame has to name."""
+    """Return an encoded frame's checksum, which the next frame stores as `previous`."""
     return int.from_bytes(frame[:CRC_BYTES])
 
 
 def decode_frame(data: memoryview, at: int, salt: int) -> Frame | None:
-    """Return the frame at `at`; None if there is none that is whole. The contents of the items are not looked at."""
+    """Parse the frame at offset `at`; return None if it is invalid or incomplete. Item contents are not verified."""
     head_at = at + CRC_BYTES
     table_at = head_at + FRAME.size
     if table_at > len(data):
@@ -138,7 +139,7 @@ def decode_frame(data: memoryview, at: int, salt: int) -> Frame | None:
 
 
 def encode_entries(entries: Sequence[Entry], commit: int) -> Iterator[bytes]:
-    """Yield the contents of the items that hold `entries`, which follow each other."""
+    """Encode consecutive `entries`, split by term and size, and yield the content of each resulting item."""
     begin, size = 0, 0
     parts: list[bytes] = []
     for position, entry in enumerate(entries):
@@ -152,13 +153,13 @@ def encode_entries(entries: Sequence[Entry], commit: int) -> Iterator[bytes]:
 
 
 def _item(first: Entry, parts: list[bytes], commit: int) -> bytes:
-    # Only a later snapshot of the same batch puts the commit index further ahead, and then NUMBERS has the true one.
+    # The cap applies only if a later snapshot in the batch raised the commit index; NUMBERS then has the true value.
     ahead = min(commit - first.index, 2**31 - 1)
     return b"".join([ENTRIES_HEAD.pack(first.index, first.term, len(parts) // 2, ahead), *parts])
 
 
 def decode_entries(data: bytes | memoryview, path: Path) -> list[Entry]:
-    """Return the entries of an item of the segment at `path`. Raises DataDirectoryError if it has none such."""
+    """Parse an item's entries. Raises DataDirectoryError, naming the segment `path`, if the item is malformed."""
     entries = []
     try:
         first, term, count, _ = ENTRIES_HEAD.unpack_from(data)
@@ -176,7 +177,7 @@ def decode_entries(data: bytes | memoryview, path: Path) -> list[Entry]:
 
 
 def encode_held(numbers: Sequence[int]) -> bytes:
-    """Return which segments are needed."""
+    """Encode a HELD item: the numbers of the segments with live data."""
     return struct.pack(f">{len(numbers)}Q", *numbers)
 
 
@@ -186,7 +187,7 @@ def decode_held(data: bytes | memoryview) -> tuple[int, ...]:
 
 
 def encode_next(number: int, salt: int) -> bytes:
-    """Return where the log goes on."""
+    """Encode a NEXT item: the number and salt of the next segment."""
     return _NEXT.pack(number, salt)
 
 

@@ -1,12 +1,12 @@
-"""Locations: where in the segments the entries and snapshots of each group are, and how much of a segment is needed.
+"""Locations: the in-memory index of each group's entries and snapshot in the segments, and of live bytes per segment.
 
-An item holds entries that follow each other. Five numbers an item, in arrays, are all that memory has of old entries:
+An item holds consecutive entries. For old entries, memory holds only five numbers per item, in arrays:
 
     firsts      1        5        6            20
     items       [1 .. 4] [5 .. 9] [6 .. 19]    [20 .. 24]        of [5 .. 9] only 5 is left
 
-Invariant: an item counts from its first entry up to where the next begins. `live` has the bytes of every segment that
-hold something that counts; a segment without any is needed no more.
+Invariant: an item is valid from its first entry up to where the next item begins. `live` counts each segment's bytes in
+items that are still needed; a segment without any can be freed.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from pyraft.host.log.segments.frames import ITEM
 from raftpb import SnapshotMetadata
 
 _AT_BITS: Final = 36
-"""A segment is shorter than 64 GiB."""
+"""The number of bits for an offset, which limits a segment to 64 GiB."""
 
 
 class Location(NamedTuple):
-    """The place of an item's content, and its checksum."""
+    """The segment, offset, length and checksum of an item's content."""
 
     segment: int
     at: int
@@ -44,7 +44,7 @@ class StoredSnapshot:
 
 
 class GroupLocations:
-    """The items of one group."""
+    """The on-disk locations of one group's snapshot and items (runs of entries), in parallel arrays."""
 
     __slots__ = ("checks", "counts", "firsts", "positions", "snapshot", "terms")
 
@@ -57,7 +57,7 @@ class GroupLocations:
         self.snapshot: StoredSnapshot | None = None
 
     def find(self, index: int) -> int:
-        """Return the number of the item that holds `index`; -1 if none does."""
+        """Return the array position of the item that holds log index `index`; -1 if there is none."""
         found = bisect_right(self.firsts, index) - 1
         return found if found >= 0 and index < self.firsts[found] + self.counts[found] else -1
 
@@ -93,22 +93,22 @@ class GroupLocations:
 
 
 class Locations:
-    """Those of all groups."""
+    """The on-disk locations of all groups' entries and snapshots."""
 
     def __init__(self) -> None:
         self.groups: dict[int, GroupLocations] = {}
         self.live: dict[int, int] = {}
-        """Bytes that count, by segment."""
+        """The number of bytes that are still needed, by segment number."""
 
     def of(self, group: int) -> GroupLocations:
-        """Return those of `group`, which may have none yet."""
+        """Return the locations of `group`, and create an empty set if it has none."""
         found = self.groups.get(group)
         if found is None:
             found = self.groups[group] = GroupLocations()
         return found
 
     def take(self, kind: int, group: int, content: bytes | memoryview, location: Location) -> None:
-        """Note what an item means, which has been written to `location`."""
+        """Update the index for an item that was written at `location`."""
         if kind == frames.ENTRIES:
             first, term, count, _ = frames.ENTRIES_HEAD.unpack_from(content)
             self.add(group, first, term, count, location)
@@ -131,14 +131,14 @@ class Locations:
         self._insert(here, len(here.firsts), first, term, count, location)
 
     def copy(self, group: int, first: int, term: int, count: int, location: Location) -> None:
-        """Note that entries are in another place as well, which counts from now on."""
+        """Point existing entries to their new copy at `location`."""
         here = self.of(group)
         item = bisect_left(here.firsts, first)
         self._delete(here, item, bisect_left(here.firsts, first + count))
         self._insert(here, item, first, term, count, location)
 
     def trim(self, group: int, offset: int, last: int) -> None:
-        """Forget the items that hold nothing of offset+1 .. last."""
+        """Drop the items that have no entry in offset+1 .. last."""
         here = self.groups.get(group)
         if here is None or not here.firsts:
             return
@@ -148,7 +148,7 @@ class Locations:
             self._delete(here, 0, len(here.firsts) if offset >= last else bisect_right(here.firsts, offset + 1) - 1)
 
     def set_snapshot(self, group: int, snapshot: StoredSnapshot | None) -> None:
-        """Note the snapshot of a group in place of the one before."""
+        """Record the location of a group's snapshot, replacing the previous one."""
         here = self.of(group)
         if here.snapshot is not None:
             before = here.snapshot.location
@@ -159,14 +159,14 @@ class Locations:
             self.live[location.segment] = self.live.get(location.segment, 0) + location.length + ITEM.size
 
     def drop(self, group: int) -> None:
-        """Forget all of a group."""
+        """Drop all locations of a group."""
         if group in self.groups:
             self.set_snapshot(group, None)
             here = self.groups.pop(group)
             self._delete(here, 0, len(here.firsts))
 
     def needed(self, group: int, first: int, location: Location) -> int:
-        """Return how many entries from `first` on are read from `location`."""
+        """Return how many entries of the item at `location`, which begins at index `first`, are still live."""
         here = self.groups.get(group)
         if here is None:
             return 0

@@ -22,7 +22,7 @@ from raftpb import Entry, HardState, Snapshot
 
 
 class Logs:
-    """Reads the segments that were found, and those that are added to them."""
+    """Loads the groups' logs from the segments, including segments added after opening."""
 
     def __init__(self, found: FoundInSegments, lock: Lock) -> None:
         """`lock` is held while the segments or the locations of `found` change."""
@@ -32,7 +32,7 @@ class Logs:
         self._memory = Memory()
 
     def load(self, log: LogSummary) -> WritableStorage:
-        """Return the log that has these numbers."""
+        """Return the storage for the log that the summary `log` describes."""
         group = log.group
         with self._lock:
             here = self._locations.of(group)
@@ -47,7 +47,7 @@ class Logs:
         return TailStorage(state, snapshot, base, log.last, terms, partial(self._read_entries, group), self._memory)
 
     def _read_entries(self, group: int, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Return entries [lo, hi) within `max_size` encoded bytes, at least one; in any thread."""
+        """Return entries [lo, hi) up to `max_size` encoded bytes, but at least one. Any thread may call this."""
         found: list[Entry] = []
         with self._lock:
             for entry in self._stored_entries(group, lo, hi):
@@ -60,7 +60,7 @@ class Logs:
         return found
 
     def _stored_entries(self, group: int, lo: int, hi: int) -> Iterator[Entry]:
-        """Yield the entries [lo, hi), none if the first is not there."""
+        """Yield the entries [lo, hi); yield nothing if entry `lo` is not stored."""
         here = self._locations.groups.get(group)
         item = -1 if here is None else here.find(lo)
         while here is not None and item >= 0 and lo < hi:

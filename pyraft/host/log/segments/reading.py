@@ -1,15 +1,15 @@
-"""Reading of segments at a start: everything that was acknowledged is there, or they are refused.
+"""Reads the segments at startup, and refuses them if any acknowledged data is missing.
 
     [head, frame, frame, NEXT]  [head, frame, ..., NEXT]  [head, frame, frame, torn]
 
-The torn end is cut, unless a frame behind it, or the mark of the directory, shows that it was durable once.
+A torn tail is dropped, unless a later frame or the directory's mark file shows that it had been durable.
 
-The head of a segment, its first frame, has all that is not entries or snapshots. So any segment may be gone of which no
-entry and no snapshot is needed. The last head names those that were needed: if one of them is gone, it was lost, though
-older entries may seem to fill the gap. A last file that the segment before does not name in
-NEXT was being prepared: nothing was written to it yet, and it counts as if it were not there.
+A segment's head (its first frame) holds all state except entries and snapshots. So a segment may be missing if it has
+no live entry or snapshot. The last head lists the segments that had live data: if one of them is missing, data was
+lost, even if older entries seem to fill the gap. A last file that no NEXT frame points to was still being created; it
+holds no commits, and is ignored.
 
-Source: the torn tail of etcd's WAL (wal/repair.go), which is cut without the question whether anything follows.
+Source: the torn tail of etcd's WAL (wal/repair.go), which is truncated without checking whether anything follows.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _NOBODY: Final = Identity(cluster="", cluster_id="", node=1, directory=1, incarn
 
 
 class Part(NamedTuple):
-    """Frames of one segment, the last of which has the sequence `last`."""
+    """The byte range [begin, end) of some frames in a segment; `last` is the last frame's sequence number."""
 
     last: int
     segment: Segment
@@ -45,21 +45,21 @@ class Part(NamedTuple):
 
 @dataclass(slots=True)
 class FoundInSegments:
-    """All that the segments hold."""
+    """The result of reading all segments at startup."""
 
     segments: list[Segment]
     contents: Contents = field(default_factory=lambda: Contents(_NOBODY))
     locations: Locations = field(default_factory=Locations)
     sequence: int = 0
-    """Of the last frame."""
+    """The sequence number of the last frame."""
     durable: int = 0
-    """Every frame up to this sequence is durable; those after it may be in the system's memory alone."""
+    """Frames up to this sequence number are durable; later ones may be only in the OS cache."""
     crc: int = 0
     """The checksum of the last frame."""
     held: tuple[int, ...] = ()
-    """The segments that the last head names: all of them are there."""
+    """The numbers of the segments that the last segment's first frame lists as live; all of them exist."""
     doubtful: list[Part] = field(default_factory=list)
-    """The frames after `durable`."""
+    """The byte ranges of the frames after `durable`, which may not be on disk."""
 
     def close(self) -> None:
         """Close all files."""
@@ -68,10 +68,10 @@ class FoundInSegments:
 
 
 def read_segments(directory: Path, mark: int) -> FoundInSegments | None:
-    """Read and check all segments; None if nothing was ever written.
+    """Read and verify all segments; return None if nothing was ever written.
 
-    `mark`: the number of the last transaction that must be there. Raises OSError, and DataDirectoryError for whatever
-    was not written so.
+    `mark` is the number of the last transaction known to be durable, which must be present. Raises OSError, or
+    DataDirectoryError for damaged data.
     """
     reader = _Reader(directory, FoundInSegments([]))
     try:
@@ -91,7 +91,7 @@ class _Reader:
         self.found = found
         self._directory = directory
         self._next: tuple[int, int] | None = None
-        """The number and the salt of the segment that follows, if the last one says so."""
+        """The number and salt of the next segment, from the last segment's NEXT frame; None if it had none."""
         self._groups: dict[int, GroupRecord] = {}
         self._logs: dict[int, LogSummary] = {}
 
@@ -126,14 +126,14 @@ class _Reader:
             self._check_rest(segment, data, segment.end, self.found.sequence + 1)
 
     def _discard(self, segment: Segment, data: bytes) -> None:
-        """Do without a segment that was being prepared."""
+        """Ignore a last segment whose creation was interrupted."""
         if segment.number != numbers_in(self._directory)[-1]:
             raise damaged(segment.path, "others follow it, but its beginning, or the end of the one before, is gone")
         self._check_rest(segment, data, frames.HEADER_BYTES, self.found.sequence + 1)
         self.found.segments.pop().close()
 
     def _replay(self, segment: Segment, data: bytes, sequence: int) -> None:
-        """Take the frames, up to the first that is none. `sequence`: that of the first, if it is known."""
+        """Apply frames up to the first invalid one. `sequence` is the first frame's expected number; 0 if unknown."""
         found, view, at = self.found, memoryview(data), frames.HEADER_BYTES
         salt = segment.salt
         while self._next is None:
@@ -169,7 +169,7 @@ class _Reader:
         found.doubtful.append(Part(frame.sequence, segment, at, frame.end))
 
     def _check_rest(self, segment: Segment, data: bytes, begin: int, sequence: int) -> None:
-        """Raise DataDirectoryError if a frame behind `begin` knows that number `sequence`, which is not there, was
+        """Raise DataDirectoryError if a frame after offset `begin` shows that the missing frame `sequence` was
         durable.
         """
         salt = segment.salt.to_bytes(8)
@@ -184,12 +184,12 @@ class _Reader:
             at = data.find(salt, at + 1)
 
     def _take(self, kind: int, group: int, content: memoryview, location: Location) -> None:
-        """Take an item: its place, and what it says of the node and its groups."""
+        """Apply one item to the locations, and to the state of the node and its groups."""
         self.found.locations.take(kind, group, content, location)
         if kind == frames.ENTRIES:
             first, _, count, ahead = frames.ENTRIES_HEAD.unpack_from(content)
             log = self._logs.get(group)
-            if log is not None:  # the numbers of a new one follow
+            if log is not None:  # for a new log, a NUMBERS item follows
                 log.last, log.commit = first + count - 1, first + ahead
         elif kind == frames.NUMBERS:
             self._logs[group] = records.decode_numbers(group, content)
@@ -206,10 +206,10 @@ class _Reader:
         elif kind == frames.NEXT:
             self._next = frames.decode_next(content)
 
-    # -- the end
+    # -- final checks
 
     def end(self, mark: int) -> FoundInSegments | None:
-        """Check that everything fits together."""
+        """Check that the segments are complete and consistent; return their contents, or None if they are empty."""
         found = self.found
         if self._next is not None:
             raise damaged(path_of(self._directory, self._next[0]), "it is missing, though the log goes on there")

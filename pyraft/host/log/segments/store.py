@@ -1,18 +1,19 @@
-"""SegmentLog: the logs of all groups of a node, one after the other in files of up to 64 MiB.
+"""SegmentLog: the logs of all groups of a node, interleaved in files (segments) of up to 64 MiB.
 
     commit ─> one frame, written and synced in one call ─> locations of its entries ─> TailStorage reads them back
-    maintain ─> a new segment when the last is full ─> segments go of which nothing is needed any more
+    maintain ─> starts a new segment when the last is full ─> frees segments without live data
 
-Space: beyond the last one, segments hold at most COPY_AT times the bytes that are needed. Where an idle group, or one
-that keeps entries for a slow follower, has little in a segment, that little is written once more, a part with each
-commit, so that no commit waits long for it, and the segment goes. Those that are not needed wait to be used again,
-because a file that is overwritten is synced faster than a new one. They are deleted as far as all segments have more
-than KEPT_AT times what is needed now, or what was needed at the end of the last cycle (`_Cycles`) if that is more.
-After a group was destroyed, that work goes on without commits, so an idle node gives the space back too.
-While the disk's space is low, none is kept for reuse: the next snapshot needs the room.
+Space: apart from the last one, segments hold at most COPY_AT times the live bytes. An idle group, or one that keeps
+entries for a slow follower, may pin a segment with little live data. That data is then rewritten, a part with each
+commit so that no commit waits long, and the segment is freed.
 
-Errors of the file system pass through as they are; `pyraft.host.log.writer` decides what they mean. After the first,
-the store neither writes nor reads any more until it is opened again.
+Free segments are kept for reuse, because an overwritten file syncs faster than a new one. They are deleted while all
+segments together exceed KEPT_AT times the live bytes, or the last cycle's peak (`_Cycles`) if that is more. After a
+group is destroyed, this work continues without commits, so an idle node releases the space too. While disk space is
+low, no free segment is kept, since the next snapshot needs the room.
+
+File system errors propagate unchanged; `pyraft.host.log.writer` handles them. After the first error, the store refuses
+all reads and writes until it is reopened.
 """
 
 from __future__ import annotations
@@ -44,15 +45,15 @@ from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
-"""The length of a full segment. It is shorter if less is needed, or was in the last cycle: an eighth of that."""
+"""The maximum size at which a segment is full. A small log uses an eighth of its live bytes or of their last peak."""
 LEAST_SEGMENT_BYTES: int = 1 << 20
 COPY_AT: Final = 2
-"""Times the bytes that are needed which segments hold before some of them is copied."""
+"""Start copying live data out of old segments once they hold this many times the live bytes."""
 KEPT_AT: Final = 2.5
-"""Times the bytes that are needed, or were in the last cycle, which all segments have before a free one is deleted."""
+"""Delete free segments once all segments exceed this many times the live bytes, or their last peak if that is more."""
 
 _LEAST_COPIED: int = 64 << 10
-"""Bytes of the oldest segment that are looked at with each commit, at least, when it has to go."""
+"""The minimum number of bytes scanned per commit in the segment whose live data is being copied out."""
 
 
 def open_segments(
@@ -63,47 +64,48 @@ def open_segments(
     node: int,
     random: Callable[[int], int] = secrets.randbits,
 ) -> SegmentLog:
-    """Open the data directory of `node`, or create it, and check all that is in it: as `open_sqlite`."""
+    """Open or create the data directory of `node`, and verify it. Arguments and errors are as for `open_sqlite`."""
     identity = Identity.of_new_directory(cluster, cluster_id, node, random)
     return _open(as_path(directory, "directory"), identity, random)
 
 
 def open_offline(directory: Path) -> SegmentLog:
-    """Open an existing data directory, whoever it belongs to, to change it while its node is stopped.
+    """Open an existing data directory, without checking its identity, to change it while its node is stopped.
 
-    Raises DataDirectoryError as `open_segments`, or if there is none.
+    Raises DataDirectoryError like `open_segments`, or if the directory does not exist.
     """
     return _open(directory, None, secrets.randbits)
 
 
 class _Cycles:
-    """Remembers how much the log held before its last snapshot: it will most likely grow to that again.
+    """Tracks the log's peak live size before its last snapshot, since it will probably grow to that size again.
 
-    A cycle ends when less than half is needed of the most that was. The next one replaces it, however small that is.
+    A cycle ends when the live bytes fall below half of their peak. Each cycle's peak replaces the previous one, even if
+    it is smaller.
     """
 
     def __init__(self) -> None:
         self.last = 0
-        """The most bytes that were needed in the last cycle; 0 once that says nothing about the next."""
+        """The peak of live bytes in the last cycle; 0 once that no longer predicts the next cycle."""
         self._most = 0
         self._written = 0
 
     def forget(self) -> None:
-        """Begin again: the past says nothing about the next cycle."""
+        """Reset the peaks, because they no longer predict the next cycle."""
         self.last = self._most = 0
 
     def note(self, needed: int, written: int) -> None:
-        """Take the bytes that are needed now, and those that were written since the last call."""
+        """Record the current live bytes (`needed`), and the bytes written since the last call."""
         self._written += written
         if 2 * needed < self._most:
             self.last, self._most, self._written = self._most, 0, 0
-        elif self._written > KEPT_AT * self.last:  # all that was kept has had its turn
+        elif self._written > KEPT_AT * self.last:  # enough was written to reuse all kept segments
             self.last = 0
         self._most = max(self._most, needed)
 
 
 class SegmentLog(CheckedStore, HasFiles):
-    """Open segments, as a LogStore: see `open_segments`."""
+    """A LogStore in segment files. Create it with `open_segments`."""
 
     def __init__(
         self,
@@ -114,24 +116,21 @@ class SegmentLog(CheckedStore, HasFiles):
         random: Callable[[int], int],
         resources: ExitStack,
     ) -> None:
-        """Make sure that all that was found is durable, and count the start if it is one: if a node `asked` for it.
-
-        `resources`: what `close` closes.
-        """
+        """Sync the existing data, and count a start unless `asked` is None (offline). `close` closes `resources`."""
         super().__init__(found.contents)
         self._handle = forks.Handle(self)
         forks.own(self._handle)
         self.path = directory.database
         self.is_space_low: Callable[[], bool] = lambda: False
-        """The host replaces it. It is called with each commit, so it must not ask the disk."""
+        """Tells whether disk space is low. The host sets it. It is called at each commit, so it must do no I/O."""
         self._directory = directory
         self._resources = resources
         self._chain = Chain(directory.database, found, lambda bits: int(random(bits)))
         self._held = frozenset(found.held)
-        """The segments that the last head names: they stay until another one leaves them out."""
+        """The segments that the last segment's first frame lists as live. They are kept until a new one omits them."""
         self._locations = found.locations
         self._lock = Lock()
-        """Held while locations or segments change, and while entries are read back, in another thread."""
+        """Held while locations or segments change, and while another thread reads entries."""
         self._logs = Logs(found, self._lock)
         self._batch = SegmentBatch(self._locations)
         self._copier: Copier | None = None
@@ -141,7 +140,7 @@ class SegmentLog(CheckedStore, HasFiles):
         self._head_bytes = 0
         self._cycles = _Cycles()
         self._tidy_through = 0
-        """The last segment that has entries of a destroyed group. Only up to it is copying worth doing when idle."""
+        """The last segment that may hold a destroyed group's entries. An idle store copies only segments up to it."""
         if not self._chain.segments:
             self._begin_segment()
         with self.transaction(sync=True) as transaction:
@@ -150,12 +149,13 @@ class SegmentLog(CheckedStore, HasFiles):
 
     @property
     def place(self) -> str:
-        """As in LogStore."""
+        """The path of the segment directory, for error messages."""
         return str(self.path)
 
     def maintain(self) -> bool:
-        """Begin a new segment if the last is full; bring the oldest nearer to its end if there is too much. Return True
-        if a further call should follow also without a commit.
+        """Start a new segment if the last is full, and reclaim some space if too much is used.
+
+        Return True to be called again even without a commit.
         """
         self._check_usable()
         self._is_usable = False
@@ -166,7 +166,7 @@ class SegmentLog(CheckedStore, HasFiles):
         return has_more
 
     def close(self) -> None:
-        """Close all files and let another process have the directory."""
+        """Close all files, and unlock the directory."""
         self._is_usable = False
         if forks.is_inherited(self):
             return
@@ -191,7 +191,7 @@ class SegmentLog(CheckedStore, HasFiles):
             self._write(items, sync)
         if any(record.is_destroyed for record in transaction.groups.values()):
             self._tidy_through = self._chain.last.number
-            self._cycles.forget()  # what a destroyed group held does not come again
+            self._cycles.forget()  # the log will not regrow the destroyed group's data
             self._choose_length()
         if sync:
             self._chain.sync()
@@ -215,8 +215,8 @@ class SegmentLog(CheckedStore, HasFiles):
     # -- space
 
     def _begin_segment(self) -> None:
-        """Go on in another file, which begins with all that is not entries or snapshots."""
-        self.check_files()  # the path may lead to other segments by now
+        """Start a new segment, whose first frame holds all state except entries and snapshots."""
+        self.check_files()  # the directory may have been replaced
         contents = self._contents
         head: list[Item] = [
             (frames.IDENTITY, 0, records.encode_identity(contents.identity)),
@@ -228,21 +228,19 @@ class SegmentLog(CheckedStore, HasFiles):
         held = [segment.number for segment in chain.segments if self._locations.live.get(segment.number)]
         if chain.segments:
             head.append((frames.HELD, 0, frames.encode_held(held)))
-        # The longest: if all took turns, each would grow to the full length.
+        # Reuse the largest free file: if all were reused in turn, each would grow to the full length.
         chain.begin_segment(head, self._take(max(free, key=lambda one: one.size)) if free else None)
         self._held = frozenset(held)
         self._head_bytes = chain.last.end
         self._choose_length()
 
     def _choose_length(self) -> None:
-        """Decide when the last segment is full."""
+        """Choose the size at which the last segment is full."""
         needed = max(sum(self._locations.live.values()), self._cycles.last)
         self._full_at = max(LEAST_SEGMENT_BYTES, 8 * self._head_bytes, min(SEGMENT_BYTES, needed // 8))
 
     def _make_space(self) -> bool:
-        """Delete segments of which nothing is needed; copy what is needed of one that holds little. Return as
-        `maintain`.
-        """
+        """Delete surplus free segments, and copy live data out of a sparse one. Return True to be called again."""
         chain, live = self._chain, self._locations.live
         budget = _LEAST_COPIED + 2 * self._written
         needed, cycle = sum(live.values()), self._cycles.last
@@ -263,7 +261,7 @@ class SegmentLog(CheckedStore, HasFiles):
                 size -= segment.size
                 self._delete(segment)
         if size > kept and any(not live.get(number) for number in self._held):
-            self._begin_segment()  # its head names them no more, and then they can go
+            self._begin_segment()  # the new head omits the dead segments, so they can be deleted
             return True
         held = [segment for segment in chain.segments[:-1] if live.get(segment.number)]
         if sum(segment.end for segment in held) <= COPY_AT * needed:
@@ -276,7 +274,7 @@ class SegmentLog(CheckedStore, HasFiles):
         return self._copier.segment.number <= self._tidy_through
 
     def _free_segments(self) -> list[Segment]:
-        """Return the segments of which nothing is needed, and that the last head does not name."""
+        """Return the segments that have no live data, and that the last segment's head does not list."""
         live, held = self._locations.live, self._held
         return [one for one in self._chain.segments[:-1] if not live.get(one.number) and one.number not in held]
 
@@ -285,7 +283,7 @@ class SegmentLog(CheckedStore, HasFiles):
         segment.path.unlink()
 
     def _take(self, segment: Segment) -> Segment:
-        """Take a segment of which nothing is needed out of the log, once no power failure can change that."""
+        """Remove a free segment from the log, after a sync so that no power failure can make it needed again."""
         self.check_files()
         self._chain.sync()
         self._chain.watch.forget(segment.path.name)
@@ -304,7 +302,7 @@ class SegmentLog(CheckedStore, HasFiles):
 
 
 def _open(path: Path, asked: Identity | None, random: Callable[[int], int]) -> SegmentLog:
-    """Open a directory for the node that `asked`; for whoever it belongs to if there is none."""
+    """Open a directory for the node with identity `asked`, or for offline use if `asked` is None."""
     resources = ExitStack()
     try:
         directory = DataDirectory(path, "segments", create=asked is not None)
@@ -337,7 +335,7 @@ def _open_locked(
 
 @contextmanager
 def look(data: DataDirectory) -> Iterator[View]:
-    """Open the segments without a write to them."""
+    """Open the segments read-only."""
     mark = data.open_mark()
     with locked(data.database):
         found = read_segments(data.database, mark)
