@@ -1,9 +1,9 @@
-"""Quorums: majorities of one set of voters, and of both sets of a joint configuration.
+"""Quorum arithmetic for one set of voters, and for both sets of a joint configuration.
 
-Pure arithmetic on ids. A majority of n voters is n // 2 + 1 of them; a joint configuration agrees when both of its
-halves do. Invariants: any two majorities of one set share a voter; an empty set agrees to everything, so that a joint
-configuration with an empty half decides as the other half alone. These functions say what is meant; the tracker counts
-the same results faster on its own data.
+A majority of n voters is n // 2 + 1 of them. A joint configuration agrees when both of its halves do. Invariants: any
+two majorities of one set share a voter. An empty set agrees to everything, so a joint configuration with an empty half
+behaves like the other half alone. These functions are the plain definitions; the tracker computes the same results
+faster from its own data.
 
 Source: thesis §3.4, §4.3; etcd quorum/majority.go, quorum/joint.go.
 """
@@ -30,14 +30,14 @@ VOTE_WON: Final = VoteResult.VoteWon
 
 
 def majority(count: u64) -> u64:
-    """The fewest of `count` voters that are more than half of them."""
+    """Return the size of a majority of `count` voters."""
     return count // 2 + 1
 
 
 def committed_index(voters: tuple[int, ...], acked: dict[int, int]) -> u64:
-    """The highest index that a majority of `voters` has acknowledged; a voter missing in `acked` acknowledged nothing.
+    """Return the highest index that a majority of `voters` has acknowledged. A voter missing from `acked` counts as 0.
 
-    NO_LIMIT if there are no voters. `voters` must not name a node twice.
+    Returns NO_LIMIT if there are no voters. `voters` must not name a node twice.
     """
     count: u64 = len(voters)
     if count == 0:
@@ -48,16 +48,17 @@ def committed_index(voters: tuple[int, ...], acked: dict[int, int]) -> u64:
 
 
 def joint_committed_index(incoming: tuple[int, ...], outgoing: tuple[int, ...], acked: dict[int, int]) -> u64:
-    """The highest index that majorities of both halves have acknowledged."""
+    """Return the highest index acknowledged by a majority of each half of a joint configuration."""
     first = committed_index(incoming, acked)
     second = committed_index(outgoing, acked)
     return first if first < second else second
 
 
 def vote_result(voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
-    """Return whether a majority of `voters` granted its vote, still may, or no longer can.
+    """Return whether an election among `voters` is won, lost or still pending.
 
-    `votes` maps a node to what it answered; nodes that are not in `voters` do not count. Won if there are no voters.
+    `votes` maps each node to whether it granted its vote. Nodes outside `voters` do not count. With no voters, the
+    election is won.
     """
     count: u64 = len(voters)
     if count == 0:
@@ -79,7 +80,7 @@ def vote_result(voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
 
 
 def joint_vote_result(incoming: tuple[int, ...], outgoing: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
-    """The same for both halves: lost as soon as one has lost, won once both have won."""
+    """Return the election result in a joint configuration: lost if either half is lost, won once both are won."""
     first = vote_result(incoming, votes)
     second = vote_result(outgoing, votes)
     if first is second:

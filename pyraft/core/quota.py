@@ -1,7 +1,7 @@
-"""UncommittedQuota: how much a leader has taken on and not yet seen applied.
+"""UncommittedQuota limits the payload bytes that a leader has appended but not yet applied.
 
-Law: the first proposal is admitted whatever its size, and so is one without payload, so that the limit can slow a
-leader down but never wedge it.
+A proposal of any size is admitted while nothing is outstanding, and an empty one is always admitted. So the limit can
+slow a leader down but never block it permanently.
 
 Source: etcd raft.go increaseUncommittedSize, reduceUncommittedSize.
 """
@@ -22,16 +22,16 @@ class UncommittedQuota:
         self.size: u64 = 0
 
     def admit(self, size: u64) -> bool:
-        """Count `size` more payload bytes; False, and nothing is counted, if that exceeds the limit."""
+        """Add `size` payload bytes and return True, or add nothing and return False if that would exceed the limit."""
         if self.size > 0 and size > 0 and self.size + size > self.limit:
             return False
         self.size += size
         return True
 
     def release(self, size: u64) -> None:
-        """Give back `size` payload bytes that were applied; they may stem from an earlier leadership."""
+        """Subtract `size` applied payload bytes, stopping at 0 because they may come from an earlier leadership."""
         self.size = self.size - size if self.size > size else 0
 
     def reset(self) -> None:
-        """Count from 0 again, for a new role."""
+        """Reset the count to 0, on a change of role."""
         self.size = 0

@@ -102,9 +102,11 @@ class RawNode:
         self._config = config
         self._members: Configuration | None = None
         self._conf_state: ConfState | None = None
-        """`_members` as `applied_state` has last returned them."""
+        """A cache for `applied_state`: the ConfState that it last built, from `_members`."""
         self._checks_write = isinstance(config.storage, MemoryStorage)
-        """The first write of entries is still to be checked. No other storage is asked: a recording holds its reads."""
+        """True until `_check_first_write` has run. Only a MemoryStorage is checked, as a recording would log the
+        reads.
+        """
         self._guard: Guard = Guard(self._raft)
         if state is None:
             note_stored(self._raft.stored, self._builder)
@@ -192,7 +194,7 @@ class RawNode:
                 index,
             )
 
-    # -- time and messages
+    # -- ticks and messages
 
     def tick(self, count: int = 1) -> None:
         """Advance the node's clock, which drives heartbeats and elections. Call it regularly, usually every 100 ms.
@@ -213,7 +215,7 @@ class RawNode:
             self._guard.open()
         r = self._raft
         left: u64 = r.election_timeout
-        if count < NO_LIMIT:  # a larger one might not even fit
+        if count < NO_LIMIT:  # a larger count might not fit in a u64
             asked: u64 = count
             if asked < left:
                 left = asked
@@ -305,7 +307,7 @@ class RawNode:
             elif m.type is MSG_STORAGE_APPLY_RESP:
                 self._take_apply_answer(m)
             elif m.term > r.term and (m.type is not MSG_PRE_VOTE_RESP or m.term > r.term + 1):
-                r.anomalies.ignored_storage_answers += 1  # of a term that this node never was in
+                r.anomalies.ignored_storage_answers += 1  # this node was never in that term
             else:
                 step.step(r, m)
 
@@ -315,7 +317,8 @@ class RawNode:
         if m.term > r.term:
             r.anomalies.ignored_storage_answers += 1
         elif 0 < m.index < unstable.offset_in_progress:
-            if self._checks_write and m.term == r.term and r.log.matches(m.log_term, m.index):  # else it was replaced
+            # skip the check if the entry was replaced
+            if self._checks_write and m.term == r.term and r.log.matches(m.log_term, m.index):
                 self._check_first_write(m.log_term, m.index)
             durability.handle_appended(r, m.term, m.log_term, m.index)
         if m.snapshot is not None:
@@ -334,7 +337,7 @@ class RawNode:
             return
         durability.handle_applied(r, last, payload_size(m.entries), count_changes(m.entries))
 
-    # -- requests of the application
+    # -- requests from the application
 
     def propose(self, data: bytes | bytearray | memoryview) -> None:
         """Ask the cluster to append a command to the log. A follower forwards the proposal to the leader.
@@ -564,7 +567,7 @@ class RawNode:
             self._guard.open()
         self._raft.lease.give_up()
 
-    # -- news from the transport
+    # -- reports from the transport
 
     def report_unreachable(self, id: int) -> None:
         """Tell the node that a message could not be delivered. Only a leader acts on this report.
@@ -613,7 +616,7 @@ class RawNode:
         with self._guard:
             self._raft.logger.debug(text, self._raft.id, id)
 
-    # -- beginnings and insight
+    # -- bootstrapping and status
 
     def bootstrap(self, peers: Sequence[Peer]) -> None:
         """Create a new cluster. Call it on each initial member at its first start, before any other method.
@@ -742,7 +745,7 @@ def _names_no_node(change: AnyConfChange) -> bool:
 
 
 def _explained(error: Exception, r: Raft) -> Exception:
-    """Return the error of a dropped request, with better advice if waiting for a leader may be in vain."""
+    """Return `error`, with advice added if this node knows no members and so may wait for a leader for ever."""
     if r.leader == NONE_ID and not r.tracker.peers and r.log.last_index() == 0:
         error.args = (
             f"{error}. But this node knows no members: call bootstrap() on the founders of a new cluster, or add the "

@@ -1,8 +1,8 @@
-"""ReadQueue: reads that wait until a quorum has confirmed that this node still leads.
+"""ReadQueue holds reads until a quorum has confirmed that this node is still the leader.
 
-Reads are numbered in the order of their arrival. A heartbeat carries the latest number; an answer to it confirms that
-number and all before it. A number that a quorum has reached releases every read up to it. A round of heartbeats that
-renews the leader's lease takes a number too. The application's own bytes never serve as the number, so that a repeated
+Reads get sequence numbers in order of arrival. A heartbeat carries the latest number, and a response confirms that
+number and all earlier ones. Once a quorum has confirmed a number, all reads up to it are released. A heartbeat round
+that renews the leader's lease also takes a number. The application's context is never used as the number, so a repeated
 context is simply another read.
 
 Source: thesis §6.4; etcd read_only.go.
@@ -19,16 +19,16 @@ from mypy_extensions import mypyc_attr
 from pyraft.core.types import u64
 
 CONTEXT_BYTES: Final = 8
-"""Length of a number in a heartbeat and in its answer."""
+"""The size in bytes of the read sequence number in the context of a heartbeat and its response."""
 
 
 def context_of(position: u64) -> bytes:
-    """Return the bytes that a heartbeat carries for read number `position`."""
+    """Encode the read sequence number `position` as a heartbeat context."""
     return int(position).to_bytes(CONTEXT_BYTES, "little")
 
 
 def position_of(context: bytes) -> u64:
-    """The number in the `CONTEXT_BYTES` bytes of a heartbeat's answer; negative if no heartbeat carries such a one."""
+    """Decode the read sequence number in a heartbeat response's context. A negative result means that it is invalid."""
     return read_i64_le(context, 0)
 
 
@@ -36,8 +36,10 @@ def position_of(context: bytes) -> u64:
 @mypyc_attr(acyclic=True)
 @dataclass(slots=True, init=False)
 class PendingRead:
-    """A read: who asked (this node's own id for a local one), its context, the commit index that it may be served at,
-    and its number in the queue (0: none yet).
+    """A read that waits for confirmation.
+
+    `from_` is the requesting node, which is this node for a local read. `index` is the commit index at which the read
+    may be served. `number` is its sequence number in the queue, or 0 if it has none yet.
     """
 
     from_: u64
@@ -55,23 +57,23 @@ class PendingRead:
         return (PendingRead, (self.from_, self.context, self.index, self.number))
 
     def clone(self) -> PendingRead:
-        """Return an equal value of its own."""
+        """Return an independent copy."""
         return PendingRead(self.from_, self.context, self.index, self.number)
 
 
 @final
 @dataclass(slots=True, init=False)
 class ReadQueue:
-    """The reads of one leadership."""
+    """A leader's pending reads in one term, and the followers' confirmations of them."""
 
     confirmed: u64
-    """Highest number that a quorum has confirmed."""
+    """The highest sequence number that a quorum has confirmed."""
     last: u64
-    """Highest number that was given."""
+    """The highest sequence number assigned so far."""
     pending: list[PendingRead]
-    """The reads that wait. They do not change any more."""
+    """The reads that wait for confirmation, oldest first. A read is never modified once it is queued."""
     acked: dict[int, int]
-    """Highest number that each node has confirmed."""
+    """The highest sequence number that each node has confirmed, by node id."""
 
     def __init__(self) -> None:
         self.confirmed = 0
@@ -80,7 +82,7 @@ class ReadQueue:
         self.acked = {}
 
     def clone(self) -> ReadQueue:
-        """Return an equal value of its own."""
+        """Return an independent copy."""
         made = ReadQueue()
         made.confirmed = self.confirmed
         made.last = self.last
@@ -92,12 +94,12 @@ class ReadQueue:
         return len(self.pending)
 
     def next_number(self) -> u64:
-        """A number of its own, for something that is confirmed together with the reads."""
+        """Allocate the next sequence number, for a read or a lease-renewing heartbeat round."""
         self.last += 1
         return self.last
 
     def add(self, read: PendingRead) -> u64:
-        """Queue a read; its number is returned."""
+        """Queue a read, and return its sequence number."""
         read.number = self.next_number()
         self.pending.append(read)
         return read.number
@@ -108,7 +110,7 @@ class ReadQueue:
             self.acked[id] = position
 
     def release(self, number: u64) -> list[PendingRead]:
-        """The reads up to `number`, which a quorum has reached, in order of arrival."""
+        """Remove and return the reads up to sequence number `number`, which a quorum has confirmed, oldest first."""
         if number > self.last:
             number = self.last
         if number > self.confirmed:

@@ -1,8 +1,8 @@
-"""ReadyBuilder: what goes into a Ready, and what it will mean that everything in it was done.
+"""Build each Ready, and record what its `advance` will acknowledge.
 
-Two things are remembered. The state that the application knows, so that the next Ready has only what is new. And,
-unless writes are asynchronous, what `advance` will have achieved, fixed when the Ready is taken and not when `advance`
-is called: between the two the node goes on.
+ReadyBuilder remembers two things. The first is the state already reported to the application, so that the next Ready
+has only changes. The second, with synchronous writes, is what `advance` will mark as durable and applied. That is
+recorded when the Ready is taken, because the node keeps changing until `advance` is called.
 
 Source: etcd rawnode.go readyWithoutAccept, acceptReady, HasReady, Advance.
 """
@@ -24,32 +24,32 @@ from raftpb.message import NO_MESSAGES, Entry, HardState, Message
 @final
 @dataclass(slots=True, init=False)
 class ReadyBuilder:
-    """The last Ready as far as it matters for the next one."""
+    """The state carried over from the last Ready, needed to acknowledge it and to build the next one."""
 
-    # As the application knows it from the Readys before.
+    # The state that earlier Readys have reported to the application.
     prev_term: u64
     prev_vote: u64
     prev_commit: u64
     prev_leader: u64
     prev_role: Role
 
-    # As it will be once `advance` is called.
+    # What `advance` will acknowledge.
     awaits_advance: bool
     self_messages: list[Message]
-    """This node's own votes and acknowledgements, durable by then."""
+    """This node's votes and acknowledgements to itself, which are stepped at `advance`, once they are durable."""
     append_term: u64
-    """Term at which the write was handed out."""
+    """The node's term when the pending write was handed to the application."""
     appended_index: u64
-    """The log is durable up to here; 0: nothing was waiting."""
+    """The index up to which `advance` marks the log as durable, or 0 if no entries were unstable."""
     appended_term: u64
     """Term of the entry at `appended_index`."""
     snapshot_index: u64
-    """The snapshot at this index is durable; 0: there was none."""
+    """The index of the snapshot that `advance` marks as durable, or 0 if the Ready had none."""
     applied_index: u64
-    """Entries are applied up to here; 0: none were handed out."""
+    """The index up to which `advance` marks entries as applied, or 0 if the Ready had no committed entries."""
     applied_payload_bytes: u64
     changes: u64
-    """Membership changes among those entries."""
+    """The number of membership changes among the Ready's committed entries."""
 
     def __init__(self) -> None:
         self.prev_term = 0
@@ -68,7 +68,7 @@ class ReadyBuilder:
         self.changes = 0
 
     def clone(self) -> ReadyBuilder:
-        """Return an equal value of its own."""
+        """Return an independent copy."""
         made = ReadyBuilder()
         made.prev_term = self.prev_term
         made.prev_vote = self.prev_vote
@@ -88,7 +88,7 @@ class ReadyBuilder:
 
 
 def note_reported(r: Raft, builder: ReadyBuilder) -> None:
-    """Keep this node's state as the one that the application knows."""
+    """Record the node's current hard and soft state as reported to the application."""
     builder.prev_term = r.term
     builder.prev_vote = r.vote
     builder.prev_commit = r.log.committed
@@ -97,14 +97,14 @@ def note_reported(r: Raft, builder: ReadyBuilder) -> None:
 
 
 def note_stored(stored: HardState, builder: ReadyBuilder) -> None:
-    """Keep `stored` as the hard state that the Storage has: what the start has added to it must be written."""
+    """Record `stored` as the hard state in the Storage, so that the first Ready includes any change made at startup."""
     builder.prev_term = stored.term
     builder.prev_vote = stored.vote
     builder.prev_commit = stored.commit
 
 
 def has_ready(r: Raft, builder: ReadyBuilder) -> bool:
-    """True if there is anything to hand out."""
+    """Return True if the next Ready would contain any work."""
     log = r.log
     unstable = log.unstable
     if r.msgs or r.msgs_after_append or r.read_states:
@@ -122,7 +122,7 @@ def has_ready(r: Raft, builder: ReadyBuilder) -> bool:
 
 
 def build_ready(r: Raft, builder: ReadyBuilder) -> Ready:
-    """Make the next Ready, and remember what `advance` will mean."""
+    """Build the next Ready, and record what its `advance` will acknowledge."""
     log = r.log
     unstable = log.unstable
     made = Ready()
@@ -171,7 +171,7 @@ def build_ready(r: Raft, builder: ReadyBuilder) -> Ready:
 
 
 def _add_storage_requests(r: Raft, made: Ready, waiting: list[Message]) -> None:
-    """Ask the storage threads for what `made` holds to be written and applied."""
+    """Add the MsgStorageAppend and MsgStorageApply requests for the Ready `made` to its messages."""
     request = async_writes.append_request(r, made.entries, made.hard_state, made.snapshot, waiting)
     if request is not None:
         made.messages = [*made.messages, request]
@@ -180,7 +180,7 @@ def _add_storage_requests(r: Raft, made: Ready, waiting: list[Message]) -> None:
 
 
 def _keep_own(r: Raft, builder: ReadyBuilder, messages: list[Message], waiting: list[Message]) -> list[Message]:
-    """Keep what waits for the disk and is for this node itself until `advance`; return the rest behind `messages`."""
+    """Hold back the self-addressed messages in `waiting` until `advance`. Return `messages` followed by the others."""
     own: u64 = 0
     for m in waiting:
         if m.to == r.id:
@@ -234,9 +234,7 @@ def count_changes(entries: list[Entry]) -> u64:
 
 
 def acknowledge(r: Raft, builder: ReadyBuilder) -> None:
-    """Acknowledge the last Ready: step this node's own messages, then mark what was handed out as durable and as
-    applied.
-    """
+    """Acknowledge the last Ready: step the self-addressed messages, then mark its data as durable and applied."""
     own = builder.self_messages
     if own:
         for m in acks.without_overtaken(r, own):

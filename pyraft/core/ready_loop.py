@@ -25,7 +25,7 @@ from pyraft.core.storage import WritableStorage
 from pyraft.core.types import NO_LIMIT, u64
 
 _MOST_SERVED: Final = 4096
-"""Places of the queue that are left behind before they are cleared away."""
+"""The number of processed items at the head of the run queue at which they are deleted."""
 
 
 @final
@@ -46,7 +46,7 @@ class ReadyLoop:
         self._nodes: list[DrivenNode] = []
         self._active: list[DrivenNode] = []
         self._next: u64 = 0
-        """The place in `_active` of the one that is looked at next."""
+        """The position in `_active` of the next node to serve."""
         self._is_running = False
 
     def add(self, node: RawNode | NodeProxy, log: WritableStorage | None, duties: Duties) -> DrivenNode:
@@ -105,7 +105,7 @@ class ReadyLoop:
             except Exception:
                 if not driven.has_failed():
                     raise
-                driven.wake()  # it may wait for a write
+                driven.wake()  # schedule it so that `run` raises, even if it was waiting for a write
 
     def run(self, most: int = NO_LIMIT) -> bool:
         """Handle Readys until no node has any more work.
@@ -139,7 +139,7 @@ class ReadyLoop:
             self._next += 1
             most -= driven.serve(most)
             if driven.is_active:
-                active.append(driven)  # it was cut short: the others come first
+                active.append(driven)  # it still has work: requeue it behind the others
             if self._next == _MOST_SERVED:
                 del active[:_MOST_SERVED]
                 self._next = 0

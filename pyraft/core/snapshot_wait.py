@@ -1,6 +1,6 @@
-"""SnapshotWait: for how long a leader has asked its storage for a snapshot in vain.
+"""SnapshotWait tracks how long a leader's storage has been unable to provide a snapshot.
 
-It decides only the level of one log line, so it is no part of `CoreState`, and a replay does not depend on it.
+It only decides the level of one log message, so it is not part of `CoreState`, and a replay does not depend on it.
 """
 
 from __future__ import annotations
@@ -10,13 +10,16 @@ from typing import Final, final
 from pyraft.core.types import u64
 
 PATIENCE: Final = 10
-"""Election timeouts for which a snapshot may be unavailable without a warning."""
+"""The number of election timeouts for which a snapshot may be unavailable before a warning is logged."""
 _NEVER: Final = -1
 
 
 @final
 class SnapshotWait:
-    """A wait ends with a snapshot, or when none was asked for during an election timeout. Times are ticks."""
+    """Measures, in ticks, how long a snapshot has been unavailable.
+
+    A wait ends when a snapshot arrives, or when none was requested for an election timeout.
+    """
 
     __slots__ = ("_last", "_since")
 
@@ -25,7 +28,7 @@ class SnapshotWait:
         self._last: u64 = 0
 
     def becomes_long(self, now: u64, election_timeout: u64) -> bool:
-        """Note that the snapshot is unavailable at `now`. True once in each wait, when it has lasted `PATIENCE`."""
+        """Record that the snapshot is unavailable at `now`. Return True once per wait, after `PATIENCE` timeouts."""
         if self._since == _NEVER or now - self._last > election_timeout:
             self._since = now
             self._last = now

@@ -1,14 +1,15 @@
-"""The state tracer: what the modules of the core report to it becomes `TraceEvent`s for `Config.trace_logger`.
+"""The state tracer turns the core's protocol steps into `TraceEvent`s for `Config.trace_logger`.
 
-The modules call it in one line, at the places and in the order of the reference's tracer; what an event says, with all
-that is odd about it, is here. Invariants: it changes nothing, and a node without a trace logger has no tracer.
+The core calls it at the same places and in the same order as etcd/raft calls its tracer. Each call is one line, and
+this module decides what the event contains. Invariants: tracing changes no state, and a node without a trace logger has
+no tracer.
 
-What is odd, and kept so that the reference's specification fits:
-  - a pre-candidacy and pre-votes are not reported; a snapshot that is sent counts as an append of its whole log;
-  - InitState is reported of a node that has not read its state yet, and ApplyConfChange before the change takes effect;
+These quirks are kept so that traces match etcd/raft's specification:
+  - pre-candidacy and pre-votes are not reported, and a sent snapshot counts as an append of the whole log it covers;
+  - InitState is reported before the node has read its state, and ApplyConfChange before the change takes effect;
   - Replicate is reported once for each normal entry, before any of them is in the log;
-  - Commit is reported for each attempt to commit, also if nothing came of it;
-  - a MsgApp that is sent comes with the sender's Progress for itself, not for the follower.
+  - Commit is reported for each attempt to commit, even an unsuccessful one;
+  - a sent MsgApp is reported with the sender's own Progress, not the follower's.
 
 Source: etcd state_trace.go.
 """
@@ -49,7 +50,7 @@ _MESSAGES: Final[dict[MessageType, str]] = {
     MSG_VOTE: "RequestVoteRequest",
     MSG_VOTE_RESP: "RequestVoteResponse",
 }
-"""Names in the specification of the messages that it knows; others are left out."""
+"""The TLA+ specification's name for each message type. Other types are not traced."""
 
 _ACTIONS: Final[dict[ConfChangeType, str]] = {
     ADD_NODE: "AddNewServer",
@@ -84,13 +85,13 @@ class Traced(Protocol):
 
 @final
 class StateTracer:
-    """Tells one node's steps to `logger`; each method is one kind of them, and raises what the logger raises."""
+    """Reports one node's protocol steps to `logger`, with one method per kind of step. Logger errors propagate."""
 
     def __init__(self, logger: TraceLogger) -> None:
         self.logger = logger
 
     def init_state(self, r: Traced) -> None:
-        """Report the start of a node; nothing of its hard state and configuration is known yet."""
+        """Report the start of a node, before it has loaded its hard state and configuration."""
         self._tell(r, "InitState")
 
     def ready(self, r: Traced) -> None:
@@ -126,12 +127,14 @@ class StateTracer:
             self._tell(r, "ChangeConf", conf_change=TracedConfChange(changes=changes))
 
     def apply_conf_change(self, r: Traced, config: Configuration) -> None:
-        """Report `config`, about to take effect; when it comes with a snapshot, nothing is left of the old one."""
+        """Report that `config` is about to take effect. If it comes from a snapshot, the old one is reported as
+        empty.
+        """
         current = r.tracker.config if r.log.unstable.snapshot is None else _NOBODY
         self._tell(r, "ApplyConfChange", current, conf_change=TracedConfChange(new_voters=config.voters))
 
     def send(self, r: Traced, m: Message) -> None:
-        """Report a message that waits to be sent, maybe for the disk."""
+        """Report a message that is queued for sending. It may still have to wait for a disk write."""
         kind = _MESSAGES.get(m.type)
         if kind is None:
             return
@@ -142,7 +145,7 @@ class StateTracer:
             self._tell(r, "Send" + kind, message=m, match=own.match, next=own.next)
 
     def receive(self, r: Traced, m: Message) -> None:
-        """Report a message that has come in, maybe from this node itself, before anything is done about it."""
+        """Report a received message, possibly from this node itself, before it is handled."""
         kind = _MESSAGES.get(m.type)
         if kind is not None:
             self._tell(r, "Receive" + kind, message=m)

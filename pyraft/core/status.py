@@ -23,25 +23,25 @@ class BasicStatus:
     """The part of the status that is fast to compute."""
 
     id: u64
-    """This node."""
+    """This node's id."""
     hard_state: HardState
-    """Term, vote and commit index as they are now, durable or not."""
+    """The current term, vote and commit index, which may not be durable yet."""
     soft_state: SoftState
-    """Leader and role."""
+    """The known leader and this node's role."""
     applied: u64
     """Highest index that the application has acknowledged as applied."""
     last_index: u64
     """Highest index in the log, durable or not."""
     lead_transferee: u64
-    """The node to which this leader transfers its leadership; 0: none."""
+    """The target of this leader's leadership transfer, or 0 if there is none."""
     is_member: bool
-    """The applied configuration lists this node."""
+    """True if the applied configuration lists this node."""
     is_learner: bool
-    """The applied configuration lists this node as a learner."""
+    """True if the applied configuration lists this node as a learner."""
     committed_in_term: bool
-    """An entry of this term is committed. Before that a leader cannot answer linearizable reads."""
+    """True once an entry of the current term is committed. Until then, a leader cannot answer linearizable reads."""
     pending_reads: u64
-    """Reads that wait here for a confirmation or for the first commit of the term."""
+    """The number of reads that wait for a quorum's confirmation, or for the first commit of the term."""
     uncommitted_size: u64
     """Payload bytes that this leader has appended and that are not applied yet."""
     randomized_election_timeout: u64
@@ -61,19 +61,17 @@ class BasicStatus:
 
     @property
     def log_loss_suspected(self) -> str:
-        """The reason to suspect that entries which this node once acknowledged are missing here; empty if there is
-        none.
-        """
+        """Why this node seems to have lost entries that it once acknowledged, or empty if nothing suggests that."""
         return self.anomalies.log_loss_suspected
 
     @property
     def foreign_log_suspected(self) -> str:
-        """The reason to suspect that a leader's log contradicts the committed entries here; empty if there is none."""
+        """Why a leader's log seems to contradict this node's committed entries, or empty if nothing suggests that."""
         return self.anomalies.foreign_log_suspected
 
     @property
     def term_jump(self) -> bool:
-        """A message would have raised the term by more than 2^32 at once. It was refused."""
+        """True if a message was refused because it would have raised the term by more than 2^32."""
         return self.anomalies.term_jump
 
 
@@ -85,9 +83,9 @@ class Status(BasicStatus):
     config: Configuration
     """The applied configuration."""
     progress: dict[int, Progress]
-    """On a leader a copy of each member's Progress, itself included, ascending by id; empty on others."""
+    """On a leader, a copy of each member's Progress, including its own, in order of id. Empty on other nodes."""
     quorum_recently_active: bool
-    """On a leader: a quorum has answered since the last CheckQuorum round."""
+    """True if this node leads and a quorum has responded since the last CheckQuorum round."""
 
     def to_json(self) -> str:
         """Return the status as a JSON string, in the format of etcd/raft's `Status.MarshalJSON`.
@@ -114,7 +112,7 @@ class Status(BasicStatus):
 
 
 def basic_status_of(r: Raft) -> BasicStatus:
-    """The numbers of `r`."""
+    """Return the BasicStatus of `r`."""
     return BasicStatus(
         id=r.id,
         hard_state=HardState(r.term, r.vote, r.log.committed),
@@ -135,12 +133,12 @@ def basic_status_of(r: Raft) -> BasicStatus:
 def _committed_in_term(r: Raft) -> bool:
     try:
         return r.has_committed_in_term()
-    except Exception:  # a Storage that fails must not keep anybody from looking at the node
+    except Exception:  # the status must be available even if the Storage fails
         return False
 
 
 def status_of(r: Raft) -> Status:
-    """Everything about `r`."""
+    """Return the complete Status of `r`."""
     basic = basic_status_of(r)
     leads = r.role is LEADER
     return Status(

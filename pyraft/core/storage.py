@@ -67,10 +67,10 @@ class Storage(Protocol):
 
 
 class WritableStorage(Storage, Protocol):
-    """A Storage that a `ReadyLoop` keeps up to date: it writes here what `Duties.persist` has made durable elsewhere.
+    """A Storage that a `ReadyLoop` updates with the data that `Duties.persist` has made durable elsewhere.
 
-    `MemoryStorage` is one, and says what each method does. Another one may leave old entries on the disk and read them
-    back in `entries`. All calls come from the thread that owns the loop.
+    `MemoryStorage` implements it, and documents each method. Another implementation may keep old entries on disk and
+    read them back in `entries`. All calls come from the thread that owns the loop.
     """
 
     def set_hard_state(self, hard_state: HardState, /) -> None:

@@ -1,7 +1,7 @@
-"""Trace logger: receives each step of the protocol, for checking real runs against a TLA+ specification.
+"""Trace events and their receiver, for checking real runs against a TLA+ specification.
 
-A `TraceEvent` is a value; `to_json` gives the bytes that the reference's state tracer gives for the same step, so that
-its Traceetcdraft specification reads both. Events are for machines: their names and shapes are the reference's.
+A `TraceEvent` is immutable. `to_json` produces the same bytes as etcd/raft's state tracer does for the same step, so
+the Traceetcdraft specification reads both. Events are meant for machines, and use etcd/raft's names and structure.
 
 Source: etcd state_trace.go, tla/README.md; docs/traces.md on how to validate a trace.
 """
@@ -15,10 +15,10 @@ from typing import Protocol
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TracedMessage:
-    """A message in a trace; zero stands for what the message does not carry.
+    """A message in a trace. Fields that the message does not carry are zero.
 
-    `type`: its name, for instance MsgApp. `entries`: how many it carries; of a MsgSnap the index of its snapshot, with
-    `log_term` and `index` 0, as if it carried the whole log up to there.
+    `type` is the type's name, such as MsgApp. `entries` is the number of entries. A MsgSnap is shown as if it carried
+    the whole log up to its snapshot: `entries` is the snapshot's index, and `log_term` and `index` are 0.
     """
 
     type: str
@@ -34,7 +34,7 @@ class TracedMessage:
     reject_hint: int
 
     def to_dict(self) -> dict[str, object]:
-        """The fields as they stand in JSON, in that order."""
+        """Return the fields as a dict, with the keys and order of the JSON form."""
         return {
             "type": self.type,
             "term": self.term,
@@ -52,15 +52,17 @@ class TracedMessage:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TracedConfChange:
-    """A membership change: `changes`, pairs of a node and what is proposed for it (AddNewServer, RemoveServer,
-    AddLearner), or `new_voters`, the incoming voters of the configuration that takes effect.
+    """A membership change in a trace, either proposed or applied.
+
+    For a proposal, `changes` has (node id, action) pairs, where the action is AddNewServer, RemoveServer or AddLearner.
+    For an applied change, `new_voters` has the incoming voters of the new configuration.
     """
 
     changes: tuple[tuple[int, str], ...] = ()
     new_voters: tuple[int, ...] = ()
 
     def to_dict(self) -> dict[str, object]:
-        """The fields as they stand in JSON, in that order; empty ones are left out."""
+        """Return the non-empty fields as a dict, with the keys and order of the JSON form."""
         fields: dict[str, object] = {}
         if self.changes:
             fields["changes"] = [{"nid": str(id), "action": action} for id, action in self.changes]
@@ -71,14 +73,17 @@ class TracedConfChange:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TraceEvent:
-    """One step of one node, and the node as it is at that moment.
+    """One protocol step of one node, with the node's state at that moment.
 
-    `name`: InitState, BecomeFollower, BecomeCandidate, BecomeLeader, Replicate, Commit, Ready, ChangeConf,
-    ApplyConfChange, or Send and Receive with AppendEntriesRequest, AppendEntriesResponse, RequestVoteRequest,
-    RequestVoteResponse. `role`: its name, for instance StateLeader. `last_index`: of the log. `voters`,
-    `voters_outgoing`: both halves of the configuration, ascending. `message`: what was sent or received.
-    `conf_change`: with ChangeConf and ApplyConfChange. `match`, `next`: with a MsgApp that is sent, what the sender
-    keeps about its own log; None where it is no member.
+    - `name`: InitState, BecomeFollower, BecomeCandidate, BecomeLeader, Replicate, Commit, Ready, ChangeConf,
+      ApplyConfChange, or Send or Receive followed by AppendEntriesRequest, AppendEntriesResponse, RequestVoteRequest or
+      RequestVoteResponse.
+    - `role`: the role's name, such as StateLeader.
+    - `last_index`: the last index of the log.
+    - `voters`, `voters_outgoing`: the two halves of the configuration, sorted.
+    - `message`: the message that was sent or received.
+    - `conf_change`: set for ChangeConf and ApplyConfChange.
+    - `match`, `next`: for a sent MsgApp, the sender's own Progress. None if the sender is not a member.
     """
 
     name: str
@@ -119,13 +124,13 @@ class TraceEvent:
 
 
 class TraceLogger(Protocol):
-    """A receiver of events, in the order in which they happen.
+    """A receiver of trace events, in the order in which they happen.
 
-    What it raises stops the node for good, as with a `Logger`; it must not call the node.
+    It must not call the node. As with a `Logger`, an exception from it stops the node permanently.
     """
 
     def trace_event(self, event: TraceEvent, /) -> object:
-        """Take an event."""
+        """Handle one trace event."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""Small names that everything above shares: roles, options, and the two size units.
+"""Basic definitions shared across the core: roles, options, and the two ways to measure entry sizes.
 
 Source: etcd raft.go, types.go, util.go.
 """
@@ -40,15 +40,15 @@ NO_LIMIT: Final = 2**62 - 1
 
 
 MAX_CONTEXT_BYTES: Final = 256
-"""The longest context of a read; it travels with every message about it."""
+"""The maximum size of a read's context in bytes. The context is sent with every message about the read."""
 
 
 MAX_ENTRY_OVERHEAD: Final = 30
-"""Most bytes of an entry's encoding beside its data: type, term, index and length with their tags."""
+"""The most bytes that an entry's encoding adds to its data: type, term, index and length, with their tags."""
 
 
 class Role(NamedInt):
-    """Roles of a node (etcd StateType). Learner is not a role but a place in the configuration."""
+    """Roles of a node (etcd StateType). Being a learner is part of the configuration, not a role."""
 
     StateFollower = 0
     StateCandidate = 1
@@ -83,7 +83,7 @@ class SnapshotStatus(NamedInt):
 
 
 def encoded_size(entries: list[Entry]) -> u64:
-    """Sum of the entries' own encoded bytes: the unit of limits per message, per Ready and of Storage.entries."""
+    """Return the entries' total encoded size. The per-message, per-Ready and `Storage.entries` limits count this."""
     size: u64 = 0
     for entry in entries:
         size += entry.encoded_size()
@@ -91,7 +91,7 @@ def encoded_size(entries: list[Entry]) -> u64:
 
 
 def payload_size(entries: list[Entry]) -> u64:
-    """Sum of the entries' data bytes: the unit of the uncommitted and the in-flight limit."""
+    """Return the total length of the entries' data. The uncommitted and in-flight limits count this."""
     size: u64 = 0
     for entry in entries:
         size += len(entry.data)
@@ -99,17 +99,15 @@ def payload_size(entries: list[Entry]) -> u64:
 
 
 def limited_slice(entries: list[Entry], start: u64, stop: u64, max_size: u64) -> list[Entry]:
-    """A copy of entries[start:stop], cut before the first entry that would exceed `max_size` encoded bytes, but at
-    least one if the range holds any.
-    """
+    """Return a copy of `entries[start:stop]`, limited to `max_size` encoded bytes but keeping at least one entry."""
     return entries[start : limited_stop(entries, start, stop, max_size)]
 
 
 def limited_stop(entries: list[Entry], start: u64, stop: u64, max_size: u64) -> u64:
-    """Return where `limited_slice` ends (etcd util.go limitSize). The work is bounded by what lies before."""
+    """Return the position at which `limited_slice` stops, without scanning further (etcd util.go limitSize)."""
     if max_size >= NO_LIMIT or stop - start == 1:
         return stop
-    # An estimate from above, which mostly suffices, takes a quarter of the time of exact sizes.
+    # Try an upper bound first. It usually suffices, and takes a quarter of the time of exact sizes.
     size: u64 = 0
     position: u64 = start
     while position < stop and size <= max_size:

@@ -4,12 +4,12 @@
      |  on disk, not  |  being written     |  not handed out     |
      |  applied yet   |  by the app        |  for writing yet    |
 
-Entries below `offset` are on disk and stay here only until they have been handed out for applying, so that the steady
-state reads nothing back; `KEPT_BYTES` bounds them. A snapshot received from a leader waits here too; while it does,
-nothing but it describes the log below `base`.
+Entries below `offset` are on disk. They stay in memory until they are handed out for applying, so that normal operation
+never reads the Storage, and `KEPT_BYTES` limits their size. A snapshot from a leader is also held here until it is
+durable. Meanwhile it is the only source for the log below `base`.
 
-Invariants: last + 1 = base + len(entries); base <= offset <= offset_in_progress <= last + 1; no list handed out shares
-storage with this one.
+Invariants: last + 1 = base + len(entries); base <= offset <= offset_in_progress <= last + 1; a returned list is never
+shared with `entries`.
 
 Source: etcd log_unstable.go.
 """
@@ -24,7 +24,7 @@ from pyraft.core.types import u64
 from raftpb.message import NO_ENTRIES, Entry, Snapshot
 
 KEPT_BYTES: Final = 1 << 20
-"""Payload bytes of durable entries kept for applying; beyond it they are read back from the Storage."""
+"""The most payload bytes of durable entries kept in memory for applying. Beyond it, they are read from the Storage."""
 
 
 @final
@@ -37,7 +37,7 @@ class Unstable:
     """Index of the last entry of the whole log."""
     base: u64
     base_term: u64
-    """Term of the entry at base - 1, once somebody has asked."""
+    """The term of the entry at `base - 1`, or `UNKNOWN` if it is not cached yet."""
     offset: u64
     offset_in_progress: u64
     snapshot: Snapshot | None
@@ -56,7 +56,7 @@ class Unstable:
         self.kept_bytes = 0
 
     def clone(self) -> Unstable:
-        """Return an equal value of its own."""
+        """Return an independent copy."""
         made = Unstable(self.base)
         made.entries = self.entries[:]
         made.last = self.last
@@ -69,7 +69,7 @@ class Unstable:
         return made
 
     def term_or_unknown(self, index: u64) -> u64:
-        """Term at `index` if it is known without asking the Storage."""
+        """Return the term at `index` if it is known without asking the Storage, or else `UNKNOWN`."""
         position: u64 = index - self.base
         if position < 0:
             return self.base_term if position == -1 else UNKNOWN
@@ -78,29 +78,29 @@ class Unstable:
         return self.entries[position].term
 
     def has_entries(self) -> bool:
-        """True if an entry is not known to be durable."""
+        """Return True if any entry is not yet known to be durable."""
         return self.offset <= self.last
 
     def next_entries(self) -> list[Entry]:
-        """The entries to be written that have not been handed out for it."""
+        """Return the entries that have not yet been handed to the application to write."""
         if self.offset_in_progress > self.last:
             return NO_ENTRIES
         return self.entries[self.offset_in_progress - self.base :]
 
     def next_snapshot(self) -> Snapshot | None:
-        """The snapshot to be written, unless it has been handed out for it."""
+        """Return the pending snapshot, or None if there is none or it is already being written."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Note that everything here has been handed out for writing."""
+        """Mark all entries and the snapshot as handed to the application to write."""
         self.offset_in_progress = self.last + 1
         self.snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, term: u64, index: u64) -> None:
         """Mark everything up to (`term`, `index`) as durable.
 
-        Ignored if that entry is not here, or was replaced since: a late answer about an overwritten entry must not
-        vouch for its successor.
+        Do nothing if that entry is absent or was replaced, so that a late response for an overwritten entry cannot mark
+        its replacement as durable.
         """
         if index < self.offset or self.term_or_unknown(index) != term:
             return
@@ -115,13 +115,13 @@ class Unstable:
             self.release(index)
 
     def stable_snapshot_to(self, index: u64) -> None:
-        """Forget the snapshot at `index`, which is durable."""
+        """Drop the pending snapshot from memory if its index is `index`, because it is now durable."""
         if self.snapshot is not None and self.snapshot.metadata.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False
 
     def release(self, index: u64) -> None:
-        """Forget entries up to `index` that are durable; they have been handed out for applying."""
+        """Drop the durable entries up to `index` from memory."""
         if index >= self.offset:
             index = self.offset - 1
         if index < self.base:
@@ -140,7 +140,7 @@ class Unstable:
         self.base = index + 1
 
     def give_away(self) -> list[Entry]:
-        """Forget all entries, which are durable, and return the list that they were in."""
+        """Remove all entries, which must be durable, and return their list without copying it."""
         entries = self.entries
         self.base_term = entries[len(entries) - 1].term
         self.base = self.last + 1
@@ -149,7 +149,7 @@ class Unstable:
         return entries
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by `snapshot`."""
+        """Discard all entries, and hold `snapshot` as the new start of the log."""
         self.entries = []
         self.last = snapshot.metadata.index
         self.base = self.last + 1
@@ -161,8 +161,9 @@ class Unstable:
         self.kept_bytes = 0
 
     def truncate_and_append(self, entries: list[Entry]) -> None:
-        """Write `entries` in place of whatever was at or above the first one's index, which is at most one above the
-        last. What is replaced has to be written again, even where it is being written now.
+        """Append `entries`, first truncating from the index of the first one, which must be at most `last + 1`.
+
+        Replaced positions must be written again, even if a write for them is in flight.
         """
         first: u64 = entries[0].index
         follows = first == self.last + 1

@@ -1,9 +1,10 @@
-"""Validation: what a message must be before it reaches the state machine.
+"""Validation of incoming messages, before they reach the Raft state machine.
 
-A peer may be old, broken, misconfigured or hostile; whatever it sends, this node stays as it was unless the message is
-one that a node of Raft could have sent it. Requests from strangers pass: a new member hears of its cluster that way.
+A peer may be outdated, broken, misconfigured or hostile. A message that no correct Raft node could have sent is
+rejected and leaves this node unchanged. Requests from non-members are accepted, because that is how a new member learns
+of its cluster.
 
-Source: docs/differences.md and InvalidReason, which list each check that the reference lacks; etcd rawnode.go Step.
+Source: docs/differences.md and InvalidReason, which list each check that etcd/raft lacks; etcd rawnode.go Step.
 """
 
 from __future__ import annotations
@@ -49,17 +50,20 @@ from raftpb.errors import with_cause
 from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Entry, Message, Snapshot
 
 MAX_POSITION: Final = 2**62 - 1
-"""The largest term or index that may come in. A node adds to both, and what it adds must fit 63 bits as well."""
+"""The largest term or index accepted in a message. It leaves room to increase both without overflowing 63 bits."""
 
 MAX_TERM_JUMP: Final = 2**32
-"""No group holds that many elections while a node is away. Taking such a term would leave none for later elections."""
+"""The largest term increase that one message may cause.
+
+No group holds that many elections while a node is away, and larger jumps could use up the terms for later elections.
+"""
 
 
 def validate_message(r: Raft, m: Message) -> None:
-    """Check what came from the network, without asking the Storage.
+    """Validate a message from the network, without reading the Storage.
 
-    Raises StepError: a type that stays inside a node, a response of a stranger, or a message that contradicts itself,
-    its address or what its sender can know.
+    Raises StepError for a node-internal message type, a response from a non-member, or a message that is inconsistent,
+    wrongly addressed, or claims what its sender cannot know.
     """
     t = m.type
     _check_envelope(r, m)
@@ -91,7 +95,7 @@ def validate_message(r: Raft, m: Message) -> None:
 
 
 def _check_envelope(r: Raft, m: Message) -> None:
-    """Check type, address, sender and term."""
+    """Check the message's type, destination, sender and term."""
     t = m.type
     carries_term = True
     if t is MSG_PROP or t is MSG_READ_INDEX:
@@ -117,7 +121,7 @@ def _check_envelope(r: Raft, m: Message) -> None:
         raise InvalidMessageError(InvalidReason.WRONG_DESTINATION, f"{t} is for {m.to}, this is {r.id}")
     if m.from_ <= 0 or (m.from_ == r.id and carries_term and t is not MSG_TRANSFER_LEADER):
         raise InvalidMessageError(InvalidReason.BAD_SENDER, f"{t} from {m.from_} cannot have come over the network")
-    # One comparison for all: a negative number makes the union negative, one of 2^62 or more makes it too large.
+    # One range check for all numbers: their bitwise OR is negative or at least 2^62 if any of them is.
     numbers = m.term | m.log_term | m.index | m.commit | m.reject_hint
     if numbers < 0 or numbers > MAX_POSITION or m.from_ >> 63 != 0:
         raise InvalidMessageError(
@@ -143,7 +147,7 @@ def _check_member(r: Raft, m: Message) -> None:
 
 
 def _check_entries(m: Message) -> None:
-    """Check that no entry is missing, that terms never fall, and that none is newer than its leader."""
+    """Check that the entries are consecutive, their terms never decrease, and no term exceeds the leader's."""
     index: u64 = m.index
     term: u64 = m.log_term
     if index > MAX_POSITION - len(m.entries):
@@ -184,8 +188,9 @@ def _check_proposal(m: Message) -> None:
 
 
 def _check_ack(r: Raft, m: Message) -> None:
-    """Check that a follower acknowledges no more than it was sent. A hint beyond what it refuses, as raft before 3.5
-    gives, is taken for what it refuses.
+    """Check that an append response refers to no index beyond the leader's log, and to no future term.
+
+    A hint above the rejected index, as etcd/raft before 3.5 sends, is accepted and later capped at that index.
     """
     if m.log_term > m.term:
         raise InvalidMessageError(InvalidReason.BAD_ACK, f"hints at term {m.log_term} in term {m.term}")
@@ -196,7 +201,7 @@ def _check_ack(r: Raft, m: Message) -> None:
 
 
 def _check_context(m: Message) -> None:
-    """Check the size of a context: up to raft 3.6 it is a reader's own, which followers give back."""
+    """Check the size of a heartbeat's context. Up to etcd/raft 3.6 it is the reader's context, which followers echo."""
     if len(m.context) > MAX_CONTEXT_BYTES:
         raise InvalidMessageError(
             InvalidReason.BAD_CONTEXT,
@@ -205,7 +210,7 @@ def _check_context(m: Message) -> None:
 
 
 def _check_confirmation(r: Raft, m: Message) -> None:
-    """Check that a follower gives back what this leader sent: a number, or nothing."""
+    """Check that a heartbeat response's context is empty, or is a read sequence number that this leader has issued."""
     if len(m.context) == 0 or m.term != r.term or r.role is not LEADER:
         return
     if len(m.context) != CONTEXT_BYTES:
@@ -240,11 +245,10 @@ def _check_snapshot(m: Message) -> None:
 
 
 def history_refusal(r: Raft, snapshot: Snapshot, from_: u64) -> StepError | None:
-    """Compare a received snapshot with what is committed here: terms never fall along a log. What was compacted is not
-    compared.
+    """Check a received snapshot against this node's committed entries, since terms never decrease along a log.
 
-    None if the two agree; otherwise the error to raise, and the suspicion of another history is noted. This asks the
-    Storage, so that it may also raise whatever the Storage raises.
+    Compacted entries are not compared. Return None if they agree. Otherwise set `foreign_log_suspected` and return the
+    error to raise. Errors from the Storage propagate.
     """
     term: u64 = snapshot.metadata.term
     index: u64 = snapshot.metadata.index
@@ -263,10 +267,10 @@ def history_refusal(r: Raft, snapshot: Snapshot, from_: u64) -> StepError | None
 
 
 def check_storage_answer(r: Raft, m: Message) -> None:
-    """Check what the application's storage threads answered.
+    """Validate a response from the application's storage threads.
 
-    Raises StepError unless `m` is one of the responses that a MsgStorageAppend or MsgStorageApply of this node carries
-    for itself.
+    Raises StepError unless `m` is one of the self-addressed responses in this node's MsgStorageAppend or
+    MsgStorageApply.
     """
     t = m.type
     if m.to != r.id:
@@ -281,5 +285,5 @@ def check_storage_answer(r: Raft, m: Message) -> None:
         raise InvalidMessageError(InvalidReason.MALFORMED, f"{t} is no answer of a storage thread; use step()")
     if m.from_ != expected:
         raise InvalidMessageError(InvalidReason.BAD_SENDER, f"{t} from {m.from_} is no answer of a storage thread")
-    if expected == r.id:  # also once this node's own removal was applied
+    if expected == r.id:  # no membership check, since this node may have applied its own removal
         _check_ack(r, m)

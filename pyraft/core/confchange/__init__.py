@@ -1,4 +1,4 @@
-"""From one configuration to the next: `changer` applies a change, `restore` rebuilds one from a snapshot.
+"""Compute configurations: `changer` applies a membership change, and `restore` rebuilds one from a snapshot.
 
-Both are pure: they compute a new (Configuration, progress map) and leave it to the caller to install it.
+Both are pure: they return a new (Configuration, progress map), which the caller installs.
 """

@@ -4,15 +4,16 @@
     enter_joint    voters=(1 2 3)    v4 l1    voters=(2 3 4)&&(1 2 3) learners_next=(1)
     leave_joint                               voters=(2 3 4) learners=(1)
 
-Why at most one: majorities of two sets that differ by one voter always meet, so no decision can be taken twice. Larger
-steps pass through a joint configuration, in which both sets must agree. A voter of the outgoing half that is to become
-a learner waits in `learners_next` until it is left, for nobody may be voter and learner at once.
+A simple change is safe because majorities of two sets that differ by one voter always overlap, so they cannot make
+conflicting decisions. Larger changes go through a joint configuration, in which both sets must agree. An outgoing voter
+that is demoted waits in `learners_next` until the joint configuration ends, because no node may be both a voter and a
+learner.
 
-Pure: neither the tracker nor any Progress in it changes. Of the Progress objects returned, those whose `is_learner`
-had to change are clones, those of new members are new, and all others are the very objects of the tracker.
+Neither the tracker nor its Progress objects are modified. In the returned map, a Progress is a clone if its
+`is_learner` changed, new for a new member, and otherwise shared with the tracker.
 
-Source: thesis §4.1, §4.2.1, §4.3; etcd confchange/confchange.go. The texts of the errors are the reference's, because
-traces show them.
+Source: thesis §4.1, §4.2.1, §4.3; etcd confchange/confchange.go. The error texts match etcd/raft's, because traces show
+them.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ from raftpb.enums import ADD_LEARNER_NODE, ADD_NODE, REMOVE_NODE
 
 @final
 class Changer:
-    """Computes what follows the configuration of `tracker`.
+    """Computes the configuration that results from applying a change to that of `tracker`.
 
-    `last_index`: of the log when the change is applied; the search for what a new member has starts there. Every
-    method raises ConfChangeError, and nothing has changed, if the change is impossible. Steps for node 0 are ignored,
-    as are updates and the removal of strangers.
+    `last_index` is the log's last index when the change is applied, where probing of a new member starts. If the change
+    is impossible, each method raises ConfChangeError and changes nothing. Changes for node 0, updates, and removals of
+    non-members are ignored.
     """
 
     def __init__(self, tracker: ProgressTracker, last_index: u64) -> None:
@@ -57,9 +58,9 @@ class Changer:
     def enter_joint(
         self, auto_leave: bool, changes: Sequence[ConfChangeSingle]
     ) -> tuple[Configuration, dict[int, Progress]]:
-        """Let the present voters become the outgoing half and the changed ones the incoming (etcd EnterJoint).
+        """Enter a joint configuration: the current voters are outgoing, the changed ones incoming (etcd EnterJoint).
 
-        `auto_leave`: the leader is to leave the joint configuration by itself.
+        With `auto_leave`, the leader ends the joint configuration automatically.
         """
         draft = self._draft()
         if draft.outgoing:
@@ -72,7 +73,7 @@ class Changer:
         return draft.finish()
 
     def leave_joint(self) -> tuple[Configuration, dict[int, Progress]]:
-        """Let the incoming half decide alone; who waited to become a learner is one (etcd LeaveJoint)."""
+        """Drop the outgoing half, and turn the nodes in `learners_next` into learners (etcd LeaveJoint)."""
         draft = self._draft()
         if not draft.outgoing:
             raise ConfChangeError("can't leave a non-joint config")
@@ -95,7 +96,7 @@ class Changer:
 
 @final
 class _Draft:
-    """A configuration in the making, with a progress map of its own that shares the Progress objects."""
+    """A mutable working copy of a configuration. Its progress map is a shallow copy of the tracker's."""
 
     __slots__ = (
         "auto_leave",
@@ -134,7 +135,7 @@ class _Draft:
             raise ConfChangeError("removed all voters")
 
     def make_voter(self, id: int) -> None:
-        """Add or promote; a voter stays what it is."""
+        """Add node `id` as a voter, or promote it if it is a learner."""
         progress = self.progress.get(id)
         if progress is None:
             self.progress[id] = self.new_progress(id, False)
@@ -145,7 +146,7 @@ class _Draft:
         self.incoming.add(id)
 
     def make_learner(self, id: int) -> None:
-        """Add or demote; a voter of the outgoing half is staged until the joint configuration is left."""
+        """Add node `id` as a learner, or demote it. An outgoing voter waits in `learners_next` while joint."""
         progress = self.progress.get(id)
         if progress is None:
             self.progress[id] = self.new_progress(id, True)
@@ -159,7 +160,7 @@ class _Draft:
             self.learners.add(id)
 
     def remove(self, id: int) -> None:
-        """Remove; the outgoing half keeps its voters, and their Progress, until it is left."""
+        """Remove node `id`. An outgoing voter keeps its vote and its Progress until the joint configuration ends."""
         self.incoming.discard(id)
         self.learners.discard(id)
         self.learners_next.discard(id)
@@ -167,18 +168,18 @@ class _Draft:
             self.progress.pop(id, None)
 
     def mark_learner(self, progress: Progress, is_learner: bool) -> None:
-        """Set `is_learner` on a clone, for the tracker still uses the original."""
+        """Set `is_learner` on a clone of `progress`, because the tracker still uses the original."""
         if progress.is_learner is not is_learner:
             progress = progress.clone()
             progress.is_learner = is_learner
             self.progress[progress.id] = progress
 
     def new_progress(self, id: int, is_learner: bool) -> Progress:
-        """The Progress of a member that was none before."""
+        """Return the initial Progress for a new member."""
         return initial_progress(id, self.last_index, self.tracker.new_inflights(), is_learner)
 
     def check(self) -> None:
-        """Raise ConfChangeError unless the laws of configurations hold (etcd checkInvariants)."""
+        """Raise ConfChangeError if the configuration violates an invariant (etcd checkInvariants)."""
         for node_id in sorted(self.incoming | self.outgoing | self.learners | self.learners_next):
             if node_id not in self.progress:
                 raise ConfChangeError(f"no progress for {node_id}")
@@ -198,16 +199,16 @@ class _Draft:
             raise ConfChangeError("AutoLeave must be false when not joint")
 
     def finish(self) -> tuple[Configuration, dict[int, Progress]]:
-        """The result, checked; its progress map ascends by id."""
+        """Check the draft, and return its Configuration and its progress map, sorted by id."""
         self.check()
         config = Configuration(self.incoming, self.outgoing, self.learners, self.learners_next, self.auto_leave)
         return (config, {id: self.progress[id] for id in sorted(self.progress)})
 
 
 def initial_progress(id: int, last_index: u64, inflights: Inflights, is_learner: bool) -> Progress:
-    """The Progress of a new member: nothing known, probed at the end of the log.
+    """Return the Progress of a new member: nothing is matched yet, and probing starts at the end of the log.
 
-    It counts as active, lest a leader that checks its quorum step down before the member could answer (etcd
-    initProgress).
+    It counts as recently active, so that CheckQuorum does not make the leader step down before the member could respond
+    (etcd initProgress).
     """
     return Progress(id, 0, last_index if last_index > 1 else 1, inflights, is_learner, recent_active=True)

@@ -1,8 +1,7 @@
-"""Rebuild a configuration from the form that snapshots and storages keep.
+"""Rebuild a configuration from a ConfState, the form in which snapshots and storages keep it.
 
-What is rebuilt says the same as what was given, or nothing is: `config.conf_state()` is equivalent to the argument. A
-ConfState may come from another node or a disk, so each law of configurations is checked, and the error names the one
-that is broken.
+On success, `config.conf_state()` is equivalent to the input. A ConfState may come from another node or a disk, so every
+invariant is checked, and the error names the one that is violated.
 
 Source: etcd confchange/restore.go, util.go assertConfStatesEquivalent.
 """
@@ -21,10 +20,10 @@ from raftpb.message import ConfState
 def restore(
     conf_state: ConfState, last_index: u64, max_inflight: u64, max_inflight_bytes: u64
 ) -> tuple[Configuration, dict[int, Progress]]:
-    """The configuration and a new Progress for each member, as if all had just been added.
+    """Return the configuration and a new Progress for each member, as if all had just been added (etcd Restore).
 
-    `last_index`: of the log (etcd Restore). `max_inflight`, `max_inflight_bytes`: limits of each window. An empty
-    ConfState gives an empty configuration. Raises ConfChangeError if `conf_state` is no valid configuration.
+    `last_index` is the log's last index. `max_inflight` and `max_inflight_bytes` limit each member's in-flight window.
+    An empty ConfState gives an empty configuration. Raises ConfChangeError if `conf_state` is not valid.
     """
     check(conf_state)
     config = Configuration(

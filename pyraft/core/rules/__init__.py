@@ -1,5 +1,5 @@
-"""The rules of Raft: one record (`raft`), one module per idea, read from `step` downwards.
+"""The rules of Raft, as one module per topic around a single state object (`raft`). Start reading at `step`.
 
-Each module reaches only modules below it: step > roles, durability > snapshot, proposals > election, membership, acks >
-transitions, reads, transfer > replication > raft.
+Each module imports only from lower layers: step > roles, durability > snapshot, proposals > election, membership, acks
+> transitions, reads, transfer > replication > raft.
 """

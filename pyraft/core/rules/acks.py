@@ -1,4 +1,4 @@
-"""Acks: what a leader learns from its followers' answers, and about them from its transport.
+"""How a leader handles its followers' responses, and the transport's reports about them.
 
 Source: thesis §3.5, §5.3, §10.2.1; etcd raft.go stepLeader (MsgAppResp, MsgHeartbeatResp, MsgSnapStatus,
 MsgUnreachable).
@@ -17,7 +17,7 @@ from raftpb.message import Message
 
 
 def handle_append_response(r: Raft, m: Message, progress: Progress) -> None:
-    """Handle the answer of a follower, or of this leader's own disk, to an append."""
+    """Handle a MsgAppResp from a follower, or from this leader itself after its own write."""
     progress.recent_active = True
     if m.reject:
         _handle_rejection(r, m, progress)
@@ -26,7 +26,7 @@ def handle_append_response(r: Raft, m: Message, progress: Progress) -> None:
         _warn_of_ignored_snapshot(r, progress)
         if progress.match != m.index or progress.state is not PROBE:
             return
-        # Leaving Probe sends all that the follower lacks again, also a snapshot that it has just ignored.
+        # Leaving Probe resends everything that the follower lacks, even a snapshot that it just ignored, so back off.
         if progress.match < r.log.last_index() and not _admit_retry(r, progress):
             return
     if progress.state is PROBE:
@@ -34,11 +34,11 @@ def handle_append_response(r: Raft, m: Message, progress: Progress) -> None:
     elif progress.state is REPLICATE:
         progress.inflights.free_le(m.index)
     elif progress.match + 1 >= r.log.first_index():
-        # Whatever snapshot it has installed, its log meets ours again.
+        # Whichever snapshot the follower installed, our log now has the entries that follow it.
         progress.become_probe()
         progress.become_replicate()
-    # An old index cannot move the commit index, unless the quorum has shrunk around a leader that is no voter any more.
-    # A state trace tells each attempt.
+    # An already committed index cannot advance the commit index, unless the quorum shrank while the leader is no longer
+    # a voter. With tracing on, always try, because a trace reports every attempt.
     may_commit = m.index > r.log.committed or not r.is_voter or r.tracer is not None
     if may_commit and replication.maybe_commit(r):
         reads.release_postponed(r)
@@ -55,19 +55,21 @@ def handle_append_response(r: Raft, m: Message, progress: Progress) -> None:
 
 
 def without_overtaken(r: Raft, own: list[Message]) -> list[Message]:
-    """Of this node's messages to itself, leave out what would change nothing: a leader that has written several
-    proposals together acknowledges each, and the last acknowledgement implies the others.
+    """Return the self-addressed messages `own` without redundant acknowledgements.
 
-    All are needed where the commits between would show: if this disk is what a commit waits for, and another member
-    hears of it or a read waits for the first one. A state trace tells each attempt. Worth a fifth of the instructions
-    of an entry on one node, in batches of 64.
+    A leader that writes several proposals together acknowledges each, but the last acknowledgement implies the others.
+    All are kept if the intermediate commits would be observable: when a commit waits for this node's disk, and either
+    another member would be told of it or a read waits for the first commit. They are also kept with tracing on, because
+    a trace reports every commit attempt.
+
+    This saves a fifth of the instructions per entry on a single node, with batches of 64.
     """
     last = own[len(own) - 1]
     if len(own) == 1 or last.type is not MSG_APP_RESP or last.term != r.term or r.role is not LEADER:
         return own
     if r.tracer is not None:
         return own
-    commits_alone = True  # also in a joint configuration whose halves are both this node
+    commits_alone = True  # also true if this node is the only voter in both joint halves
     for progress in r.tracker.peers:
         if progress.id != r.id:
             if progress.match > r.log.committed:
@@ -84,8 +86,8 @@ def _handle_rejection(r: Raft, m: Message, progress: Progress) -> None:
         "%x: %x refused to append after %d, hint (%d, %d)", r.id, m.from_, m.index, m.log_term, m.reject_hint
     )
     if m.index <= progress.match and progress.state is not REPLICATE:
-        # It has acknowledged that entry. Either this is old news, or its disk was emptied since: then each append would
-        # be refused at once, for ever, and the two would do nothing else. The next heartbeat answer is soon enough.
+        # The follower already acknowledged that entry. Either this rejection is stale, or its disk was wiped. In the
+        # latter case, immediate retries would be rejected in an endless loop, so wait for the next heartbeat response.
         r.anomalies.retracted_acks += 1
         if r.retry_lost_acks_at_heartbeat:
             return
@@ -97,16 +99,15 @@ def _handle_rejection(r: Raft, m: Message, progress: Progress) -> None:
 
 
 def next_probe_index(log: RaftLog, hint_index: u64, hint_term: u64) -> u64:
-    """Return the index to try next after a follower rejected an append, given the last position where its log may
-    agree.
+    """Return the index to probe after a rejected append, given the follower's hint of where the logs may still match.
 
-        leader     idx  1  2  3  4  5  6  7  8  9        follower refuses to append after 9 and hints at (6, term 2):
-                   term 1  3  3  3  5  5  5  5  5        its highest entry with a term not above ours at 9.
-        follower   idx  1  2  3  4  5  6                 No entry of ours above 1 has a term of at most 2, and terms
-                   term 1  1  1  1  2  2                 never fall along a log, so 2..6 cannot agree: try after 1.
+        leader     idx  1  2  3  4  5  6  7  8  9        The follower rejects an append after 9 and hints (6, term 2),
+                   term 1  3  3  3  5  5  5  5  5        its last entry whose term is at most the leader's term at 9.
+        follower   idx  1  2  3  4  5  6                 The leader has no entry after 1 with a term of at most 2, so
+                   term 1  1  1  1  2  2                 2..6 cannot match (terms never decrease): probe after 1.
 
-    The follower has skipped the tail that is too new for us, we skip the part that is too new for it, so that each
-    round trip settles a whole term of the leader's log. A hint without a term says nothing about terms.
+    Each side skips the entries whose terms are too high for the other, so each round trip rules out a whole term of the
+    leader's log. A hint without a term is used as it is.
     """
     if hint_term == 0:
         return hint_index
@@ -115,7 +116,7 @@ def next_probe_index(log: RaftLog, hint_index: u64, hint_term: u64) -> u64:
 
 
 def handle_heartbeat_response(r: Raft, m: Message, progress: Progress) -> None:
-    """Send again to a follower that is alive, and count it for the reads that the heartbeat carried."""
+    """Handle a heartbeat response: resend to the follower if it is behind, and count it towards confirming reads."""
     progress.recent_active = True
     if progress.match < r.log.last_index() or progress.state is PROBE:
         if _admit_retry(r, progress):
@@ -128,7 +129,7 @@ def handle_heartbeat_response(r: Raft, m: Message, progress: Progress) -> None:
 
 
 def _admit_retry(r: Raft, progress: Progress) -> bool:
-    """True if an answer without progress may make the leader send again; see `Config.back_off_retries`."""
+    """Return True if a response without progress may trigger a resend (`Config.back_off_retries`)."""
     return not r.back_off_retries or progress.admit_retry(r.ticks)
 
 
@@ -146,7 +147,7 @@ def _warn_of_ignored_snapshot(r: Raft, progress: Progress) -> None:
 
 
 def handle_snapshot_status(r: Raft, progress: Progress, failed: bool) -> None:
-    """Stop waiting for a snapshot that was sent or lost; the follower's next answer decides how to go on."""
+    """Handle the report that a snapshot was delivered or lost: probe, but only after the follower's next response."""
     if progress.state is not SNAPSHOT:
         return
     if failed:
@@ -156,6 +157,6 @@ def handle_snapshot_status(r: Raft, progress: Progress, failed: bool) -> None:
 
 
 def handle_unreachable(progress: Progress) -> None:
-    """Stop sending ahead: the transport could not deliver, and what is under way may be lost."""
+    """Fall back from Replicate to Probe, because the transport failed and in-flight appends may be lost."""
     if progress.state is REPLICATE:
         progress.become_probe()

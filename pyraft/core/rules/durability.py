@@ -1,4 +1,4 @@
-"""Durability: what the machine does once the application has written, or applied, what it was handed.
+"""How a node reacts when the application reports that data has been written or applied.
 
 Source: thesis §10.2.1; etcd raft.go Step (MsgStorageAppendResp, MsgStorageApplyResp), appliedTo, appliedSnap.
 """
@@ -11,9 +11,10 @@ from pyraft.core.types import LEADER, u64
 
 
 def handle_appended(r: Raft, term: u64, last_term: u64, last_index: u64) -> None:
-    """Mark everything up to (`last_term`, `last_index`), the end of the log when the write was handed out at `term`, as
-    durable. Ignored once the term has changed: what was written then may have been replaced since, by an entry of the
-    same index and term that is not durable (`async_writes.append_response` tells how).
+    """Mark the log as durable up to (`last_term`, `last_index`), its end when the write was issued in `term`.
+
+    Do nothing if the term has changed since. The written entry may then have been replaced by one with the same index
+    and term that is not durable yet (see `async_writes.append_response`).
     """
     if term == r.term:
         r.log.stable_to(last_term, last_index)
@@ -31,9 +32,10 @@ def handle_snapshot_appended(r: Raft, index: u64) -> None:
 
 
 def handle_applied(r: Raft, index: u64, payload_bytes: u64, changes: u64) -> None:
-    """Mark as applied the batch that was handed out up to `index`, with so many membership changes in it. An answer
-    that comes twice, or that a snapshot has overtaken, gives nothing back: neither what may be handed out nor the
-    leader's quota; and it says nothing about membership changes.
+    """Mark the batch that ends at `index` as applied. `changes` is the number of membership changes in it.
+
+    A duplicate response, or one that a snapshot has superseded, frees neither the apply limit nor the leader's quota,
+    and its membership changes are not checked.
     """
     was_out = r.log.acknowledge_applied(index)
     if was_out and changes != 0:
@@ -44,12 +46,13 @@ def handle_applied(r: Raft, index: u64, payload_bytes: u64, changes: u64) -> Non
 
 
 def _check_changes(r: Raft, changes: u64, index: u64) -> None:
-    """Warn if `apply_conf_change` was called less often than `changes`, the membership changes of a batch that was
-    applied up to `index`. An application may reject a change; most often it has forgotten the call. While a received
-    snapshot waits, the call does not matter: the changes are part of the snapshot.
+    """Warn if `apply_conf_change` was called fewer than `changes` times for the batch that ends at `index`.
+
+    An application may skip the call to reject a change, but more often it has forgotten it. There is no warning while a
+    received snapshot is pending, since the snapshot includes the changes.
     """
     missing: u64 = changes - r.changes_applied
-    # With asynchronous writes the changes of a later batch may have been applied before this answer comes.
+    # With asynchronous writes, a later batch's changes may already be applied, so carry the surplus over.
     r.changes_applied = -missing if missing < 0 and r.log.has_handed_out() else 0
     if missing > 0 and r.log.unstable.snapshot is None:
         r.logger.warning(
@@ -63,7 +66,10 @@ def _check_changes(r: Raft, changes: u64, index: u64) -> None:
 
 
 def _applied_to(r: Raft, index: u64) -> None:
-    """Note it, and leave a joint configuration that is to be left by itself: at each apply, also by a later leader."""
+    """Advance the applied index. On a leader, also try to leave a joint configuration that has `auto_leave` set.
+
+    This runs on every apply, so a later leader finishes the transition too.
+    """
     r.log.applied_to(index)
     if r.role is LEADER and r.tracker.config.auto_leave:
         proposals.leave_joint(r)

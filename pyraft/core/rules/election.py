@@ -1,8 +1,9 @@
-"""Election: deciding to campaign, asking for votes, counting them, and giving one's own.
+"""Elections: deciding to campaign, and requesting, counting and granting votes.
 
-A membership change takes effect when it is applied, so nodes that differ in their commit index may differ in who the
-voters are. If the leader is lost then, those who know that they have left do not campaign, and may refuse all those who
-still need their votes. So requests and rejections carry the commit index (`with_commit`, `learn_commit`).
+A membership change takes effect when it is applied, so nodes with different commit indices may disagree on who the
+voters are. If the leader fails at that point, the nodes that know of their removal do not campaign, yet may reject
+every candidate that still needs their votes. To break this deadlock, vote requests and rejections carry the commit
+index (`with_commit`, `learn_commit`).
 
 Source: thesis §3.4, §3.6.1, §4.2.3, §9.6; etcd raft.go hup, campaign, poll, Step (MsgVote, MsgPreVote).
 """
@@ -20,13 +21,13 @@ from raftpb.enums import ENTRY_NORMAL, MSG_PRE_VOTE, MSG_PRE_VOTE_RESP, MSG_VOTE
 from raftpb.message import NO_ENTRIES, Message
 
 FORCED: Final = b"CampaignTransfer"
-"""Context of a vote request that the leader itself has called for: leases do not hold it up."""
+"""The context of a vote request in a leadership transfer. Such a request overrides leases."""
 
 
 def hup(r: Raft, invited: bool) -> CampaignRefusal | None:
-    """Campaign, unless that would be useless or unsafe. `invited`: by the leader, to take over from it.
+    """Start a campaign, or return why that would be useless or unsafe. `invited` means that the leader ordered it.
 
-    A committed membership change that is not applied yet forbids it: this node might count the wrong votes.
+    A committed but unapplied membership change prevents a campaign, since this node might count the wrong voters.
     """
     if r.role is LEADER:
         return CampaignRefusal.ALREADY_LEADER
@@ -52,13 +53,13 @@ def hup(r: Raft, invited: bool) -> CampaignRefusal | None:
 
 
 def _has_unapplied_conf_change(r: Raft) -> bool:
-    """True if there is one, or may be."""
+    """Return True if a committed membership change is unapplied, or if that cannot be ruled out."""
     log = r.log
     lo: u64 = log.applied + 1
     while lo <= log.committed:
         entries = log.slice(lo, log.committed + 1, log.max_applying_size)
         if entries is None:
-            # The application has applied and compacted them already, and its word of it is still on the way.
+            # The application has applied and compacted these entries, but its acknowledgement has not arrived yet.
             return True
         for entry in entries:
             if entry.type is not ENTRY_NORMAL:
@@ -79,7 +80,10 @@ def _pre_campaign(r: Raft) -> None:
 
 
 def _campaign(r: Raft, context: bytes) -> None:
-    """Ask the voters of both halves. The own vote is a message to oneself: it counts once it is durable."""
+    """Become a candidate and request votes from all voters.
+
+    The node's own vote is a message to itself, so it counts only once it is durable.
+    """
     transitions.become_candidate(r)
     last_index: u64 = r.log.last_index()
     last_term: u64 = r.log.last_term()
@@ -107,9 +111,11 @@ def handle_vote(r: Raft, m: Message) -> None:
 
 
 def refuses_by_lease(r: Raft, m: Message) -> bool:
-    """True if a vote request is to be ignored, without an answer: this node keeps a promise (`pyraft.core.lease`), or,
-    with check-quorum, a leader is alive: it counts as alive for an election timeout after word from it. The time-out is
-    not the randomised one. Thesis §4.2.3. A request of an earlier term is never granted, and may be answered.
+    """Return True if a vote request must be ignored without a response. Thesis §4.2.3.
+
+    That is the case while this node's lease promise runs (`pyraft.core.lease`). With check-quorum, it is also the case
+    for one election timeout (not randomized) after a message from the leader. A request from an earlier term is never
+    granted, so it may be answered.
     """
     if m.term < r.term or m.context == FORCED:
         return False
@@ -121,25 +127,27 @@ def refuses_by_lease(r: Raft, m: Message) -> bool:
 
 
 def handle_vote_request(r: Raft, m: Message) -> None:
-    """Grant a vote or a pre-vote if this node has not promised its own to another and the candidate's log is at least
-    as complete. Learners grant votes too: one may have become a voter without knowing it yet.
+    """Grant a vote or pre-vote if this node has not voted for another and the candidate's log is up to date.
+
+    Learners grant votes too, since a learner may have been promoted without knowing it yet.
     """
     is_vote = m.type is MSG_VOTE
     answer = MSG_VOTE_RESP if is_vote else MSG_PRE_VOTE_RESP
     may_grant = r.vote == m.from_ or (r.vote == NONE_ID and r.leader == NONE_ID) or (not is_vote and m.term > r.term)
     if may_grant and r.log.is_up_to_date(m.log_term, m.index):
-        # A pre-vote is granted for the term asked about, which this node has not entered.
+        # Respond with the request's term, which for a pre-vote this node has not entered.
         r.send(Message(answer, m.from_, 0, m.term))
         if is_vote:
             r.election_elapsed = 0
             r.vote = m.from_
-    elif r.term != 0:  # before its first term a node has none to refuse in; its silence does
+    elif r.term != 0:  # at term 0, stay silent: a rejection must carry a term
         r.send(with_commit(r, Message(answer, m.from_, 0, r.term, 0, 0, NO_ENTRIES, 0, None, True)))
 
 
 def with_commit(r: Raft, m: Message) -> Message:
-    """Put the commit index into `m`, a request or a rejection, and the term of that entry into its `reject_hint`. The
-    reference reads neither in these messages.
+    """Add the commit index to a vote request or rejection, with that entry's term in `reject_hint`.
+
+    etcd/raft ignores both fields in these messages.
     """
     if r.commit_in_votes:
         term: u64 = r.log.term_or_unknown(r.log.committed)
@@ -150,15 +158,17 @@ def with_commit(r: Raft, m: Message) -> Message:
 
 
 def learn_commit(r: Raft, m: Message) -> None:
-    """Commit what the sender of a request or a rejection has committed, if that entry is here: logs that share an entry
-    share all before it. The message may be of any term, since what is committed stays so.
+    """Adopt the commit index in a vote request or rejection, if this node's log has that entry.
 
-    This node first enters the sender's term, also for a pre-vote. The entry may have been committed as late as that. A
-    leader of an earlier term may hold another in its place, and would take this node's answer to an append, "I have all
-    up to my commit index", for a copy of its own.
+    This is safe because logs that share an entry share all earlier ones. The message may be from any term, since
+    committed entries stay committed.
 
-    A granted vote teaches nothing: it may make a leader, which commits only by counting. A candidate that learns of a
-    membership change gives up, for the reason in `hup`.
+    This node first enters the sender's current term, even for a pre-vote, because the entry may have been committed as
+    late as that term. Otherwise a leader of an earlier term, with a different entry at that index, could mistake this
+    node's append response ("I have everything up to my commit index") for a match with its own log.
+
+    A granted vote is not used, since it may create a leader, and a leader commits only by counting acknowledgements. A
+    candidate that learns of an unapplied membership change steps down, since it might count the wrong voters.
     """
     if not r.commit_in_votes or m.commit <= r.log.committed or not r.log.matches(m.reject_hint, m.commit):
         return
