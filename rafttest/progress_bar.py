@@ -38,7 +38,6 @@ class ProgressBar:
             self.stream.flush()
 
     def advance(self) -> None:
-        """Count one more item as done."""
         self.done += 1
 
     def clear(self) -> None:

@@ -52,11 +52,9 @@ class Member(Duties):
         self.driven[messages[0].to].receive([decode_message(encode_message(m)) for m in messages])
 
     def apply(self, entries: list[Entry]) -> None:
-        """Count the applied entries that carry data."""
         self.applied += sum(1 for entry in entries if entry.data)
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
-        """Count the answered reads."""
         self.answered += len(reads)
 
 
@@ -104,12 +102,10 @@ class Total:
         return replies
 
     def capture(self) -> Callable[[], bytes]:
-        """Capture the current total for a snapshot."""
         kept = self.bytes
         return lambda: b"%d" % kept
 
     def install(self, data: bytes) -> None:
-        """Restore the total from a snapshot."""
         self.bytes = int(data)
 
 
@@ -153,7 +149,6 @@ def _free_address() -> str:
 
 
 def main() -> None:
-    """Run all training workloads."""
     for seed in range(1, _SEEDS + 1):
         run(seed)
     for size, batch in _SHAPES:

@@ -16,7 +16,6 @@ from rafttest.trace.replay import check_rewritable
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the `compare` subcommand."""
     parser = parent.add_parser("compare", help="run trace files through etcd/raft, the Go library", description=__doc__)
     parser.add_argument(
         "paths", nargs="*", type=argument(typed_path), metavar="PATH", help="a trace file, or a folder of them"
@@ -35,7 +34,6 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the comparison, and return the exit code."""
     paths = [str(path) for path in options.paths]
     rewrite: bool = options.rewrite
     state_traces: bool = options.state_traces

@@ -48,7 +48,6 @@ class Task(NamedTuple):
 
 
 def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `lease-search` to the command line."""
     parser = commands.add_parser("lease-search", help="search for broken leases", description=__doc__)
     parser.set_defaults(run=run)
     add = parser.add_argument

@@ -29,7 +29,6 @@ _PORTION: Final = 10
 
 
 def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `mixed` to the command line."""
     parser = commands.add_parser("mixed", help="test clusters that mix pyraft and etcd/raft nodes", description=__doc__)
     parser.set_defaults(run=run_command)
     add = parser.add_argument

@@ -33,7 +33,6 @@ EXIT_MALFORMED: Final = 2
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the `replay` subcommand."""
     parser = parent.add_parser("replay", help="run traces or recordings and compare their outputs", description=__doc__)
     parser.add_argument(
         "paths",
@@ -60,7 +59,6 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run(options: argparse.Namespace) -> int:
-    """Replay the given traces or recordings, and return the exit code."""
     paths = [str(path) for path in options.paths]
     rewrite: bool = options.rewrite
     state_trace: Path | None = options.state_trace

@@ -29,7 +29,6 @@ _MOST_RUNS: Final = 80
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the `sim` subcommand."""
     parser = parent.add_parser("sim", help="simulate clusters with faults and check every step", description=__doc__)
     add_arguments(parser, "the simulator")
     parser.add_argument(
@@ -45,7 +44,6 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Run the selected seeds, and return the exit code."""
     simulator = Simulator(
         command="python -m rafttest sim",
         simulate=simulate,
@@ -61,7 +59,6 @@ def run_command(options: argparse.Namespace) -> int:
 
 
 def simulate(one: Run, keeps_all: bool = False) -> SimResult:
-    """Run one seed."""
     return run(one.seed, keeps_all=keeps_all, options=one.options())
 
 

@@ -36,7 +36,6 @@ class _HostCampaign(Campaign[SeededRun]):
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the `sim-host` subcommand."""
     parser = parent.add_parser("sim-host", help="run real hosts with simulated faults", description=__doc__)
     add_arguments(parser, "the hosts")
     parser.add_argument(
@@ -70,7 +69,6 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Run the selected seeds, and return the exit code."""
     if options.parts:
         return _run_service(options, "--parts", "service", "PartsRun")
     if options.replicas:

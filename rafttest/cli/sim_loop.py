@@ -35,7 +35,6 @@ class _UnsupportedError(Exception):
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the `sim-loop` subcommand."""
     parser = parent.add_parser("sim-loop", help="run your own Ready loop with simulated faults", description=__doc__)
     add = parser.add_argument
     add("program", metavar="MODULE:NAME", help="your subclass of rafttest.loop_sim.Program")
@@ -61,7 +60,6 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Run the selected seeds, and return the exit code."""
     target: str = options.program
     pattern = LoopSeed(0, options.without, options.until, options.size, options.seconds)
     try:

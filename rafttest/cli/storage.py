@@ -18,7 +18,6 @@ _DEFAULT_EXAMPLES = 100
 
 
 def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `storage` to the command line."""
     parser = commands.add_parser("storage", help="check a storage of your own", description=__doc__)
     parser.set_defaults(run=run)
     add = parser.add_argument
@@ -49,7 +48,6 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
 
 def run(options: argparse.Namespace) -> int:
-    """Check the given store, and return the exit code."""
     # Imported late because it needs the host package, which some platforms cannot run.
     from rafttest.storage import command
 

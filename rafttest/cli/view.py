@@ -41,7 +41,6 @@ class _UsageError(Exception):
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the `view` subcommand."""
     parser = parent.add_parser("view", help="show a trace, a seed or a recording in a browser", description=__doc__)
     parser.add_argument(
         "file", nargs="?", type=argument(typed_path), metavar="FILE", help="a trace of a cluster, or a recording"
@@ -136,7 +135,6 @@ def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Tim
 
 
 def find_chromium() -> str | None:
-    """Return the path of a Chromium or Chrome executable on PATH, or None."""
     return next((path for name in CHROMIUM_NAMES if (path := shutil.which(name)) is not None), None)
 
 

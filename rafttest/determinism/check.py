@@ -61,7 +61,6 @@ class _Workers:
             raise
 
     def close(self) -> None:
-        """Kill the worker processes."""
         processes, self._processes, self._key = self._processes, [], None
         for process in processes:
             with suppress(OSError), process:

@@ -144,7 +144,6 @@ class _Comparison:
         self.differing += shown.differing
 
     def summary(self) -> str:
-        """Return a one-line summary of all files."""
         cut = f", {self.cut} ended early" if self.cut else ""
         return f"{self.events} events in {self.files} files: {self.differing} differ from the reference{cut}"
 

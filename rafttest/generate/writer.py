@@ -43,7 +43,6 @@ class ScriptWriter:
         self.applied = 0  # Estimated applied index of the leader.
 
     def text(self) -> str:
-        """Return the script written so far."""
         return "\n".join(self.written)
 
     def say(self, command: str, lines: str = "") -> None:
@@ -53,7 +52,6 @@ class ScriptWriter:
     # Random choices.
 
     def chance(self, probability: float) -> bool:
-        """Return True with the given probability."""
         return self.rng.random() < probability
 
     def some(self, nodes: Sequence[int]) -> list[int]:
@@ -61,7 +59,6 @@ class ScriptWriter:
         return self.rng.sample(nodes, self.rng.randint(1, len(nodes)))
 
     def nodes(self, *without: int) -> list[int]:
-        """Return the ids of all created nodes, except those in `without`."""
         return [node for node in range(1, self.size + 1) if node not in without]
 
     def node(self) -> int:
@@ -260,10 +257,8 @@ class ScriptWriter:
 
 
 def in_a_row(nodes: Sequence[int]) -> str:
-    """Format node ids as space-separated command arguments."""
     return " ".join(map(str, nodes))
 
 
 def in_parentheses(nodes: Sequence[int]) -> str:
-    """Format node ids as one argument value, such as `(1,2,3)`."""
     return f"({','.join(map(str, nodes))})"

@@ -320,7 +320,6 @@ def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOpt
 
 
 def settings_of(options: Options, node: int, life: int, must_work: bool) -> Settings:
-    """Return all settings for process run number `life` of `node`."""
     tick_seconds, group = draw_timing(options, node, life)
     balances = "balance" in options.faults
     settings = Settings(tick_seconds=tick_seconds, balance_leaders=balances, group=group, limits=options.limits)

@@ -51,7 +51,6 @@ class SeededRun(Seed):
 
 
 def simulate(one: SeededRun, keeps_all: bool = False) -> HostResult:
-    """Simulate the run `one`, and return its result."""
     if one.is_only_slow:
         return run_slow(one.seed)
     return run(one.seed, options=one.options(), application=load_application(one.machine), keeps_all=keeps_all)

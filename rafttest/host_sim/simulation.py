@@ -187,7 +187,6 @@ class Simulation:
         self.contexts.add(context)
 
     def history(self, group: str) -> History:
-        """Return the history of a group."""
         if group not in self.histories:
             self.histories[group] = History(self.report)
         return self.histories[group]

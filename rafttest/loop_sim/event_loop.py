@@ -94,7 +94,6 @@ class ProgramLoop(VirtualLoop):
     # -- tasks and their exceptions
 
     def create_future(self) -> asyncio.Future[Any]:
-        """Return a new future."""
         future = _Future(loop=self)
         future.serial = next(self._future_serials)
         return future
@@ -128,7 +127,6 @@ class ProgramLoop(VirtualLoop):
         self.signal_handlers[PROCESS.get(), sig] = partial(callback, *args)
 
     def remove_signal_handler(self, sig: int) -> bool:
-        """Forget a handler, and return True if there was one."""
         return self.signal_handlers.pop((PROCESS.get(), sig), None) is not None
 
     # -- threads

@@ -40,7 +40,6 @@ class Faults(FaultLoop):
             sim.on_snapshot = self.restart_from_snapshot
 
     def machines(self) -> list[VirtualMachine]:
-        """Return all machines."""
         return list(self._cluster.machines.values())
 
     def _up(self) -> list[VirtualMachine]:
@@ -56,7 +55,6 @@ class Faults(FaultLoop):
         self._sim.report.note(Kind.FAULT, WORLD, text)
 
     def count(self, point: str) -> None:
-        """Count a coverage point."""
         self._sim.report.count(point)
 
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

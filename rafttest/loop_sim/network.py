@@ -29,12 +29,10 @@ class Server:
         self._closed = asyncio.Event()
 
     def close(self) -> None:
-        """Stop accepting connections."""
         self._server.close()
         self._closed.set()
 
     def is_serving(self) -> bool:
-        """Return True until the server is closed."""
         return not self._closed.is_set()
 
     async def start_serving(self) -> None:
@@ -76,7 +74,6 @@ class Network(VirtualNetwork):
     def attach(
         self, sock: Any, make_protocol: Callable[[], Any], ssl: Any = None, **_: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """Attach a new protocol to a connected socket."""
         end: End = sock.end
         names = {"sockname": end, "peername": end.other}
         end.extra_info = {name: (LOOPBACK, _CLIENT_PORT + one.machine) for name, one in names.items()}

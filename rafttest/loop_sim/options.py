@@ -33,8 +33,6 @@ FAULT_SHARES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The settings of one run."""
-
     seed: int
     size: int
     """The number of initial members."""

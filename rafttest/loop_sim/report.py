@@ -54,7 +54,6 @@ class Report:
         self._hash = hashlib.blake2b(digest_size=16)
 
     def count(self, point: str) -> None:
-        """Count a coverage point."""
         self.counts[point] += 1
 
     def note_unchecked(self, sentence: str) -> None:

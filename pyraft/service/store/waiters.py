@@ -52,7 +52,6 @@ class Waiters:
             self._touch(topic)
 
     async def drop_unused_feeds(self) -> None:
-        """Periodically drop the watch feeds that are no longer used, until cancelled."""
         while True:
             await asyncio.sleep(_UNUSED_SECONDS)
             self._feeds.drop_unused()

@@ -47,7 +47,6 @@ class HotName(NamedTuple):
     """The prefix of the table that contains the key or prefix."""
 
     def whole_table(self) -> HotName:
-        """Return the `HotName` that covers the entire table."""
         return HotName(False, self.table, self.table)
 
 
@@ -104,7 +103,6 @@ class Attempt:
     # -- writes
 
     def set(self, table: Table[Any], key: str, value: object, ttl: float | None) -> None:
-        """Buffer a write until the commit. Implements `Transaction.set`."""
         self.check_open()
         key, codec = whole_key(table, key), codec_of(table)
         length = 0 if ttl is None else milliseconds("ttl", ttl)
@@ -113,7 +111,6 @@ class Attempt:
         self.records.note_set(codec, key, value, data)
 
     def delete(self, table: Table[Any], key: str) -> None:
-        """Buffer a deletion until the commit. Implements `Transaction.delete`."""
         self.check_open()
         self._write(key := whole_key(table, key), (None, 0, len(table.prefix)))
         self.records.note_delete(codec_of(table), key)
@@ -126,7 +123,7 @@ class Attempt:
         self._writes[key], self._written_bytes = write, size
 
     def fence(self, lock: Held) -> None:
-        """Make the commit conditional on `lock` still being held. Implements `Transaction.fence`."""
+        """Make the commit conditional on `lock` still being held."""
         self.check_open()
         if not isinstance(lock, Held):
             raise TypeError(f"expected the value of `with lock(...)`, or `turn.lock`; got {type(lock).__name__}")
@@ -340,7 +337,6 @@ class Attempt:
         return key in self._values
 
     def writes_below(self, prefix: str) -> bool:
-        """Return True if this attempt writes a key that starts with `prefix`."""
         return any(key.startswith(prefix) for key in self._writes)
 
     def rewrites(self, name: str) -> bool:

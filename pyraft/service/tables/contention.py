@@ -70,7 +70,7 @@ class HotKeyWait:
     _locked: LockHolder | None = None
 
     def __init__(self, queues: Queues, began: float) -> None:
-        """Start tracking a transaction. `began` is the current time on the event loop's clock."""
+        """`began` is the current time on the event loop's clock."""
         self._queues = queues
         self._names: dict[HotName, bool] = {}
         """The keys and prefixes that have caused conflicts, each mapped to whether it needs exclusive access."""

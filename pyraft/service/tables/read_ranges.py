@@ -21,7 +21,6 @@ class Span(NamedTuple):
     last: str | None
 
     def covers(self, key: str) -> bool:
-        """Return True if `key` is in the span."""
         prefix, after, last = self
         return key.startswith(prefix) and (after is None or key > after) and (last is None or key <= last)
 
@@ -40,8 +39,6 @@ class Span(NamedTuple):
 
 
 class ReadRanges:
-    """The key ranges that one attempt has read, with overlapping ranges merged."""
-
     def __init__(self) -> None:
         self.spans: dict[Span, tuple[set[str], int]] = {}
         """For each span: its stored keys, and their newest revision."""

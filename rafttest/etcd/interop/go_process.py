@@ -76,7 +76,6 @@ class GoProcess:
         self.close()
 
     def close(self) -> None:
-        """Stop the program."""
         self._last_words()
 
     def seed(self, seed: int) -> None:

@@ -191,7 +191,6 @@ class Group:
         self.owed.clear()
 
     def anybody(self) -> int:
-        """Return the id of a random node."""
         return self.random.choice(list(self.peers))
 
     def one_to_upset(self) -> int:
@@ -237,14 +236,12 @@ class Group:
             self._take(id, name, event)
 
     def propose(self) -> None:
-        """Propose a write."""
         id = self.leader() if self.random.random() < 0.7 else self.anybody()
         self._proposed += 1
         size = self.random.choice((0, 1, 30, 100, 2000))
         self.write(id, b"%d " % self._proposed + bytes(self.random.randrange(1 + size)))
 
     def write(self, id: int, data: bytes) -> None:
-        """Propose `data` at node `id`."""
         self._take(id, "propose", lambda: self.peers[id].propose(data))
 
     def read(self) -> None:
@@ -285,13 +282,11 @@ class Group:
         self._take(id, "change", lambda: self.peers[id].change(encode_conf_change_v2(asked)))
 
     def transfer(self) -> None:
-        """Ask for a transfer of leadership."""
         id, to = self.leader(), self.random.choice(self.laws.conf.voters)
         self.count("transfers asked for")
         self._take(id, f"transfer to {to}", lambda: self.peers[id].transfer(to))
 
     def campaign(self) -> None:
-        """Make a random node campaign."""
         if id := self.one_to_upset():
             self._take(id, "campaign", self.peers[id].campaign)
 
@@ -350,7 +345,6 @@ class Group:
         self.count("partitions")
 
     def heal(self) -> None:
-        """Remove the network partition."""
         self.cut = set()
 
     # -- rounds

@@ -83,17 +83,13 @@ class MixedNode(Protocol):
         """Crash and restart the node. Its disk is kept, and the application restarts from the stored snapshot."""
         ...
 
-    def tick(self) -> Answer:
-        """Advance the node's clock by one tick."""
-        ...
+    def tick(self) -> Answer: ...
 
     def step(self, message: bytes) -> Answer:
         """Deliver an encoded message to the node."""
         ...
 
-    def propose(self, data: bytes) -> Answer:
-        """Propose `data`."""
-        ...
+    def propose(self, data: bytes) -> Answer: ...
 
     def change(self, change: bytes) -> Answer:
         """Propose a membership change, an encoded ConfChangeV2."""
@@ -107,9 +103,7 @@ class MixedNode(Protocol):
         """Ask for a read index."""
         ...
 
-    def campaign(self) -> Answer:
-        """Make the node start an election."""
-        ...
+    def campaign(self) -> Answer: ...
 
     def forget_leader(self) -> Answer:
         """Make the node forget its leader, as if the leader had died."""

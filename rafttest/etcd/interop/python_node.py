@@ -219,6 +219,5 @@ class PythonNode:
         return anomalies.log_loss_suspected or anomalies.foreign_log_suspected
 
     def log(self) -> list[Entry]:
-        """Return the entries in the node's storage."""
         first, last = self._storage.first_index(), self._storage.last_index()
         return self._storage.entries(first, last + 1, NO_LIMIT) if first <= last else []

@@ -19,7 +19,6 @@ class Choices:
 
     @classmethod
     def of(cls, random: Random) -> Choices:
-        """Return a `Choices` backed by the generator `random`."""
         return cls(random.randrange)
 
     @classmethod
@@ -31,7 +30,6 @@ class Choices:
         return cls(lambda limit: next(tape, 0) % limit)
 
     def pick(self, values: Sequence[T]) -> T:
-        """Return one of `values`."""
         return values[self.below(len(values))]
 
     def chance(self, share: float) -> bool:

@@ -1,4 +1,4 @@
-"""Random test actions (rows of the table of calls) for `Client` and `ClientServer`."""
+"""Random test actions for `Client` and `ClientServer`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random test actions (rows of the table of calls) that open, close and destroy groups and hosts."""
+"""Random test actions that open, close and destroy groups and hosts."""
 
 from __future__ import annotations
 

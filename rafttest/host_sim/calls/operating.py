@@ -1,6 +1,4 @@
-"""Random test actions (rows of the table of calls) of an operator: membership, leadership, snapshots, backups,
-status.
-"""
+"""Random test actions of an operator: membership, leadership, snapshots, backups and status."""
 
 from __future__ import annotations
 
@@ -113,7 +111,6 @@ async def transfer(turn: Turn) -> None:
 
 
 async def campaign(turn: Turn) -> None:
-    """Begin an election."""
     group, seconds = turn.group, turn.choose.rarely(2.0, 0.0, 0.05)
     if not await turn.call(lambda: group.campaign(seconds=seconds), _REFUSED, seconds):
         turn.report("H4", "it returns, and names no leader")
@@ -138,7 +135,6 @@ async def drain(turn: Turn) -> None:
 
 
 async def snapshot(turn: Turn) -> None:
-    """Make a snapshot now."""
     group, seconds = turn.group, turn.choose.rarely(1.0, 0.0, 0.01)
     applied = group.status().applied
     index = await turn.call(lambda: group.snapshot(seconds=seconds), (NotServedError,), seconds)

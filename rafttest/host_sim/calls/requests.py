@@ -1,4 +1,4 @@
-"""Random test actions (rows of the table of calls) that write and read through a `Group`."""
+"""Random test actions that write and read through a `Group`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,6 @@ def _check_term(turn: Turn, proposal: Proposal, term: int) -> None:
 
 
 async def propose(turn: Turn) -> None:
-    """Propose one request, and check its reply."""
     group, term, forward = turn.group, _draw_term(turn), turn.choose.rarely(True, False)
     with Proposal(turn) as one:
         one.take(

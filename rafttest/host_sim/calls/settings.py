@@ -30,8 +30,8 @@ class Settings:
     limits: Limits = field(default_factory=Limits)
     clients: ClientLimits = field(default_factory=ClientLimits)
     is_workable: bool = True
-    """False if no host could serve with these values, such as a timeout below the latency. Only liveness is then not
-    required.
+    """False if no host could serve with these values, such as a timeout below the latency. All other invariants still
+    apply.
     """
 
 

@@ -1,4 +1,4 @@
-"""Defines `Site`, the test's model of one application process."""
+"""The test's model of one application process."""
 
 from __future__ import annotations
 
@@ -230,7 +230,6 @@ class Site(ABC):
                 self.serve(name)
 
     async def stop_listening(self) -> None:
-        """Close the client port."""
         async with self.port_lock:
             self.is_listening = False
             await self.server.close()
@@ -287,44 +286,36 @@ class _Events(Listener):
             self._report(f"it has stopped, and leader_stopped({self._leading}) was not called")
 
     def leader_started(self, term: int) -> None:
-        """Check that the node was not already leading and that the term has increased, then forward the event."""
         if self._leading or term <= self._last_term:
             self._report(f"leader_started({term}) follows leader_started({self._last_term})")
         self._leading = self._last_term = term
         self._tell("leader_started", term)
 
     def leader_stopped(self, term: int) -> None:
-        """Check that the node was leading `term`, then forward the event."""
         if term != self._leading:
             self._report(f"leader_stopped({term}) without leader_started({term})")
         self._leading = 0
         self._tell("leader_stopped", term)
 
     def following_started(self, leader: int, term: int) -> None:
-        """Check that the node has stopped leading, then forward the event."""
         if self._leading:
             self._report(f"it follows node {leader}, and leader_stopped({self._leading}) was not called")
         self._tell("following_started", leader, term)
 
     def members_changed(self, members: Members) -> None:
-        """Forward the new membership to the site."""
         self._tell("members_changed", members)
 
     def snapshot_made(self, index: int) -> None:
-        """Tell the site that a snapshot was taken."""
         self._tell("snapshot_made", index)
 
     def snapshot_installed(self, index: int) -> None:
-        """Tell the site that a snapshot was installed."""
         self._tell("snapshot_installed", index)
 
     def failed(self, error: BaseException) -> None:
-        """Forward the failure, and schedule a check that the node has stopped leading."""
         asyncio.get_running_loop().call_soon(self.check_stopped)
         self._tell("failed", error)
 
     def closed(self) -> None:
-        """Release the state machine, then forward the event."""
         self._release()
         self._tell("closed")
 

@@ -63,7 +63,6 @@ class Turn:
         return Turn(self.world, self.choose, self.label, site, self.name)
 
     def report(self, law: str, what: str) -> None:
-        """Report that this turn's call has violated the invariant `law`."""
         self.world.report(law, f"{self.label} in group {self.name} on node {self.site.id}: {what}")
 
     async def call(self, work: Callable[[], Awaitable[T]], raises: Errors = (), seconds: float | None = None) -> T:

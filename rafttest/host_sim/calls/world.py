@@ -1,4 +1,4 @@
-"""Defines `World`, the test actions' view of a cluster of hosts, and the facts known about each group."""
+"""The cluster of hosts and its groups, as the random test actions see them."""
 
 from __future__ import annotations
 
@@ -104,7 +104,6 @@ class World(ABC):
         return await work()
 
     def history(self, group: str) -> History:
-        """Return the history of a group."""
         if group not in self.histories:
             self.histories[group] = History(self.report)
         return self.histories[group]

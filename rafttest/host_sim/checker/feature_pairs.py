@@ -32,7 +32,6 @@ class Meetings:
         self._slots: dict[tuple[str, int], set[str]] = {}
 
     def note(self, kind: str, group: str, now: float) -> None:
-        """Record that the feature or fault `kind` is active in `group` at time `now`."""
         self._slots.setdefault((group, int(now / SLOT_SECONDS)), set()).add(kind)
 
     def pairs(self) -> set[str]:

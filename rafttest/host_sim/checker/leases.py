@@ -27,7 +27,6 @@ class Leases:
         self._promised[node] = max(self._promised.get(node, 0.0), _promise_seconds(settings))
 
     def note_leader(self, group: str, term: int) -> None:
-        """Record that `term` has a leader in `group`."""
         self._last_terms[group] = max(self._last_terms.get(group, 0), term)
 
     def check_read(self, group: str, leader: int, term: int, members: Members, settings: Settings) -> None:

@@ -18,7 +18,6 @@ class Waiting(Watched):
     on_cancel: Callable[[], None]
 
     async def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:  # type: ignore[override]
-        """Apply half of the requests, await `wait`, and then apply the rest."""
         half = len(requests) // 2
         replies = super().apply(requests[:half])
         self.is_in_call = True
@@ -32,23 +31,22 @@ class Waiting(Watched):
 
 
 class _Plain(Waiting, WatchedMachine):
-    """An async wrapper whose snapshot is a single byte string."""
+    """Async, with in-memory snapshots."""
 
 
 class _Files(Waiting, FileWatchedMachine):
-    """An async wrapper whose snapshots are files."""
+    """Async, with file snapshots."""
 
 
 class _PlainWithDigest(_Plain, WithDigest):
-    """An async wrapper with a `digest` method, whose snapshot is a single byte string."""
+    """Async, with in-memory snapshots and digests."""
 
 
 class _FilesWithDigest(_Files, WithDigest):
-    """An async wrapper with a `digest` method, whose snapshots are files."""
+    """Async, with file snapshots and digests."""
 
 
 def waiting_class(*, uses_files: bool, has_digest: bool) -> type[Waiting]:
-    """Return the `Waiting` subclass with the given snapshot format and digest support."""
     if uses_files:
         return _FilesWithDigest if has_digest else _Files
     return _PlainWithDigest if has_digest else _Plain

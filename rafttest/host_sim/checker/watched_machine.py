@@ -84,7 +84,6 @@ class WatchedMachine(Watched):
     """A wrapper that implements StateMachine, whose snapshot is a single byte string."""
 
     def capture(self) -> Callable[[], bytes]:
-        """Capture the state, reporting both this call and the later encoding to `on_use`."""
         self.on_use("capture")
         encode = self.keep()
 
@@ -95,7 +94,6 @@ class WatchedMachine(Watched):
         return write
 
     def install(self, data: bytes) -> None:
-        """Check the snapshot's version, then restore the state from it."""
         self.on_use("install")
         self.versions.check(data[_NUMBER])
         self.take(data)
@@ -105,12 +103,10 @@ class FileWatchedMachine(Watched):
     """A FileStateMachine whose state is in memory."""
 
     def capture(self) -> _Captured:
-        """Capture the state, to be written to a snapshot file later."""
         self.on_use("capture")
         return _Captured(self.keep(), self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """Read the snapshot file, check its version, and restore the state from it."""
         self.on_use("install_files")
         with reader.open(_FILE) as file:
             data = file.read()
@@ -128,12 +124,10 @@ class DurableWatchedMachine(Watched):
         self._take_committed()
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """Check that the database may be used now, then apply the requests."""
         self._database.check_use("a request is applied")
         return super().apply(requests)
 
     def saved(self) -> bytes:
-        """Return the `saved` value that was stored with the database's last commit."""
         self.on_use("saved")
         return self._database.saved
 
@@ -150,19 +144,16 @@ class DurableWatchedMachine(Watched):
         self.take(self._database.state or self._new)
 
     def sync(self) -> None:
-        """Flush the database to the virtual disk."""
         self.on_use("sync")
         self._database.sync()
 
     def capture(self) -> _Captured:
-        """Capture the database's committed state for a snapshot."""
         self._database.check_use("the state is captured")
         self.on_use("capture")
         state = self._database.state
         return _Captured(lambda: state, self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """Replace the database's contents and the in-memory state with the snapshot's."""
         self.on_use("install_files")
         state = reader.read(_FILE)
         self._database.replace(reader.saved, state)
@@ -177,13 +168,11 @@ class _Captured:
         self._on_use = on_use
 
     def write(self, writer: SnapshotWriter) -> None:
-        """Encode the captured state into the snapshot's file."""
         self._on_use("Capture.write")
         with writer.open(_FILE) as file:
             file.write(self._encode())
 
     def close(self) -> None:
-        """Report the call to `on_use`. There is nothing to release."""
         self._on_use("Capture.close")
 
 
@@ -191,7 +180,6 @@ class WithDigest(Watched):
     """Mixin that adds `digest` to a wrapper whose state machine has that method."""
 
     def digest(self) -> bytes:
-        """Return the digest of the wrapped state machine."""
         self.on_use("digest")
         assert isinstance(self.inner, HasDigest)
         return self.inner.digest()

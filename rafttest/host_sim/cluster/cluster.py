@@ -52,7 +52,6 @@ class Cluster(World):
         return f"10.0.{self._places // 250}.{self._places % 250 + 1}:7000"
 
     def up(self) -> list[Node]:
-        """Return the nodes whose process is running."""
         return [node for node in self.nodes.values() if node.process is not None]
 
     def serving(self) -> list[Node]:
@@ -181,11 +180,9 @@ class Cluster(World):
     # -- the `World` interface
 
     def sites(self) -> list[Program]:
-        """Return the programs of the serving nodes."""
         return [node.program for node in self.serving() if node.program is not None]
 
     def new_node(self) -> tuple[int, str]:
-        """Create a node that soon starts and asks to join. Return its id and address."""
         id, others = max(self.nodes) + 1, sorted(self.needed())
         known = {*self.sim.random.sample(others, min(2, len(others))), *self.staying}
         join = tuple(self.nodes[one].given.address for one in sorted(known))
@@ -194,7 +191,6 @@ class Cluster(World):
         return id, node.given.address
 
     def retire(self, id: int) -> None:
-        """Shut down node `id` permanently."""
         self.nodes[id].retire()
 
     def report(self, law: str, detail: str) -> None:
@@ -203,23 +199,18 @@ class Cluster(World):
             self.sim.report(law, detail)
 
     def count(self, what: str, many: int = 1) -> None:
-        """Add `many` to the counter of the coverage point `what`."""
         self.sim.count(what, many)
 
     def meet(self, kind: str, group: str) -> None:
-        """Record that the feature or fault `kind` is active in `group` now."""
         self.sim.meet(kind, group)
 
     def note(self, text: str) -> None:
-        """Add an event to the simulation's trace."""
         self.sim.note(text)
 
     def now(self) -> float:
-        """Return the current virtual time in seconds."""
         return self.sim.loop.now
 
     def next_number(self) -> int:
-        """Return a new unique request number."""
         return self.sim.next_number()
 
     async def run_client(self, work: Callable[[], Awaitable[T]]) -> T:

@@ -1,4 +1,4 @@
-"""One node of a simulated cluster of hosts."""
+"""One simulated node."""
 
 from __future__ import annotations
 
@@ -84,12 +84,10 @@ class Node:
 
     @property
     def process(self) -> Process | None:
-        """The node's running process, or None if it is down."""
         return self.vm.process if self.vm.is_up else None
 
     @property
     def disk(self) -> VirtualDisk:
-        """The virtual disk that holds the node's data directory."""
         return self.vm.disk
 
     @property
@@ -108,7 +106,6 @@ class Node:
         return self.id in self.sim.mistaken
 
     def make_disk(self) -> VirtualDisk:
-        """Return an empty disk for the node's current startup configuration."""
         sim = self.sim
         disk = make_disk(sim.loop, self._random, "sim", self.id, self.given.founders)
         disk.reads_back = sim.options.reads_back
@@ -234,7 +231,6 @@ class Node:
         transport.send_note = lose_some  # type: ignore[method-assign]
 
     def client_address(self) -> str:
-        """Return the address of the node's client port."""
         return f"{self.given.address.rpartition(':')[0]}:8000"
 
     def give(self, start: Start) -> None:
@@ -254,7 +250,6 @@ class Node:
             self.vm.kill(loses_power=loses_power)
 
     def retire(self) -> None:
-        """Shut down the node permanently."""
         self.is_retired = True
         self.kill()
 

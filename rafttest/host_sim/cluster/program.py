@@ -40,7 +40,7 @@ _ON_A_COPY: Final = frozenset({"the function of capture", "Capture.write", "Capt
 
 
 class Program(Site):
-    """The application in one simulated process. It keeps its groups open, and closes the host if that fails."""
+    """A `Site` that keeps its groups open, and closes its host if that fails."""
 
     def __init__(
         self,
@@ -105,12 +105,10 @@ class Program(Site):
         self._sim.begin(self.close(), self.process)
 
     def is_disk_failure(self, error: BaseException) -> bool:
-        """Return True if an injected fault of this node's disk explains `error`."""
         is_broken = self._disk.has_failed or self._disk.has_refused
         return is_broken and isinstance(error, LogError | OSError | RuntimeError)
 
     def is_expected(self, error: BaseException) -> bool:
-        """Return True if a disk fault, or this program being too old for the state, explains `error`."""
         return self.is_disk_failure(error) or self._is_too_old(error)
 
     def _is_too_old(self, error: BaseException) -> bool:
@@ -129,13 +127,11 @@ class Program(Site):
         return run_in(self._sim, self.process, work)
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run `work` in this process and return its result. Raises SiteEndedError if the process dies."""
         return await self.ask(work)
 
     # -- state machines
 
     def make_machine(self, name: str) -> Watched:
-        """Create the application's state machine for a group, in the wrapper that this run's faults require."""
         sim = self._sim
         history = History(lambda *_: None) if self._is_mistaken else sim.history(name)
         database = None
@@ -247,7 +243,6 @@ class Program(Site):
             raise DrawnFailureError("apply fails this once")
 
     def look(self, machine: Watched, query: bytes) -> tuple[int, bytes]:
-        """Check that the state may be read now, then return its request count and its answer to `query`."""
         self._check_version(machine, "answers from")
         self._check_between_calls(machine, "a read or a query sees the state")
         return machine.place, self._sim.application.answer(machine.inner, query)
@@ -266,7 +261,6 @@ class Program(Site):
     # -- events
 
     def heard(self, name: str, event: str, *arguments: Any) -> None:
-        """Check a listener event against the invariants, count it for coverage, and pass it to the fault hooks."""
         if not self.process.is_alive:
             return
         sim = self._sim

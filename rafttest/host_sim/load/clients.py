@@ -22,8 +22,6 @@ _SILENT: Final = 4.0
 
 
 class Clients:
-    """All clients of all groups."""
-
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._sim = cluster.sim

@@ -29,7 +29,7 @@ _LOOK_SECONDS: Final = 0.1
 
 
 class GroupFaults:
-    """Injects the `stall`, `joint` and `absence` faults, which are timed by the state of a group."""
+    """Injects the `stall`, `joint` and `absence` faults."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

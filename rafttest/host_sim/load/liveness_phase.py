@@ -45,7 +45,7 @@ def _majorities(members: Members) -> list[tuple[int, ...]]:
 
 
 class LivenessPhase:
-    """Ends the faults, and checks that every group with a running quorum serves and converges."""
+    """Ends the faults, and checks that the groups recover."""
 
     def __init__(self, cluster: Cluster, clients: Clients, operator: Operator) -> None:
         self._cluster = cluster
@@ -56,7 +56,6 @@ class LivenessPhase:
         """The (node id, group name) pairs for groups that are deliberately kept closed on running nodes."""
 
     async def run(self) -> None:
-        """End all faults, and run the liveness checks."""
         sim, nodes = self._sim, self._cluster.nodes
         sim.note("heal")
         sim.is_calm = True

@@ -33,7 +33,7 @@ _AIM_PAUSE_SECONDS: Final = 0.3
 
 
 class Nemesis(FaultLoop):
-    """Injects faults into a simulated cluster: the common faults of `FaultLoop`, and those specific to hosts."""
+    """Injects the common faults of `FaultLoop`, and those specific to hosts."""
 
     def __init__(self, cluster: Cluster, operator: Operator, clients: Clients) -> None:
         super().__init__(cluster.sim.network, cluster.sim.random)
@@ -97,15 +97,12 @@ class Nemesis(FaultLoop):
         return [node.vm for node in self._cluster.nodes.values()]
 
     def note(self, text: str) -> None:
-        """Add an event to the simulation's trace."""
         self._sim.note(text)
 
     def count(self, point: str) -> None:
-        """Count one occurrence of a coverage point."""
         self._sim.count(point)
 
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start `work` as a task outside any simulated process."""
         return self._sim.begin(work)
 
     def leader(self) -> VirtualMachine | None:
@@ -114,7 +111,6 @@ class Nemesis(FaultLoop):
         return None if node is None else node.vm
 
     def is_over(self) -> bool:
-        """Return True once the liveness phase has ended the faults."""
         return self._sim.is_calm
 
     def _some_node(self) -> Node | None:

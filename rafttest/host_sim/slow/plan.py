@@ -37,7 +37,6 @@ class Plan:
 
 
 def draw(seed: int) -> Plan:
-    """Generate the random plan for `seed`."""
     random = Random(f"{seed} slow")
     nodes = random.choice((3, 3, 3, 5))
     kinds = random.sample(("disk", "link", "apply"), random.choice((1, 1, 1, 2, 3)))

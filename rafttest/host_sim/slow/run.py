@@ -85,18 +85,15 @@ class _Names:
         self._work = work
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Spend the simulated work time, then record the requests' names and return them as replies."""
         self._work(len(requests))
         names = [request.data[:_NAME_BYTES] for request in requests]
         self.names += names
         return names
 
     def capture(self) -> Callable[[], bytes]:
-        """Copy the names, and return a function that concatenates them."""
         return partial(b"".join, self.names.copy())
 
     def install(self, data: bytes) -> None:
-        """Restore the names from a snapshot."""
         self.names = [data[at : at + _NAME_BYTES] for at in range(0, len(data), _NAME_BYTES)]
 
 
@@ -106,7 +103,6 @@ class _Log(MemoryLog):
     watch: Callable[[Sequence[Record]], None]
 
     def commit(self, records: Sequence[Record]) -> None:
-        """Pass `records` to `watch`, then commit them."""
         self.watch(records)
         super().commit(records)
 

@@ -65,7 +65,6 @@ class ShapedNetwork(VirtualNetwork):
         (self._out_of if is_outgoing else self._into)[machine] = _Link(bytes_per_second)
 
     def carry(self, end: End, data: bytes | None) -> None:
-        """Queue `data` in pieces if it crosses a slow link, and otherwise deliver it normally."""
         link = self._out_of.get(end.machine) or self._into.get(end.other.machine)
         if link is None:
             super().carry(end, data)
