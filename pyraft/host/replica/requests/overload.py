@@ -1,9 +1,9 @@
-"""OverloadControl: how many requests may wait on this node, so that those which it takes are answered in time.
+"""Admission control: limits the pending requests on this node, so that the accepted ones are answered in time.
 
 A request that times out after it was sent costs as much as one that is answered. So new requests are refused, before
 they are sent, while one of these holds:
 
-    applying is behind     at its measured rate, the log that is here already needs most of a request's time
+    applying is behind     at the measured rate, applying the local log takes most of the request timeout
     answers come late      requests time out although answers keep coming: a link, a disk or the leader is saturated
 
 A group without a quorum is not overloaded: it answers nothing, and only `GroupOptions.max_requests` limits it.
@@ -23,13 +23,13 @@ logger = logging.getLogger("pyraft.host.admission")
 
 _LEAST_TICKS: Final = 5
 _MOST_TICKS: Final = 20
-"""The rate of applying is measured over so many ticks, in all of which it was behind."""
+"""The apply rate is measured over this range of ticks, during all of which applying must have been behind."""
 _SHARE: Final = 0.6
-"""The part of a request's time that it may spend behind others."""
+"""The fraction of the request timeout that a request may spend queued behind others."""
 _REMEMBERED: Final = 24
-"""A timeout limits new requests for at most so many times a request's time."""
+"""A timed-out request limits admission for at most this many request timeouts."""
 _QUIET: Final = 6
-"""Refusals are logged again after so many times a request's time without one."""
+"""Refusals are logged again only after this many request timeouts without a refusal."""
 
 _BEHIND: Final = "this node is overloaded: its state machine applies requests more slowly than they come"
 _LATE: Final = "the group is overloaded: it answers requests more slowly than they come"
@@ -39,7 +39,7 @@ _REFUSING: Final = (
 
 
 class _Applied(NamedTuple):
-    """How far the state was at a tick."""
+    """A sample of apply progress: the tick, the applied index and the number of applied requests."""
 
     clock: int
     entries: int
@@ -47,10 +47,10 @@ class _Applied(NamedTuple):
 
 
 class OverloadControl:
-    """Sets the `room` of an outbox at each tick."""
+    """Adjusts an outbox's limit on pending requests at each tick."""
 
     def __init__(self, name: str, node: NodeLike, state: ReplicaState, outbox: Outbox, patience: int) -> None:
-        """`patience`: the ticks after which a request fails."""
+        """Set up the control. `patience` is the request timeout in ticks."""
         self._name = name
         self._node = node
         self._state = state
@@ -59,20 +59,20 @@ class OverloadControl:
         self._quiet_until = 0
         self._clock = 0
         self._committed = 0
-        """The commit index at the last tick at which something had been applied."""
+        """The commit index at the last tick on which anything was applied."""
         self._index = state.index
         self._applied: list[_Applied] = []
         self._answers: deque[tuple[int, int]] | None = None
-        """The clock, and the answers by then, for the last part of a request's time; None while no request waits."""
+        """Recent (clock, total answers) samples, for the answer rate; None while no request is pending."""
         self._answered_at = self._answering_since = 0
         self._timeouts = 0
         self._abandoned = 0
-        """Requests that have timed out, and are still on their way: the next answers are theirs."""
+        """Number of timed-out requests still in flight. The next answers will be for these."""
         self._answered_entry = 0
         self._late_until = 0
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: decide anew."""
+        """Advance by `ticks`, and recompute the limit on pending requests."""
         self._clock += ticks
         outbox = self._outbox
         if self._state.index == self._index and not len(outbox) and not outbox.overload:
@@ -88,7 +88,7 @@ class OverloadControl:
         outbox.limit(room, reason)
 
     def _room_by_applying(self) -> int | None:
-        """Return how many requests may wait if applying has been more than a tick behind for a while."""
+        """Return a limit on pending requests if applying has lagged by over a tick for a while; otherwise None."""
         state, samples = self._state, self._applied
         status = self._node.basic_status()
         is_behind = state.index < self._committed
@@ -96,7 +96,7 @@ class OverloadControl:
         if not is_behind:
             samples.clear()
             return None
-        if has_moved:  # it stands still while the state is saved or replaced, which says nothing about its rate
+        if has_moved:  # pauses for a save or an install must not distort the rate
             samples.append(_Applied(self._clock, state.index, state.requests_applied))
             del samples[:-_MOST_TICKS]
         if len(samples) < _LEAST_TICKS:
@@ -106,7 +106,7 @@ class OverloadControl:
         return len(self._outbox) + int((_SHARE * self._patience - ahead) * max(requests, 1) / ticks)
 
     def _room_by_answers(self) -> int | None:
-        """Return how many requests may wait, by the rate of the answers, if some have timed out in spite of these."""
+        """Return a limit from the answer rate if requests time out although answers arrive; otherwise None."""
         outbox, clock, span = self._outbox, self._clock, int(_SHARE * self._patience)
         if self._answers is None:
             self._answers = deque([(clock, outbox.answers)])
@@ -114,7 +114,7 @@ class OverloadControl:
         answers = self._answers
         timeouts, self._timeouts = outbox.timeouts - self._timeouts, outbox.timeouts
         self._abandoned = max(0, self._abandoned + timeouts - (outbox.answers - answers[-1][1]))
-        if outbox.answered_entry != self._answered_entry:  # those that timed out earlier are answered, or lost
+        if outbox.answered_entry != self._answered_entry:  # earlier timed-out requests are answered or lost
             self._answered_entry, self._abandoned = outbox.answered_entry, min(self._abandoned, timeouts)
         if outbox.answers != answers[-1][1]:
             self._answered_at = clock

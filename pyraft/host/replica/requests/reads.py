@@ -1,13 +1,13 @@
-"""Reads: waiting until this node's state is at least as new as anything acknowledged before the question.
+"""Linearizable reads: waits until this node has applied every write that was acknowledged before the read.
 
     readers ─> round ─> read_index ─> (the index is applied) ─> readers
 
-One question answers all readers who came before it was asked, however late its answer is. Who comes later waits for the
-next question, which is asked once the last one is answered, or a tick old. A question can be lost without a word, so
-another follows after a back-off. Each has a context of its own: an old answer must not pass for a new one.
+One ReadIndex request serves all readers that arrived before it was sent, however late its response is. Later readers
+wait for the next request, which is sent once the last is answered or a tick old. A request can be lost silently, so it
+is retried after a back-off. Each has a unique context, so that an old response cannot pass for a new one.
 
-While a reader waits who does not trust a lease, each context ends with a mark. The leader gives its lease up before it
-takes such a question, so only heartbeats that leave afterwards can confirm it.
+While a `quorum=True` read is pending, each context ends with a marker. The leader ends its lease before it handles such
+a request, so only heartbeats sent afterwards can confirm it.
 
 Source: thesis §6.4.
 """
@@ -32,16 +32,16 @@ Waiters = list[asyncio.Future[None]]
 _MOST_TIMEOUTS: Final = 16
 """The longest back-off, in election timeouts."""
 _MOST_ROUNDS: int = 64
-"""With so many questions unanswered, new readers wait for the back-off, too."""
+"""With this many ReadIndex requests unanswered, new readers also wait for the back-off."""
 
 
 def asks_quorum(context: bytes) -> bool:
-    """Return True if the question under `context` must not be answered by a lease."""
+    """Return True if the ReadIndex request with `context` must be confirmed by a quorum, not by a lease."""
     return context[_CONTEXT.size :] == _QUORUM_MARK
 
 
 class _Round(NamedTuple):
-    """A question, and the readers who came between the one before and this one."""
+    """A ReadIndex request, and the readers that arrived since the previous request."""
 
     context: bytes
     asked_at: float
@@ -49,16 +49,18 @@ class _Round(NamedTuple):
 
 
 class Reads:
-    """The readers of one group on this node."""
+    """The pending reads of one group on this node."""
 
     def __init__(self, node: int, nonce: int, max_count: int, patience: int, latencies: Latencies) -> None:
-        """Let readers wait for `patience` ticks, and count the time that they wait in `latencies`."""
+        """Set up the queue. Reads time out after `patience` ticks, and their latency is recorded in `latencies`."""
         self.why_waiting = "no quorum answers"
-        """The reason why the last question could not be asked, for people."""
+        """A readable reason why the last ReadIndex request failed."""
         self.fresh_at = float("-inf")
-        """The loop's time at which this node's state was last known to be as new as any."""
+        """Loop time at which this node's state was last known to be up to date."""
         self.is_state_torn = False
-        """The state is half changed, so nobody may read it: a request has raised, or a call of `apply` is awaited."""
+        """True while the state is half changed and must not be read: a request raised, or an async `apply` is
+        running.
+        """
         self.has_served = False
         """True if `Group.read` has returned since the last call of an `async def apply` began."""
         self._loop = asyncio.get_running_loop()
@@ -69,20 +71,20 @@ class Reads:
         self._latencies = latencies
         self._clock = 0
         self._deadlines: deque[tuple[int, asyncio.Future[None]]] = deque()
-        """Readers by the tick at which they give up, in order."""
+        """(deadline tick, reader) pairs, in deadline order."""
         self._began: dict[asyncio.Future[None], float] = {}
-        """All readers that wait, and when each came."""
+        """The start time of each pending read."""
         self._waiting: Waiters = []
         self._deferred: Waiters = []
-        """Readers who were let in, and have found the state half changed since."""
+        """Confirmed readers that then found the state half changed, and wait for `note_whole`."""
         self._quorum_readers: dict[asyncio.Future[None], None] = {}
         self._asked: list[_Round] = []
-        """The questions without an answer, the oldest first."""
+        """The unanswered ReadIndex requests, oldest first."""
         self._rounds = 0
         self._age = 0
-        """Ticks since the last question."""
+        """Ticks since the last ReadIndex request."""
         self._timeouts = 1
-        """The back-off."""
+        """The current retry back-off, in election timeouts."""
         self._asks_again = False
 
     def __len__(self) -> int:
@@ -90,11 +92,14 @@ class Reads:
 
     @property
     def has_unasked(self) -> bool:
-        """True if `ask` may have a question to put."""
+        """True if `ask` may have a ReadIndex request to send."""
         return self._asks_again or bool(self._waiting)
 
     def add(self, quorum: bool = False) -> asyncio.Future[None]:
-        """Take a reader; done once it may read. `quorum`: no lease will do. Raises NotServedError if too many wait."""
+        """Return a future that completes once the caller may read. Raises NotServedError if too many are pending.
+
+        With `quorum`, a lease is not enough to confirm the read.
+        """
         if len(self._began) >= self._max_count:
             raise NotServedError("too many reads are waiting here", may_still_happen=False)
         reader: asyncio.Future[None] = self._loop.create_future()
@@ -107,17 +112,17 @@ class Reads:
         return reader
 
     def defer(self) -> asyncio.Future[None]:
-        """As `add`, for a reader who needs no further question; done at `note_whole`."""
+        """Like `add`, for a read that is already confirmed. The future completes at `note_whole`."""
         reader = self.add()
         self._deferred.append(self._waiting.pop())
         return reader
 
     def note_torn(self) -> None:
-        """Take note that the state may have only a part of a request's changes."""
+        """Record that the state may hold only part of a request's changes."""
         self.is_state_torn = True
 
     def note_whole(self) -> None:
-        """Take note that the state is whole again, and let those read who were deferred."""
+        """Record that the state is consistent again, and release the deferred readers."""
         self.is_state_torn = False
         deferred, self._deferred = self._deferred, []
         for reader in deferred:
@@ -125,7 +130,7 @@ class Reads:
                 reader.set_result(None)
 
     def ask(self, node: RawNode | NodeProxy) -> None:
-        """Ask for all who wait, if a question is due."""
+        """Send one ReadIndex request for all waiting readers, if one is due."""
         is_again = self._asks_again and bool(self._asked)
         if not is_again and (not self._waiting or (self._asked and (not self._age or self._is_full))):
             return
@@ -137,7 +142,7 @@ class Reads:
         if self._quorum_readers:
             context += _QUORUM_MARK
             end_lease(node)
-        asked_at = self._loop.time()  # before: with a lease, this is when the answer is decided
+        asked_at = self._loop.time()  # taken first: with a lease, the call itself decides the answer
         try:
             node.read_index(context)
         except ReadDroppedError as error:
@@ -153,7 +158,7 @@ class Reads:
         return len(self._asked) >= _MOST_ROUNDS
 
     def answer(self, context: bytes) -> None:
-        """Let all read who came before the question under `context`: the state is new enough for them."""
+        """Release all readers that arrived before the ReadIndex request with `context`, whose index is applied."""
         count = next((place for place, one in enumerate(self._asked, 1) if one.context == context), 0)
         if not count:
             return
@@ -166,24 +171,22 @@ class Reads:
                     reader.set_result(None)
 
     def refuse_quorum_readers(self, reason: str) -> None:
-        """Give an error to all readers who do not trust a lease."""
+        """Fail all pending `quorum=True` reads with NotServedError."""
         for reader in self._quorum_readers:
             if not reader.done():
                 reader.set_exception(NotServedError(reason, may_still_happen=False))
 
     def abort(self, context: bytes) -> None:
-        """Take note that the question under `context` will have no answer."""
+        """Record that the ReadIndex request with `context` was aborted, and retry if it was the latest."""
         if self._asked and self._asked[-1].context == context:
             self.ask_again()
 
     def ask_again(self) -> None:
-        """Let `ask` put another question at once. The answers to earlier ones still count."""
+        """Make the next `ask` send another ReadIndex request. Responses to earlier ones still count."""
         self._asks_again = bool(self._asked)
 
     def on_ticks(self, ticks: int, timeout: int, cause: str = "") -> None:
-        """Time passed: ask again after the back-off, which begins with `timeout` ticks, and let readers give up who
-        have waited too long.
-        """
+        """Advance by `ticks`: fail timed-out reads, and retry after a back-off that starts at `timeout` ticks."""
         self._age += ticks
         self._clock += ticks
         if not self._began:
@@ -201,7 +204,7 @@ class Reads:
                 reader.set_exception(NotServedError(cause or self.why_waiting, may_still_happen=False))
 
     def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
-        """Give an error to everybody who waits."""
+        """Fail all pending reads with NotServedError."""
         waiting = self._waiting + self._deferred + [reader for one in self._asked for reader in one.readers]
         self._waiting, self._deferred, self._asked = [], [], []
         self._deadlines.clear()

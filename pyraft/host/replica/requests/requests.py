@@ -1,8 +1,8 @@
-"""Requests: what callers on this node wait for. It owns the outbox and the reads, and decides when they go to the core.
+"""Owns the pending requests and reads of local callers, and decides when to pass them to the core.
 
-An entry costs messages and a sync on every member, however few requests it has. So requests that come while an entry of
-this node is unanswered wait a moment, and share the next. None waits if nothing is in flight, or if there are enough to
-fill an entry.
+An entry costs messages and an fsync on every member, however few requests it has. So requests that arrive while an
+entry from this node is in flight wait briefly and share the next entry. They do not wait if nothing is in flight, or if
+there are enough to fill an entry.
 
 Source: Nagle's algorithm, RFC 896, with a limit to the wait.
 """
@@ -27,7 +27,7 @@ from raftpb.enums import MSG_READ_INDEX
 
 
 class Requests:
-    """The requests and reads of one group on this node. `nonce`: a number that no other opening of it has had."""
+    """The requests and reads of one group on this node. `nonce` is unique to each opening of the group."""
 
     def __init__(self, replica: Replica, nonce: int, figures: Figures) -> None:
         options = replica.options
@@ -37,35 +37,35 @@ class Requests:
         self.reads = Reads(replica.id, nonce, options.max_reads, timeout_ticks, figures.reads)
         self.retries = Retries(replica.node, self.outbox, self.reads, options.election_ticks, replica.tick_seconds)
         self.max_bytes = options.max_request_bytes
-        """The longest request that this node proposes and every member takes."""
+        """Size of the largest request that this node and all other members accept."""
         self._replica = replica
         self._wake = replica.wake
         self._overload = OverloadControl(replica.name, replica.node, replica.state, self.outbox, timeout_ticks)
         self._others_requests = MOST_REQUESTS
-        """The requests that an entry may have for the slowest member."""
+        """Maximum number of requests per entry that the slowest other member has announced."""
         self._loop = asyncio.get_running_loop()
         self._batch_until = float("-inf")
         self._batch_timer: asyncio.TimerHandle | None = None
         self._refused_until = float("-inf")
-        """The loop's time up to which a caller who has found no leader is taken to try again."""
+        """Loop time until which a caller that found no leader is expected to retry."""
 
     @property
     def is_awaited(self) -> bool:
-        """True if requests or reads wait here."""
+        """True if any request or read is pending on this node."""
         return bool(len(self.outbox) or len(self.reads))
 
     @property
     def has_callers(self) -> bool:
-        """True if anybody waits for the group: in a request, a read or another call, or before another attempt."""
+        """True if any caller waits for the group: in a request, a read or another call, or between retries."""
         return self.is_awaited or self._replica.life.callers > 0 or self._loop.time() < self._refused_until
 
     @property
     def why_waiting(self) -> str:
-        """The reason why they wait, for people; empty if none does."""
+        """A readable reason why the pending requests or reads wait; empty if there are none."""
         return self.outbox.why_waiting if len(self.outbox) else self.reads.why_waiting if len(self.reads) else ""
 
     def fits_messages(self, size: int) -> bool:
-        """Return True if every member takes a request of the host's own, which `max_bytes` does not limit."""
+        """Return True if every member accepts an internal request of `size` bytes, which is exempt from `max_bytes`."""
         replica = self._replica
         limits = [replica.announced(id).get(REQUEST_BYTES) for id in {replica.id, *replica.state.members.ids}]
         return size <= min((limit for limit in limits if limit is not None), default=0)
@@ -75,13 +75,13 @@ class Requests:
     def submit(
         self, data: bytes, kind: Kind = Kind.COMMAND, term: int = 0, client: ClientNumber | None = None
     ) -> Pending[asyncio.Future[bytes]]:
-        """Queue a request, as `Outbox.add`; let the outbox `forget` it afterwards. Raises NotServedError."""
+        """Queue a request with `Outbox.add`. The caller must call `Outbox.forget` later. Raises NotServedError."""
         pending = self.outbox.add(data, kind, term, client)
         self._wake()
         return pending
 
     def submit_all(self, requests: list[bytes], term: int) -> Series:
-        """Queue requests, as `Outbox.add_all`; let the outbox `forget_all` of them afterwards."""
+        """Queue requests with `Outbox.add_all`. The caller must call `Outbox.forget_all` later."""
         series = self.outbox.add_all(requests, term)
         self._wake()
         return series
@@ -104,14 +104,16 @@ class Requests:
         return reader
 
     def note_refused_caller(self) -> None:
-        """Take note that a call finds no leader, and does not wait for one. It counts for as long as a request."""
+        """Record that a call failed fast for lack of a leader. It counts as a waiting caller for one request
+        timeout.
+        """
         self._refused_until = self._loop.time() + self._replica.options.request_seconds
         self._wake()
 
     # -- to the core
 
     def propose(self, most_requests: int) -> None:
-        """Propose the unsent requests, in entries of at most so many, unless they are to wait for more."""
+        """Propose the unsent requests, at most `most_requests` per entry, unless they should wait to form a batch."""
         outbox = self.outbox
         outbox.limit_entries(min(most_requests, self._others_requests))
         if outbox.awaits_answer and not outbox.fills_entry() and (left := self._batch_until - self._loop.time()) > 0:
@@ -129,7 +131,7 @@ class Requests:
             self._batch_until = self._loop.time() + self._replica.options.batch_seconds
 
     def check_quorum_read(self, message: Message) -> None:
-        """Before the core takes another member's read, or the answer to one: keep leases out of a quorum read."""
+        """Keep leases out of a quorum read. Call this before the core gets a peer's ReadIndex request or response."""
         if not (message.entries and asks_quorum(message.entries[0].data)):
             return
         if message.type is MSG_READ_INDEX:
@@ -156,11 +158,12 @@ class Requests:
             return "this node is not a member of the group yet; a member has to add it"
         return "no leader is known; a majority of the voters has to run, and to reach each other"
 
-    # -- time and news
+    # -- ticks and announcements
 
     def on_ticks(self, missed: int, count: int, cause: str = "") -> None:
-        """Time passed: requests time out by all that were `missed`; `count` of them count for retries. `cause`: why
-        nothing is applied, if that is known; it is the reason in their errors.
+        """Advance request timeouts by `missed` ticks, and retry timers and reads by `count` ticks.
+
+        `cause`, if known, says why nothing is being applied. It becomes the reason in timeout errors.
         """
         replica = self._replica
         self.outbox.give_up_late(missed, cause)
@@ -170,12 +173,12 @@ class Requests:
         self.reads.on_ticks(count, replica.options.election_ticks, cause)
 
     def time_out(self, ticks: int) -> None:
-        """So many ticks passed for the requests and reads that wait, and none for the core."""
+        """Let `ticks` pass for pending requests and reads only. The core's clock does not move."""
         self.outbox.give_up_late(ticks)
         self.reads.on_ticks(ticks, self._replica.options.election_ticks)
 
     def note_announcements(self) -> None:
-        """Take the members' limits for entries and requests."""
+        """Update the entry and request size limits from the members' announcements."""
         replica = self._replica
         ids, own = replica.state.members.ids, replica.options.max_request_bytes
         levels = (replica.announced(id).get(ENTRY_REQUESTS, MOST_REQUESTS) for id in ids - {replica.id})
@@ -183,7 +186,7 @@ class Requests:
         self.max_bytes = min([own, *(replica.announced(id).get(REQUEST_BYTES, own) for id in ids)])
 
     def fail_all(self, reason: str, cause: BaseException | None) -> None:
-        """Give an error to all who wait."""
+        """Fail all pending requests and reads with NotServedError."""
         self._cancel_timer()
         self.outbox.fail_all(reason, cause)
         self.reads.fail_all(reason, cause)

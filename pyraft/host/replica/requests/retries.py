@@ -1,17 +1,17 @@
-"""Retries: when a member sends a forwarded request or a read to its leader again.
+"""Decides when a member resends a forwarded request or a read to its leader.
 
-    a new leader                            at once (the driver sees to that)
-    a reported loss                         at the next tick; later and later while losses go on
+    a new leader                            at once (triggered by the driver)
+    a reported loss                         at the next tick, with a growing back-off if losses continue
     a later request was answered first      at the next tick
     silence                                 after a back-off that doubles
 
-Connections keep their order and report what they lose, so silence nearly always means that something is slow, and a
-copy would make it slower.
+Connections preserve order and report losses. So silence nearly always means that something is slow, and a retry would
+make it slower.
 
 A loss is a broken connection to or from the leader, a full queue, or the leader's report that it dropped a proposal;
-repeated losses delay the retry by up to 2 s. Silence is 3 s without any answer, plus 1 s for each 64 KiB that waits,
-doubling up to a minute. The member then retries once it has applied the log that it had by then, and no data of the
-leader is arriving. A read is retried for the first two reasons, and after 1 s of silence, doubling up to 16 s.
+repeated losses delay the retry by up to 2 s. Silence is 3 s without any answer, plus 1 s for each 64 KiB pending,
+doubling up to a minute. The member then retries once it has applied the log that it had at that point, and no data is
+arriving from the leader. A read is retried for the first two reasons, and after 1 s of silence, doubling up to 16 s.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from pyraft.host.replica.requests.reads import Reads
 
 _FIRST_TIMEOUTS: Final = 3
 _LAST_TIMEOUTS: Final = 60
-"""Election timeouts of silence before requests are sent again: the first time, and at most."""
+"""The initial and the maximum back-off after silence, in election timeouts."""
 _LOSS_TIMEOUTS: Final = 2
-"""The longest time between a reported loss and the next attempt."""
+"""Maximum delay between a reported loss and the retry, in election timeouts."""
 _LEAST_BYTES_PER_SECOND: Final = 64 << 10
-"""Large requests get the time that they need over such a link, besides."""
+"""Assumed minimum link speed. The back-off is extended by the time to send the pending requests at this rate."""
 
 
 class Retries:
-    """The back-off of one group on this node."""
+    """The retry timers of one group on this node."""
 
     def __init__(self, node: NodeLike, outbox: Outbox, reads: Reads, timeout: int, tick_seconds: float) -> None:
-        """`timeout`: the election timeout in ticks."""
+        """Set up the timers. `timeout` is the election timeout in ticks."""
         self._node = node
         self._outbox = outbox
         self._reads = reads
@@ -43,33 +43,35 @@ class Retries:
         self._bytes_a_tick = _LEAST_BYTES_PER_SECOND * tick_seconds
         self._answers = 0
         self._silence = 0
-        """Ticks for which requests have waited since the last answer, or the last attempt."""
+        """Ticks for which requests have been in flight since the last answer or retry."""
         self._back_off = _FIRST_TIMEOUTS * timeout
         self._has_retried = False
-        """There was an attempt after silence, and no answer since."""
+        """True if requests were resent after silence, and nothing has been answered since."""
         self._mark = 0
-        """The end of the log when the back-off ended. The requests may be in there: they wait until it is applied."""
+        """The last log index when the back-off expired. The retry waits until it is applied, as the log may hold the
+        requests.
+        """
         self._is_lost = False
         self._since_loss = 0
-        """Ticks since the last attempt after a loss."""
+        """Ticks since the last retry that a loss caused."""
         self._loss_back_off = 0
 
     def note_leader(self) -> None:
-        """Send everything again: what was on its way to another leader may be lost."""
+        """Resend all requests and reads to the new leader, since those sent to the old one may be lost."""
         self._back_off, self._has_retried, self._loss_back_off = _FIRST_TIMEOUTS * self._timeout, False, 0
         self._send_again()
         self._reads.ask_again()
 
     def note_loss(self) -> None:
-        """Take note that something on its way to the leader, or back, was dropped."""
+        """Record that a message to or from the leader was dropped."""
         self._is_lost = self._is_lost or bool(len(self._outbox) or len(self._reads))
 
     def note_congestion(self) -> None:
-        """Take note that the leader's data is still arriving: that is no silence, and the answers may be behind it."""
+        """Reset the silence timer: data from the leader is still arriving, and the answers may be queued behind it."""
         self._silence = 0
 
     def on_ticks(self, ticks: int, applied: int) -> None:
-        """Time passed on a node that does not lead, and has applied the log up to `applied`."""
+        """Advance a non-leader by `ticks`, and resend requests if that is due. `applied` is its applied index."""
         outbox = self._outbox
         self._since_loss += ticks
         if self._is_lost and self._since_loss >= self._loss_back_off:

@@ -1,1 +1,1 @@
-"""What leaves the node for the other members."""
+"""Outgoing messages, snapshots and announcements."""

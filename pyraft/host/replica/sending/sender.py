@@ -1,22 +1,21 @@
-"""Sender: what leaves the node for the other members of one group. It alone holds, shortens or drops a message.
+"""Sends one group's messages to the other members. Only this module delays, shortens or drops them.
 
     any message              is dropped while the node is suspended
-    all but heartbeats       wait while a membership change is not durable
-    an append, again         loses its entries while the first is unanswered
-    an append, empty         waits 2 ms for the next one, which replaces it
-    an append                is dropped for a node whose release cannot read the log
-    a pre-vote               is dropped while a better voter may campaign (`pyraft.host.runtime.lost_leaders`)
-    a heartbeat's answer     may wait half a tick for this node's own heartbeats
+    all but heartbeats       wait until a committed membership change is durable
+    a repeated append        is sent without entries while the first is unanswered
+    an empty append          waits 2 ms, in case the next append replaces it
+    any append               is dropped for a node whose release cannot read the log
+    a pre-vote               is dropped while a preferred voter may campaign (`pyraft.host.runtime.lost_leaders`)
+    a heartbeat response     may wait half a tick, to be batched with this node's own heartbeats
 
-Until a follower has answered an append, the core repeats it whenever the follower answers a heartbeat: ten copies a
-second of up to a mebibyte, just where a link or a disk is slow. The answer to an empty one tells the leader as much.
+The core repeats an unanswered append on each heartbeat response. That is ten copies a second of up to 1 MiB, exactly
+when a link or disk is slow. The response to an empty append tells the leader just as much.
 
-The core tells each follower of a new commit index at once, and the follower answers. When one write follows the other,
-that is half of all messages, and the next append says the same.
+The core also sends each new commit index at once, in an empty append that the follower answers. With sequential writes,
+these are half of all messages, although the next append carries the same index. A follower that has forwarded a request
+or asks for a read still learns of a commit at once.
 
-To Raft each of these is a message that is late, or lost. Those to one node keep their order.
-
-A follower that has forwarded a request, or asks for a read, is told of a commit at once.
+To Raft, all of this looks like delay or loss. Messages to one node keep their order.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ _HEARTBEATS: Final = (MSG_HEARTBEAT, MSG_HEARTBEAT_RESP)
 
 
 class Sender:
-    """The messages, snapshots and announcements of one group. Making it announces `levels`, and that it is behind."""
+    """Sends one group's messages, snapshots and announcements. On creation, it announces `levels` and BEHIND."""
 
     def __init__(self, replica: Replica, files: StateFiles, levels: Levels) -> None:
         self.files = files
@@ -49,12 +48,14 @@ class Sender:
         self._kept: list[Message] = []
         """Messages that wait until a membership change is durable."""
         self._in_flight: dict[int, tuple[int, int]] = {}
-        """By follower, the term and the index of the last append with entries that it has not answered."""
+        """By follower, the term and index of its last unanswered append with entries."""
         self._held: dict[int, Message] = {}
-        """By follower, an empty append."""
+        """By follower, the empty append that is being delayed."""
         self._timer: asyncio.TimerHandle | None = None
         self._forwarding: dict[int, int] = {}
-        """Followers that have forwarded a proposal, and the ticks for which they get empty appends at once."""
+        """By follower that recently forwarded a proposal, the remaining ticks in which its empty appends are not
+        delayed.
+        """
         self._levels: Levels = {name: level for name, level in {BEHIND: 1, **levels}.items() if level}
         replica.network.announce(replica.group, self._levels)
         replica.life.on_refusal(self._note_refusal)
@@ -62,7 +63,7 @@ class Sender:
     # -- messages
 
     def send(self, messages: list[Message]) -> None:
-        """Send the messages of a Ready, as the module says."""
+        """Send the messages of a Ready, delaying, shortening or dropping some as the module docstring lists."""
         replica = self._replica
         if replica.life.suspended:
             return
@@ -94,7 +95,7 @@ class Sender:
 
     def _transmit_append(self, append: Message) -> None:
         replica = self._replica
-        if append.index < replica.state.skipped_index:  # a node that joins has to begin with a snapshot
+        if append.index < replica.state.skipped_index:  # never send a skipped entry; the node needs a snapshot
             return
         if not (replica.state.members.has_priorities and self.is_too_old(append.to)):
             replica.network.send(replica.group, append)
@@ -105,12 +106,14 @@ class Sender:
             self._transmit_append(self._take_held(message.to))
         if kind is MSG_PRE_VOTE and replica.network.waits_for_better_voter(replica.group):
             return
-        may_wait = kind is MSG_HEARTBEAT_RESP and not message.context  # with many groups: a quarter fewer frames
+        may_wait = kind is MSG_HEARTBEAT_RESP and not message.context  # saves a quarter of the frames with many groups
         replica.network.send(replica.group, message, replica.tick_seconds / 2 if may_wait else 0.0)
 
     def is_too_old(self, id: int) -> bool:
-        """Return True if node `id` has not announced that it can read this log. It would apply a change of priorities
-        as a refused one, and have other members from then on. So it gets no entries, and is not heard.
+        """Return True if the log uses leader priorities and node `id` has not announced support for them.
+
+        Such a node would treat a priority change as refused, and its membership would diverge. So it gets no entries,
+        and its messages are refused.
         """
         return self._replica.state.members.has_priorities and not self._replica.host_announces(id, PRIORITIES)
 
@@ -133,21 +136,21 @@ class Sender:
             self._timer = None
 
     def send_kept(self, _: LogError | None) -> None:
-        """Send what waited for membership changes, if none is left."""
+        """Send the held messages once all committed membership changes are durable."""
         if not self._replica.log.changes_under_way:
             kept, self._kept = self._kept, []
             self.send(kept)
 
     def forget_append(self, id: int) -> None:
-        """Let the next append to node `id` be whole: it has answered, or something was lost."""
+        """Let the next append to node `id` carry entries again, because it has answered or a message was lost."""
         self._in_flight.pop(id, None)
 
     def note_forwarded(self, id: int) -> None:
-        """Take note that callers on node `id` wait to learn of a commit."""
+        """Record that node `id` forwarded a proposal, so that it is told of commits without delay."""
         self._forwarding[id] = 2
 
     def on_tick(self) -> None:
-        """Time passed."""
+        """Count down, by one tick, the period in which forwarding followers get commits without delay."""
         if self._forwarding:
             self._forwarding = {id: ticks - 1 for id, ticks in self._forwarding.items() if ticks > 1}
 
@@ -157,19 +160,19 @@ class Sender:
         self.announce_own(BEHIND, 1)
 
     def stop(self) -> None:
-        """Send nothing more; but the last commit index, unless the group has failed."""
+        """Stop sending. Delayed appends with the last commit index still go out, unless the group has failed."""
         self._kept.clear()
         (self._send_held if self._replica.life.cause is None else self._drop_held)()
 
     # -- announcements
 
     def announce(self, name: str, level: int) -> None:
-        """Announce a level of the application's. Raises TypeError, ValueError."""
+        """Announce the application-defined value `level` under `name`. Raises TypeError or ValueError."""
         self._levels = with_level(self._levels, name, level)
         self._replica.network.announce(self._replica.group, self._levels)
 
     def announce_own(self, name: str, level: int) -> None:
-        """Announce a level of the host's, if it has changed."""
+        """Announce the host-defined value `level` under `name`, if it has changed."""
         if level != self._levels.get(name, 0):
             self._levels = {key: one for key, one in {**self._levels, name: level}.items() if one}
             self._replica.network.announce(self._replica.group, self._levels)
@@ -177,7 +180,7 @@ class Sender:
     # -- snapshots
 
     async def send_snapshot(self, message: Message) -> None:
-        """Give it to the network with its files, which may be those of another snapshot that will do as well.
+        """Pass a MsgSnap and its files to the network. Another suitable snapshot may replace the one in the message.
 
         Source: etcd server createMergedSnapshotMessage.
         """

@@ -1,1 +1,1 @@
-"""Skipping a request that fails on every member: the rules, the work that follows from them, and undoing a failure."""
+"""Undoing and skipping a request that raises an exception on every member."""

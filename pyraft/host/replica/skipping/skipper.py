@@ -1,12 +1,12 @@
-"""Skipper: finishes a call of the state machine in which a request has failed, or has a mark, by the `rules`.
+"""Finishes a state machine call in which a request has failed or is marked as failed, following the `rules` module.
 
     undo ─> mark ─> announce ─> wait for a verdict in the log ─> skip the request, or run it
 
-Meanwhile nothing else is applied and no reader is let in, but the member votes and stores entries. Readers who were let
-in just before the failure wait until it is undone (`Reads.is_state_torn`).
+Meanwhile nothing else is applied and no read is served, but the member still votes and stores entries. Reads that were
+confirmed just before the failure wait until it is undone (`Reads.is_state_torn`).
 
-A node that joins later has no mark, and would run a skipped request if its program did not fail at it. So nobody is
-sent that entry any more (`ReplicaState.skipped_index`), and a snapshot takes its place.
+A node that joins later has no mark, and would run a skipped request if its program did not fail on it. So that entry is
+never sent again (`ReplicaState.skipped_index`), and a snapshot is sent instead.
 """
 
 from __future__ import annotations
@@ -39,23 +39,23 @@ _LOOKS_A_TICK: Final = 4
 
 
 class OvertakenError(Exception):
-    """The leader has sent a snapshot, which has the outcome of the request that this member waits for."""
+    """The leader has sent a snapshot that already includes the outcome of the failed request."""
 
 
 class Readers(Protocol):
-    """Those who wait to read; `Reads` describes the methods."""
+    """The methods of `Reads` with which the skipper blocks and releases readers."""
 
     def note_torn(self) -> None:
-        """The state may have a part of a request's changes."""
+        """Record that the state may hold only part of a request's changes."""
         ...
 
     def note_whole(self) -> None:
-        """The state is whole."""
+        """Record that the state is consistent again."""
         ...
 
 
 class Skipper:
-    """The failed requests of one group on this node. `announce` takes the key of one, or 0."""
+    """Handles one group's failed requests on this node. `announce` is called with a failed request's key, or 0."""
 
     def __init__(
         self,
@@ -75,18 +75,22 @@ class Skipper:
         self._rules = Rules((key for key in marks if index_of(key) > state.index), storage.last_index())
         self._skipped: set[int] = set()
         self._cause = ""
-        """The class of the exception that is waited about, for people. Its text may have the user's data."""
+        """Names the failed request's exception class for status texts. The message is omitted, as it may hold user
+        data.
+        """
         self._proposed: dict[Verdict, float] = {}
-        """When each was proposed last."""
+        """The time at which each verdict was last proposed."""
         self._leaving: list[tuple[int, frozenset[int]]] = []
-        """The learners that a call of `Group.change` is removing, with the key that no longer waits for them."""
+        """(failed request's key, learners) for each `Group.change` that is removing learners. The key does not wait for
+        them.
+        """
         self._clock = asyncio.get_running_loop().time
         state.note_skip(max((index_of(key) for key in marks if index_of(key) <= state.index), default=0))
         self.note_progress()
 
     @property
     def why_waiting(self) -> str:
-        """What this member waits for, for people; empty if no request has failed."""
+        """A readable description of what a failed request waits for; empty if no request has failed."""
         rules = self._rules
         if self._replica.state.unfinished is None:
             return ""
@@ -107,7 +111,7 @@ class Skipper:
         return f"{what}; a quorum has to log whether it is skipped"
 
     def note_progress(self) -> None:
-        """Let the state stop at the next mark."""
+        """Make applying stop at the next marked request."""
         state = self._replica.state
         state.hold_at(min((index_of(key) for key in self._rules.marks if index_of(key) > state.index), default=0))
 
@@ -121,9 +125,10 @@ class Skipper:
 
     @contextmanager
     def removing(self, ids: frozenset[int], force: bool) -> Iterator[None]:
-        """Let the failed request go without the learners among `ids`, whose removal could not be applied otherwise.
+        """Within this context, skip the failed request without waiting for the learners among `ids`.
 
-        Raises ChangeRefusedError if one of them may have acknowledged a request, unless `force` is True.
+        Their removal could not be applied otherwise. Raises ChangeRefusedError if one of them may have acknowledged a
+        request, unless `force` is True.
         """
         key = self._rules.announcement
         lacking = self._rules.lacking(self._others()) if key else []
@@ -141,7 +146,7 @@ class Skipper:
             self._leaving.remove(leaving)
 
     def _may_have_acknowledged(self, learners: frozenset[int], first: int) -> bool:
-        """Return False if all requests from index `first` on are known to have come through other nodes."""
+        """Return True unless all requests from index `first` on are known to come from nodes other than `learners`."""
         replica = self._replica
         others = {session for id, session in replica.state.sessions_by_node.items() if id not in learners}
         for entry in self._entries(first, replica.storage.last_index()):
@@ -151,7 +156,9 @@ class Skipper:
         return False
 
     def propose(self) -> None:
-        """Propose the verdicts that are due; each again after an election timeout, since proposals get lost."""
+        """Propose the verdicts that are due. Each is repeated after an election timeout, since proposals can be
+        lost.
+        """
         replica, now = self._replica, self._clock()
         call = replica.state.unfinished
         next_key = key_of(replica.state.index + 1) if call is None else self._rules.waits_for or key_of(call.first)
@@ -166,8 +173,9 @@ class Skipper:
                     replica.wake()
 
     async def finish(self, call: Unfinished, reads: Readers) -> None:
-        """Give `call` the replies that it lacks. Raises what the state machine has raised, if the member has to stop;
-        OvertakenError.
+        """Complete `call` by running or skipping its remaining requests.
+
+        Raises the state machine's exception if the member must stop, or OvertakenError.
         """
         keys, error = keys_of(call.requests), call.error
         while len(call.replies) < len(keys):
@@ -189,7 +197,7 @@ class Skipper:
             error = None
 
     def _apply(self, request: Request, call: Unfinished, reads: Readers) -> Exception | None:
-        """As `_run`, on the member's own state machine."""
+        """Run `request` on the live state machine, blocking readers. Return the exception if it fails."""
         reads.note_torn()  # In advance, because `_run` may also raise.
         error = _run(self._machine, request, call.replies)
         if error is None:
@@ -197,7 +205,9 @@ class Skipper:
         return error
 
     async def _is_skipped(self, call: Unfinished, key: int, error: Exception | None) -> bool:
-        """Return the verdict on a request that has just raised `error` and was undone, or has a mark."""
+        """Wait for the verdict on a marked request, or one that raised `error` and was undone. Return True to skip
+        it.
+        """
         replica, index = self._replica, index_of(key)
         verdicts = self._verdicts(key)
         if error is None and (known := next(verdicts)) is not None:
@@ -205,12 +215,12 @@ class Skipper:
             return known.skips
         error = await self._try_again(call) if error is None else error
         fails, self._cause = error is not None, "" if error is None else f" with {type(error).__name__}"
-        # Also a mark that was found: its process may have ended before it was synced.
+        # Rewrite an existing mark too: the earlier process may have died before syncing it.
         mark = partial(self._store.marks.add, replica.group, key, key_of(replica.storage.first_index()))
         await replica.life.scope.run("marking a request that has failed", mark)
         self._rules.wait(key, fails=fails)
         self._announce(self._rules.announcement)
-        replica.life.advance(Phase.SERVING)  # whoever opens the group must not wait for another member
+        replica.life.advance(Phase.SERVING)  # opening the group must not wait for another member
         complains_at = self._clock() + replica.options.request_seconds
         try:
             while (verdict := next(verdicts)) is None:
@@ -227,7 +237,7 @@ class Skipper:
         return verdict.skips
 
     async def _undo(self, call: Unfinished, key: int, error: Exception) -> None:
-        """Take back what the request has changed. Raises `error` if it must not be marked."""
+        """Undo the failed request's changes. Raises `error` if the request cannot be marked for skipping."""
         replica, index = self._replica, index_of(key)
         if not self._rules.may_mark(key):
             error.add_note("it cannot be skipped: it was in the log when this node started, and may have run before")
@@ -248,15 +258,15 @@ class Skipper:
         logger.error(text, replica.name, index, exc_info=error)
 
     async def _try_again(self, call: Unfinished) -> Exception | None:
-        """Try a request that an earlier process has marked: the program may have been corrected."""
+        """Rerun a request that an earlier process marked, on a copy of the state, since the program may be fixed."""
         twin = await make_twin(self._replica, self._store, self._machine, call, self._skipped)
         return _run(twin, call.requests[len(call.replies)], [])
 
     def _verdicts(self, key: int) -> Iterator[Verdict | None]:
-        """Yield None each time that the committed entries are read to their end, and at last the first verdict."""
+        """Scan the committed entries for verdicts on `key` and yield them. Yield None each time the scan catches up."""
         begin = index_of(key) + 1
         while True:
-            commit = self._replica.storage.initial_state()[0].commit  # the core's may cover entries that are not stored
+            commit = self._replica.storage.initial_state()[0].commit  # the core's commit may cover unstored entries
             for entry in self._entries(begin, commit):
                 if entry.type is EntryType.EntryNormal and (found := decode_verdict(entry.data)) and found.key == key:
                     yield found
@@ -270,7 +280,7 @@ class Skipper:
             first += len(page)
 
     async def _pause(self) -> None:
-        """Let a little time pass. Raises OvertakenError."""
+        """Sleep for a fraction of a tick. Raises OvertakenError if a snapshot from the leader has arrived."""
         await asyncio.sleep(self._replica.tick_seconds / _LOOKS_A_TICK)
         if self._driven.has_snapshot_to_restore:
             raise OvertakenError

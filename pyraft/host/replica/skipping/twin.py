@@ -1,4 +1,4 @@
-"""Twin: a second state machine, made from the snapshot and the log. It has the state from before a failed request."""
+"""Rebuilds the state from before a failed request in a second state machine, from the snapshot and the log."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _UNDOING: Final = "undoing a request that has failed"
 
 
 def keys_of(requests: Sequence[Request]) -> list[int]:
-    """Return the keys of requests that begin with the first one of an entry."""
+    """Return the key of each of `requests`, which must start with the first request of an entry."""
     entries = groupby(request.index for request in requests)
     return [key_of(index, position) for index, same in entries for position, _ in enumerate(same)]
 
 
 class _Twin:
-    """A `FileStateMachine` that leaves out what was skipped."""
+    """A `FileStateMachine` wrapper that skips the requests whose keys are in `skipped`."""
 
     def __init__(self, machine: CanSkip, skipped: Container[int]) -> None:
         self.machine = machine
@@ -51,8 +51,9 @@ class _Twin:
 async def make_twin(
     replica: Replica, store: SnapshotStore, machine: CanSkip, call: Unfinished, skipped: Container[int]
 ) -> CanSkip:
-    """Return a new state machine that has applied what `machine` has, up to the last reply of `call`. The work is done
-    in threads. Raises what the state machine raises; RuntimeError if it gives other replies this time.
+    """Return a new state machine that has applied the same requests as `machine`, up to the last reply of `call`.
+
+    The work runs in threads. Raises whatever the state machine raises, or RuntimeError if its replies differ this time.
     """
     storage, run = replica.storage, partial(replica.life.scope.run, _UNDOING)
     while True:
@@ -69,7 +70,7 @@ async def make_twin(
         except (CompactedError, SnapshotDamagedError):
             if storage.snapshot().metadata.index == snapshot.metadata.index:
                 raise
-            continue  # a snapshot that was begun before the failure has been finished
+            continue  # a snapshot that began before the failure has finished meanwhile
         replies = await run(partial(twin.apply, call.requests[: len(call.replies)]))
         if state.replies_crc != replica.state.replies_crc or replies != call.replies:
             raise RuntimeError("it gives other results when the log is applied again, so it depends on more than that")
@@ -82,7 +83,7 @@ def _load(state: ReplicaState, store: SnapshotStore, group: int, snapshot: Snaps
 
 
 def _replay(state: ReplicaState, entries: list[Entry]) -> None:
-    """Apply the requests. Membership changes have no effect on them."""
+    """Apply the requests in `entries`. Membership changes are ignored, since they do not affect requests."""
     for entry in entries:
         if entry.type is EntryType.EntryNormal:
             state.apply_requests([entry])

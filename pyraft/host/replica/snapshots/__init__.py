@@ -1,1 +1,1 @@
-"""When a group makes a snapshot, and how it loads its state from one. The files are `pyraft.host.snapshots`."""
+"""When a group takes a snapshot, and how it loads its state. `pyraft.host.snapshots` manages the files."""

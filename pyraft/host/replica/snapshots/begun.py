@@ -1,7 +1,7 @@
-"""BegunSnapshots: what followers have received in part is kept for them for a while, so that they can have the rest.
+"""Keeps a snapshot that a follower has partly received, so that its transfer can resume.
 
-Without this, a leader under load would have a newer snapshot whenever a follower comes back, and nothing of the old one
-would count. The log keeps what follows the snapshot, within `GroupOptions.slow_follower_bytes`.
+Otherwise a busy leader would have a newer snapshot whenever the follower returns, and the transfer would restart. The
+log keeps the entries after the snapshot, within `GroupOptions.slow_follower_bytes`.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import Final
 from pyraft.host.snapshots.store import SnapshotReader
 
 KEPT_TICKS: Final = 600
-"""A follower that is away for longer begins anew."""
+"""Ticks for which a partly sent snapshot is kept. A follower that is away for longer starts over."""
 _ATTEMPTS: Final = 30
-"""A follower that has not taken it by then gets another: it may have a reason."""
+"""Attempts after which a follower is sent another snapshot, in case it cannot accept this one."""
 
 
 @dataclass(slots=True)
@@ -26,7 +26,7 @@ class _Begun:
 
 
 class BegunSnapshots:
-    """By follower, the snapshot that was sent to it last and has not arrived."""
+    """By follower, the last snapshot whose transfer started but has not completed."""
 
     def __init__(self) -> None:
         self._begun: dict[int, _Begun] = {}
@@ -35,13 +35,15 @@ class BegunSnapshots:
         return len(self._begun)
 
     def add(self, to: int, reader: SnapshotReader) -> None:
-        """Keep `reader` for follower `to`, in place of the one before."""
+        """Keep `reader` for follower `to`, replacing any earlier snapshot."""
         self.end(to)
         self._begun[to] = _Begun(reader)
 
     def find(self, to: int, first_index: int) -> SnapshotReader | None:
-        """Return what `to` shall go on with; None if there is nothing, or the log, which begins at `first_index`, does
-        not reach back to it.
+        """Return the snapshot that follower `to` can resume, or None.
+
+        The snapshot is dropped after too many attempts, or if the log, which starts at `first_index`, no longer
+        connects to it.
         """
         begun = self._begun.get(to)
         if begun is None:
@@ -54,30 +56,30 @@ class BegunSnapshots:
         return begun.reader
 
     def report(self, to: int, ok: bool) -> None:
-        """Take note of what became of the last attempt."""
+        """Record whether the last transfer to follower `to` succeeded."""
         if ok:
             self.end(to)
         elif to in self._begun:
             self._begun[to].is_sending = False
 
     def needed_from(self, applied: int) -> int:
-        """Return the lowest index that follows one of them; the one after `applied` if there are none."""
+        """Return the first log index after the oldest kept snapshot, or `applied + 1` if none is kept."""
         return min((one.reader.manifest.metadata.index + 1 for one in self._begun.values()), default=applied + 1)
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: forget those who do not come back."""
+        """Advance by `ticks`, and drop the snapshots of followers that have been away too long."""
         for to, begun in list(self._begun.items()):
             begun.ticks += 0 if begun.is_sending else ticks
             if begun.ticks > KEPT_TICKS:
                 self.end(to)
 
     def end(self, to: int) -> None:
-        """Forget what was for `to`: it has arrived, or is of no use."""
+        """Drop the snapshot kept for follower `to`, because it has arrived or is no longer useful."""
         begun = self._begun.pop(to, None)
         if begun is not None:
             begun.reader.close()
 
     def clear(self) -> None:
-        """Forget all."""
+        """Drop all kept snapshots."""
         for to in list(self._begun):
             self.end(to)

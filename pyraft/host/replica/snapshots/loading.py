@@ -1,10 +1,9 @@
-"""Loading: the state of a group when its log is opened.
+"""Loads a group's state when its log is opened.
 
-    durable state machine     goes on where it is, if it was made under this log and that reaches back so far
-    otherwise                 the snapshot that the log names
+    durable state machine     resumes from its own state, if this log produced it and still reaches back to it
+    otherwise                 starts from the snapshot that the log records
 
-What follows in the log is applied again. A state that can be had from neither is lost, and has to come from another
-member.
+Later entries are applied again. If neither source is usable, the state is lost and must come from another member.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from raftpb import HardState, Snapshot
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A group's log, and the state from which it goes on."""
+    """A group's log, and the state from which it resumes."""
 
     storage: WritableStorage
     state: ReplicaState
@@ -36,13 +35,13 @@ class Loaded:
 
 
 def load(group: int, storage: WritableStorage, machine: Machine, store: SnapshotStore) -> Loaded:
-    """Return the state to go on with. Takes long if it is large: call it in a thread.
+    """Load the state from which the group resumes. This is slow for a large state, so call it in a thread.
 
-    Raises SnapshotDamagedError if it is lost here; ValueError if the snapshot, or what a durable state machine has,
-    does not belong to this log or this machine; OSError.
+    Raises SnapshotDamagedError if the state is lost on this node, ValueError if the snapshot or the durable state does
+    not belong to this log or state machine, and OSError.
     """
     snapshot = with_files(group, storage.snapshot(), store)
-    store.sweep(group, snapshot, sys.maxsize)  # only what is incomplete: a start that is refused keeps all snapshots
+    store.sweep(group, snapshot, sys.maxsize)  # only incomplete ones: a refused start keeps all snapshots
     loaded = _load(group, storage, snapshot, machine, store)
     store.sweep(group, snapshot, 2, is_start=True)
     return replace(loaded, marks=store.marks.of(group))
@@ -66,7 +65,7 @@ def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Mac
             check_state(machine)
             state.install_snapshot(held)
             hard_state, _ = storage.initial_state()
-            if held.index > hard_state.commit:  # the log writes it later
+            if held.index > hard_state.commit:  # the stored commit index lags
                 storage.set_hard_state(HardState(hard_state.term, hard_state.vote, held.index))
             return Loaded(storage, state)
     if not snapshot.is_empty():
@@ -81,8 +80,9 @@ def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Mac
 
 
 def _check_replaceable(held: SavedState, snapshot: Snapshot) -> None:
-    """Raise ValueError unless the snapshot has a state that is at least as new as the foreign one, as after a restore.
-    Otherwise that may be the only copy of its data.
+    """Raise ValueError unless the snapshot is at least as new as `held`, a state from another directory or group.
+
+    That holds after a restore. Otherwise `held` may be the only copy of its data.
     """
     if snapshot.is_empty() or held.index > snapshot.metadata.index or not Reference.decode(snapshot.data).has_machine:
         raise ValueError(
@@ -94,8 +94,10 @@ def _check_replaceable(held: SavedState, snapshot: Snapshot) -> None:
 
 
 def _is_of_another_cluster(held: SavedState, group: int, snapshot: Snapshot, store: SnapshotStore) -> bool:
-    """Tell whether a state that is as old as the snapshot has other members: the log was made from a backup, and the
-    state machine, which names no owner, is still that of the old cluster.
+    """Return True if `held` has the snapshot's index but different members.
+
+    The log was then restored from a backup, while the state machine, which has no owner tag, is still the old
+    cluster's.
     """
     if held.index != snapshot.metadata.index:
         return False
