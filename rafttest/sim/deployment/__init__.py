@@ -13,7 +13,7 @@ This is `rafttest sim-host --replicas`, one of pyraft's own tests, and not for u
     workload        the service and its callers
     versions        compatible versions of the service
     deploys         how the operator rolls versions out and back
-    disks           small volumes, and the check of behaviour under low disk space
+    disks           small volumes, and the check of low disk space
     faults          process faults and DNS faults
     dns             simulated DNS
     operator        an operator's actions on replicas, volumes and lists of initial members

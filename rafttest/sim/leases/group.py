@@ -1,9 +1,9 @@
-"""Group: three real nodes, the messages between them, and every event that may come next.
+"""The lease search's model: three real nodes, the messages between them, and every event that may come next.
 
-A state is a value. An event builds the one node that it concerns from its part of the state, lets it work until nothing
-is left to do, each Ready written and sent at once, and takes its part back. Messages are kept as bytes, as a set: one
-that is never delivered is lost, one that is delivered may be kept to come again. Appends are always lost: an election
-and a lease need none, and a promise begins with a heartbeat as well.
+A state is an immutable value. An event rebuilds the affected node from its part of the state, runs it until it is idle,
+writing and sending each Ready at once, and exports the new part. Messages are kept as a set of byte strings: a message
+that is never delivered is lost, and a delivered one may be kept as a duplicate. Appends are always dropped: elections
+and leases need none, and a heartbeat also starts a follower's lease promise.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ IDS: Final = tuple(range(1, NODES + 1))
 
 
 class _Latest:
-    """Random numbers that always give the longest time-out; shorter ones are the event `campaign`."""
+    """A random source that always gives the longest election timeout. The `campaign` event models shorter ones."""
 
     def randrange(self, stop: int, /) -> int:
         return stop - 1
@@ -37,14 +37,14 @@ _LOGGER: Final = NullLogger()
 
 @functools.cache
 def decoded(data: bytes) -> Message:
-    """Decode a message, which many states share."""
+    """Decode a message. The result is cached because many states share the same messages."""
     return decode_message(data)
 
 
 class Part:
-    """Part of the state that belongs to one node: its core and its disk.
+    """One node's part of a search state: its core and its disk.
 
-    `described`: the text of the core in a key, by the names of the nodes.
+    `described` caches the core's text in a state key, for each renaming of the nodes.
     """
 
     __slots__ = ("core", "described", "entries", "hard_state")
@@ -68,7 +68,7 @@ class Budget(NamedTuple):
 
 
 class GroupState(NamedTuple):
-    """State of the group at one moment. `wire`: encoded messages under way, ascending."""
+    """The state of the group at one moment. `wire` holds the encoded messages in flight, sorted."""
 
     parts: tuple[Part, ...]
     wire: tuple[bytes, ...]
@@ -77,41 +77,34 @@ class GroupState(NamedTuple):
 
 
 class StoredState:
-    """Storage of a node; its contents change with each event."""
+    """A node's Storage. It delegates to `memory`, which is replaced for each event."""
 
     def __init__(self) -> None:
         self.memory = MemoryStorage()
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Read as a Storage."""
         return self.memory.initial_state()
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """Read as a Storage."""
         return self.memory.entries(lo, hi, max_size)
 
     def term(self, index: int, /) -> int:
-        """Read as a Storage."""
         return self.memory.term(index)
 
     def first_index(self) -> int:
-        """Read as a Storage."""
         return self.memory.first_index()
 
     def last_index(self) -> int:
-        """Read as a Storage."""
         return self.memory.last_index()
 
     def snapshot(self) -> Snapshot:
-        """Read as a Storage."""
         return self.memory.snapshot()
 
 
 class Setting:
-    """Conditions that stay the same in a search.
+    """The parameters that stay fixed during a search.
 
-    `knobs`: of each node, beside what all have. `most_messages`: a message that is sent while so many are under way is
-    lost.
+    `knobs` holds each node's additional Config options. A message sent while `most_messages` are in flight is lost.
     """
 
     def __init__(
@@ -121,10 +114,10 @@ class Setting:
         self.start = start
         self.knobs = knobs
         self.is_alike = all(knobs[id] == knobs[1] for id in IDS)
-        """True if all nodes have the same knobs."""
+        """True if all nodes have the same options."""
         self.most_messages = most_messages
         self.loses_appends = False
-        """True once the search has begun; before, the logs become equal."""
+        """True once the search has begun. Before that, appends are delivered so that the logs become equal."""
         self.disks = {id: StoredState() for id in IDS}
         self.configs = {id: self._config(id) for id in IDS}
 
@@ -133,14 +126,14 @@ class Setting:
             id=id,
             storage=self.disks[id],
             election_tick=self.election_tick,
-            back_off_retries=False,  # the key of a state leaves out the counts of answers
+            back_off_retries=False,  # A state's key omits the response counts that this needs.
             random=_RANDOM,
             logger=_LOGGER,
             **self.knobs[id],  # type: ignore[arg-type]
         )
 
     def put(self, id: int, hard_state: HardState, entries: tuple[Entry, ...]) -> MemoryStorage:
-        """Put these contents on the disk of node `id`."""
+        """Replace the disk of node `id` with one that holds `hard_state` and `entries`, and return it."""
         made = self.disks[id].memory = MemoryStorage()
         made.apply_snapshot(self.start)
         if entries:
@@ -150,7 +143,7 @@ class Setting:
 
 
 def settle(node: RawNode, storage: MemoryStorage) -> tuple[Part, list[bytes]]:
-    """Do all that the node asks for, at once; its new part of the state, and the messages that it has sent."""
+    """Handle all of the node's Readies at once. Return its new part of the state, and the messages it sent."""
     sent: list[bytes] = []
     while node.has_ready():
         ready = node.ready()
@@ -165,7 +158,7 @@ def settle(node: RawNode, storage: MemoryStorage) -> tuple[Part, list[bytes]]:
 
 
 def first_part(setting: Setting, id: int) -> Part:
-    """Part of node `id` when the group starts."""
+    """Return the initial state of node `id`."""
     metadata = setting.start.metadata
     return _started(setting, id, HardState(metadata.term, 0, metadata.index), ())
 
@@ -176,7 +169,7 @@ def _started(setting: Setting, id: int, hard_state: HardState, entries: tuple[En
 
 
 def act(setting: Setting, state: GroupState, id: int, event: Move) -> GroupState | None:
-    """Do `event` at node `id`; the new state, or None if the node refused."""
+    """Apply `event` at node `id`. Return the new state, or None if the node refused the event."""
     done = _done(setting, state.parts[id - 1], id, event.kind, event.message, event.target)
     if done is None:
         return None
@@ -197,9 +190,9 @@ def act(setting: Setting, state: GroupState, id: int, event: Move) -> GroupState
 def _done(
     setting: Setting, part: Part, id: int, kind: str, message: bytes, target: int
 ) -> tuple[Part, list[bytes]] | None:
-    """Return what an event makes of one node, and what it sends; None if it refuses.
+    """Return a node's state after an event and the messages that it sends, or None if it refuses the event.
 
-    Events at different nodes lead to the same parts in any order: nineteen of twenty have been done before.
+    The result is cached: events at different nodes commute, so about 19 of 20 calls are repeats.
     """
     if kind == "restart":
         return _started(setting, id, part.hard_state, part.entries), []
@@ -209,7 +202,7 @@ def _done(
 
 
 class Move(NamedTuple):
-    """Event at one node. `budget`: what is left after it."""
+    """An event at one node. `budget` is what remains after the event."""
 
     kind: str
     node: int
@@ -228,7 +221,7 @@ def _do(node: RawNode, kind: str, message: bytes, target: int) -> bool:
     if kind == "tick":
         node.tick()
     elif kind in {"deliver", "copy"}:
-        with suppress(StepError):  # as a transport does: what is refused is gone
+        with suppress(StepError):  # Like a transport, discard a message that the node rejects.
             node.step(decoded(message))
     elif kind == "campaign":
         return node.campaign() is None
@@ -245,7 +238,7 @@ def _do(node: RawNode, kind: str, message: bytes, target: int) -> bool:
 
 
 def events(setting: Setting, state: GroupState) -> Iterator[Move]:
-    """Find every event that may happen next."""
+    """Yield every event that may happen next."""
     budget = state.budget
     for message in state.wire:
         to = decoded(message).to

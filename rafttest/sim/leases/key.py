@@ -1,8 +1,8 @@
-"""Key: bytes that are equal for two states that are the same.
+"""Computes a canonical key for a search state, so that equivalent states are explored only once.
 
-Two states are the same if the law judges all that follows from them alike. So ticks count from now, numbers of reads
-from the latest, and nodes are renamed in an order of their own: by what they are, not by their id. What only counts
-or reports is left out. A renaming that does not merge two states that are alike costs time, never a wrong verdict.
+Two states are equivalent if the invariant gives the same result for everything that follows from them. So ticks are
+relative to now, read numbers are relative to the latest, and nodes are renumbered by their state instead of their ID.
+Fields that only count or report are omitted. Failing to merge two equivalent states costs time, but never correctness.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from rafttest.sim.leases.group import GroupState, Part, Setting, decoded
 
 
 def key(setting: Setting, state: GroupState) -> bytes:
-    """Make the key of a state: 16 bytes that two states share only if they are the same."""
+    """Return a 16-byte key that two states share only if they are equivalent."""
     cores = [part.core for part in state.parts]
     order = sorted(range(NODES), key=lambda node: _rank(setting, cores[node], node))
     names = [0] * (NODES + 1)
@@ -34,7 +34,7 @@ def key(setting: Setting, state: GroupState) -> bytes:
 
 
 def _rank(setting: Setting, core: CoreState, node: int) -> tuple[object, ...]:
-    """Rank of a node by its state. Nodes with knobs of their own keep their place."""
+    """Return the sort key for renumbering a node. If the nodes have different options, they keep their order."""
     return (
         0 if setting.is_alike else node,
         -core.term,
@@ -48,7 +48,7 @@ def _rank(setting: Setting, core: CoreState, node: int) -> tuple[object, ...]:
 
 
 def _describe(part: Part, names: tuple[int, ...]) -> str:
-    """Describe `part` under these names; most parts of a state are those of the state before."""
+    """Describe `part` with the nodes renumbered by `names`. This is cached, since most parts outlive an event."""
     text = part.described.get(names)
     if text is None:
         text = part.described[names] = repr(_node(part.core, names))
@@ -56,7 +56,7 @@ def _describe(part: Part, names: tuple[int, ...]) -> str:
 
 
 def _node(core: CoreState, names: tuple[int, ...]) -> tuple[object, ...]:
-    """Content of a node, with ids renamed and ticks counted from now."""
+    """Return the relevant state of a node, with IDs renumbered and ticks relative to now."""
     leads = core.role is Role.StateLeader
     lease = max(0, core.lease.until - core.ticks) if leads else 0
     return (
@@ -98,7 +98,7 @@ def _node(core: CoreState, names: tuple[int, ...]) -> tuple[object, ...]:
 
 
 def _acked(core: CoreState, names: tuple[int, ...]) -> list[tuple[int, int]]:
-    """Nodes that have confirmed a read that no quorum has confirmed yet, with the number of the read."""
+    """Return (node, relative read number) for each acknowledgement of a read that no quorum has confirmed yet."""
     return sorted(
         [
             (names[id], core.reads.last - number)

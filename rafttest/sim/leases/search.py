@@ -1,4 +1,4 @@
-"""Search: tries all events, breadth first from one state, until nothing new comes or the depth is reached."""
+"""A breadth-first search over all events from one state, until no new state appears or the depth limit is reached."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from rafttest.sim.leases.key import key
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Result of a search. `schedule`: the events that lead to a broken law; empty if none was broken."""
+    """The result of a search. `schedule` holds the events that lead to a violation, or is empty if there is none."""
 
     states: int
     depth: int
-    """Number of events up to which every state was judged."""
+    """The depth, in events, up to which every state was checked."""
     schedule: tuple[Move, ...]
     is_complete: bool
-    """True if no further state can come."""
+    """True if the search has exhausted all reachable states."""
 
 
 def broken(state: GroupState) -> str:
-    """Describe how the law is broken; empty if it holds."""
+    """Describe how `state` violates the lease invariant, or return "" if the invariant holds."""
     for id, part in enumerate(state.parts, start=1):
         core = part.core
         runs = core.lease.until > core.ticks and not core.lease.is_transferred
@@ -43,9 +43,9 @@ def search(
     depth: int,
     most_states: int,
 ) -> Found:
-    """Judge every state that at most `depth` events lead to from `first`.
+    """Check every state that is reachable from `first` in at most `depth` events.
 
-    It stops at the first broken law, or once `most_states` were seen.
+    Stop at the first violation, or after `most_states` states.
     """
     seen = {key(setting, first)}
     came: list[tuple[int, Move | None]] = [(-1, None)]
@@ -74,7 +74,7 @@ def search(
 
 
 def _schedule(came: list[tuple[int, Move | None]]) -> tuple[Move, ...]:
-    """Events that lead to the state that was seen last."""
+    """Return the events that lead to the most recently found state."""
     made: list[Move] = []
     position, event = came[-1]
     while event is not None:

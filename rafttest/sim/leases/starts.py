@@ -1,6 +1,6 @@
-"""Starts: the states that a search begins from, and its settings.
+"""The initial states and the settings of a lease search.
 
-Each start is a short, ordinary history: nothing in it leads towards a broken lease.
+Each initial state is the result of a short, ordinary history that is not designed to break a lease.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ VARIANTS: Final[Mapping[str, tuple[Knobs, Knobs, Knobs]]] = {
         {"promise_lease": True, "check_quorum": False, "pre_vote": False},
     ),
 }
-"""Knobs of the three nodes. "node by node": a group in the middle of changing `read_only_option`."""
+"""The three nodes' Config options in each variant. "node by node" is a rolling change of `read_only_option`."""
 
 
 def setting_of(variant: str, election_tick: int, most_messages: int, **more: object) -> Setting:
-    """Setting of a search; `more` goes to every node."""
+    """Return the Setting for `variant`. `more` holds additional Config options for every node."""
     knobs = {id: {**VARIANTS[variant][id - 1], **more} for id in IDS}
     start = Snapshot(b"", SnapshotMetadata(ConfState(IDS), 2, 1))
     return Setting(election_tick, start, knobs, most_messages)
 
 
 class StartBuilder:
-    """Builder of a state, event by event."""
+    """Builds an initial state for a search, one event at a time."""
 
     def __init__(self, setting: Setting) -> None:
         self.setting = setting
@@ -54,17 +54,17 @@ class StartBuilder:
         self.state = after
 
     def deliver_all(self) -> None:
-        """Deliver all messages, until none is under way."""
+        """Deliver messages until none is in flight."""
         while self.state.wire:
             message = self.state.wire[0]
             self.do("deliver", decoded(message).to, message)
 
     def lose_all(self) -> None:
-        """Lose all messages that are under way."""
+        """Drop all messages in flight."""
         self.state = self.state._replace(wire=())
 
     def tick_all(self, count: int = 1, loses: bool = False) -> None:
-        """Let time pass alike for all nodes."""
+        """Tick every node `count` times. After each round, deliver all messages, or drop them if `loses` is set."""
         for _ in range(count):
             for node in IDS:
                 self.do("tick", node)
@@ -74,7 +74,7 @@ class StartBuilder:
                 self.deliver_all()
 
     def elect(self, node: int) -> None:
-        """Make `node` the leader, and let all know it."""
+        """Elect `node` as the leader, and deliver all resulting messages."""
         if self.setting.election_tick < 3:
             raise ValueError("an election_tick below 3 leaves no lease")
         while any(part.core.promise.ticks_left for part in self.state.parts):
@@ -85,7 +85,7 @@ class StartBuilder:
             raise ValueError(f"node {node} is not elected")
 
     def ready(self, budget: Budget) -> GroupState:
-        """State with which a search begins."""
+        """Return the built state, with `budget` as the search's event budget."""
         return self.state._replace(budget=budget)
 
 
@@ -95,7 +95,7 @@ def _elected(s: StartBuilder) -> None:
 
 
 def _quiet(s: StartBuilder) -> None:
-    """Lose the leader's messages for as long as a promise runs; the leader does not know it yet."""
+    """Drop all messages for as long as a follower's lease promise lasts. The leader has not noticed this yet."""
     _elected(s)
     for _ in range(s.setting.election_tick):
         s.tick_all(loses=True)
@@ -104,7 +104,7 @@ def _quiet(s: StartBuilder) -> None:
 
 
 def _slow_heartbeat(s: StartBuilder) -> None:
-    """Leave the latest heartbeats under way."""
+    """Elect a leader, and leave its latest heartbeats in flight."""
     _elected(s)
     for node in IDS:
         s.do("tick", node)
@@ -155,7 +155,7 @@ STARTS: Final[Mapping[str, Callable[[StartBuilder], None]]] = {
 
 
 def start(name: str, setting: Setting, budget: Budget) -> GroupState:
-    """Build the start with this name."""
+    """Build the initial state called `name`."""
     setting.loses_appends = False
     script = StartBuilder(setting)
     STARTS[name](script)

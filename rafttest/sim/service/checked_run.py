@@ -1,4 +1,4 @@
-"""What the simulators of services share: a trace that ends at the first violation, and the run that gives a result."""
+"""Shared by the service and deployment simulators: an event trace, and a runner that stops at the first violation."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _RECENT: Final = 400
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Result of a seed. `counts`: how often each coverage point was reached, by name."""
+    """The result of one seed. `counts` maps each coverage point to the number of times that it was reached."""
 
     options: object
     events: int
@@ -41,21 +41,21 @@ class Trace:
         self.is_broken = asyncio.Event()
 
     def note(self, text: str, point: str = "") -> None:
-        """Add an event to the trace, and count a coverage point."""
+        """Add an event to the trace, and count the coverage point `point` if one is given."""
         now, process = cast(VirtualLoop, asyncio.get_running_loop()).now, PROCESS.get()
         self.trace.append(f"{now:.6f} {'' if process is None else f'[{process.machine}] '}{text}\n")
         if point:
             self.counts[point] += 1
 
     def report(self, law: str, detail: str) -> None:
-        """End the run: a law is broken."""
+        """Record a violation of the invariant `law`, which ends the run. Only the first violation is kept."""
         if self.violation is None:
             self.violation = Violation(law, detail)
             self.note(f"violation {law}")
             self.is_broken.set()
 
     def result(self, options: object, keeps_all: bool) -> Result:
-        """Return the result so far, with all events or the last ones."""
+        """Return the result so far. It has all events if `keeps_all` is set, and otherwise only the last ones."""
         digest = blake2b("".join(self.trace).encode(), digest_size=16).hexdigest()
         shown = tuple(self.trace if keeps_all else self.trace[-_RECENT:])
         return Result(options, len(self.trace), digest, {**self.counts}, self.violation, shown)
@@ -70,8 +70,9 @@ def run_judged(
     keeps_all: bool,
     **settings: Any,
 ) -> Result:
-    """Run `play` until it ends or a law is broken. `law_of`: the law that an exception breaks. `settings`: those of
-    `rafttest.service.run`.
+    """Run `play` until it finishes or an invariant is violated.
+
+    `law_of` maps an exception to the invariant that it violates. `settings` are passed to `rafttest.service.run`.
     """
     result = None
 
@@ -83,14 +84,14 @@ def run_judged(
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]
             trace.report(law_of(error), f"{type(error).__name__}: {error}")
-        result = trace.result(options, keeps_all)  # what the end of the loop causes is no part of the run
+        result = trace.result(options, keeps_all)  # Events caused by the loop's shutdown are not part of the run.
 
     logger = logging.getLogger("pyraft")
     level = logger.level
     logger.setLevel(logging.CRITICAL)
     try:
         service.run(main(), seconds=math.inf, **settings)
-    except AssertionError as error:  # the cluster's own checks
+    except AssertionError as error:  # Raised by the cluster's own final checks.
         assert result is not None
         return replace(result, violation=result.violation or Violation(law_of(error), f"{error}: {error.__cause__!r}"))
     finally:

@@ -31,26 +31,31 @@ from rafttest.virtual.disk import VirtualDisk
 
 
 class SimulatedCluster(Cluster):
-    """See the module. It is the only cluster on its loop, so the machine of a node has the node's id."""
+    """A virtual cluster with changing members and checked snapshots.
+
+    It is the only cluster on its loop, so each node's machine number equals its node ID.
+    """
 
     def __init__(self, service: Service, judge: Judge, random: Random, options: Options) -> None:
         self.latency = options.latency
-        """The seconds of one way through the network."""
+        """The one-way network delay in seconds."""
         self.late: dict[int, float] = {}
-        """By machine: the seconds by which all that is sent to it comes later."""
+        """The extra delay in seconds of all traffic to a machine, by machine number."""
         self.is_changing = False
-        """The members are being changed, or a backup is being restored."""
+        """True while the membership is being changed, or a backup is being restored."""
         self.before_restore: Callable[[], None] = lambda: None
         self.after_restore: Callable[[int], None] = lambda _: None
-        """Called around the loss of the `entries` that a backup lacks; the second with the backup's index."""
+        """Called with the backup's index after a restore has dropped the later `entries`. `before_restore` runs
+        before.
+        """
         self.installed: set[ClusterNode] = set()
-        """The nodes whose logs have named a snapshot that they got from a leader."""
+        """The nodes that have stored a snapshot received from a leader."""
         self._slowed: set[int] = set()
-        """The machines whose slow link or disk may still delay something."""
+        """The machines whose slow link or disk may still be delaying work."""
         self._judge = judge
         self._tick = options.tick
         self._replayed: dict[int, tuple[int, Machine]] = {}
-        """By node: the index of its last snapshot, and a machine that has applied the log up to there."""
+        """For each node ID, the index of its last snapshot, and a state machine that has replayed the log up to it."""
         loop = cast(_Loop, asyncio.get_running_loop())
         loop.latency = lambda _, to: self.latency + self.late.get(to, 0.0)
         loop.thread_seconds = lambda: random.random() * options.thread_seconds
@@ -63,9 +68,9 @@ class SimulatedCluster(Cluster):
         super().__init__(loop, service, options.nodes, group, replay=False)
         self.network = loop.net
         self.entries = self._history.entries
-        """By index: the requests that some node has applied."""
+        """The requests that any node has applied, by log index."""
         self.members = list(self)
-        """The nodes that are members or are joining, and were not switched off for ever."""
+        """The nodes that are members or are joining, and have not been shut down permanently."""
         for node in self:
             self._check_snapshots_of(node)
 
@@ -77,12 +82,13 @@ class SimulatedCluster(Cluster):
         await asyncio.gather(*(node.restart() for node in self.members))
 
     def note_slow_disks(self) -> None:
-        """Call this when a disk has become slow. A write that begins then can outlast the fault."""
+        """Record which disks are slow. Call this when a disk slows down, since a write may outlast the fault."""
         self._slowed.update(one.id for one in self.members if one._vm.disk.slow_seconds)
 
     def working_members(self) -> list[ClusterNode]:
-        """Return the leader, and then the members that follow it with no fault on them or between the two. The list
-        is empty if there is no leader, or it has a fault itself. Call this at least once in a tick.
+        """Return the leader, followed by its followers that have no fault themselves or on their link to it.
+
+        The list is empty if there is no leader, or the leader has a fault. Call this at least once per tick.
         """
         if self._loop.now >= self._loop.late_until:
             self._slowed.clear()
@@ -101,7 +107,7 @@ class SimulatedCluster(Cluster):
         return working
 
     def new_joiner(self, service: Service) -> ClusterNode:
-        """Return a further member, which is not started yet."""
+        """Add and return a node that will join the cluster, without starting it."""
         id = len(self) + 1
         settings = self._settings(id, join=[one.settings.listen for one in self.members])
         node = self._nodes[id] = ClusterNode(self, service, settings)
@@ -112,8 +118,9 @@ class SimulatedCluster(Cluster):
     # -- restores
 
     def restore(self, archive: bytes) -> PartsState:
-        """Replace the members, which are down, by the founders of a new cluster at the same addresses. Return the keys
-        and locks that they will begin with.
+        """Replace the stopped members with a new cluster at the same addresses, restored from `archive`.
+
+        Return the built-in store (keys and locks) that the new cluster starts with.
         """
         founders = {node.id: node.settings.listen for node in self.members}
         with TemporaryDirectory() as directory:
@@ -136,12 +143,12 @@ class SimulatedCluster(Cluster):
         return _parts_of(machine)
 
     def _fill_disk(self, node: ClusterNode, path: Path) -> None:
-        """Run the real `restore`, with a virtual disk for the log and the snapshots of its directory."""
+        """Run the real `backup.restore`, but write the log and the snapshots to the node's virtual disk."""
         files = node._vm.disk.files
 
         def open_log(directory: Path, **identity: Any) -> LogStore:
             directory.mkdir()
-            (directory / "raft.mark").touch()  # a restore ends by moving it
+            (directory / "raft.mark").touch()  # A restore ends by moving this file.
             number = self._loop.random.getrandbits(61)
             make_log = partial(MemoryLog, random=lambda _: number, **identity)
             node._vm.disk = VirtualDisk(node.id, self._loop.random, self._loop.spend, make_log)
@@ -159,7 +166,7 @@ class SimulatedCluster(Cluster):
     # -- snapshots
 
     async def look_for_snapshot_problems(self) -> None:
-        """Report a node that says it has one, until cancelled."""
+        """Poll the nodes until cancelled, and report a P14 violation if one has a snapshot problem."""
         while True:
             await asyncio.sleep(5 * self._tick)
             for node in self.members:
@@ -170,7 +177,7 @@ class SimulatedCluster(Cluster):
         node._vm.disk.wrote = partial(self._check_snapshots, node)
 
     def _check_snapshots(self, node: ClusterNode, records: Sequence[Record]) -> None:
-        """Compare each snapshot that the log names with the state that the entries up to its index give."""
+        """Compare each snapshot in `records` with the state from replaying the log up to its index (P14)."""
         for record in records:
             if isinstance(record, Write) and record.snapshot is not None:
                 index = record.snapshot.metadata.index
@@ -222,7 +229,7 @@ def _parts_of(machine: Machine) -> PartsState:
 
 
 def _contents(machine: Machine) -> dict[str, object]:
-    """Return what is replicated, by name. It does not rely on `capture`, nor on the digest alone."""
+    """Return the replicated state by name, for comparison. This relies neither on `capture` nor on the digest alone."""
     parts = _parts_of(machine)
     return {
         "state": machine.states[""],

@@ -1,12 +1,12 @@
-"""Lateness: how long after its time a key may expire, a turn begin, or the lock of a dead holder be released.
+"""Checks how late a key may expire, a job's run (turn) may begin, or a dead holder's lock may be released.
 
-    allowed = the length, by the slowest clock + half a second + some ways through the network + excused time
+    allowed = the duration on the slowest clock + half a second + a few one-way network delays + excused time
 
-Time is excused while no leader has a working quorum. A member does not work while it is down, paused, cut off from the
-leader, or has a slow link or disk; nor for the next few ticks and ways, in which it catches up. The faults of a
-minority excuse nothing. At level 1, and while more leases are due than one step handles, each step of time excuses its
-own commit. If all members are gone at once, as in a restore, nobody knows the time since the last step, and leases are
-timed anew.
+Time is excused while no leader has a working quorum. A member is not working while it is down, paused, disconnected
+from the leader, or has a slow link or disk, nor for the next few ticks and network delays, in which it catches up.
+Faults in a minority excuse nothing. At protocol version 1, and while more leases are due than one clock update (step)
+handles, the commit time of each clock update is excused. If all members are gone at once, as in a restore, the time
+since the last clock update is unknown, and the lease timers restart.
 """
 
 from __future__ import annotations
@@ -26,59 +26,61 @@ from rafttest.virtual.process import Process
 
 _SPARE_SECONDS: Final = 0.5
 _LEASE_WAYS: Final = 8
-"""Two round trips until a lease begins, and two until it ends: one for a step that is under way, one for the next."""
+"""One-way delays allowed for a lease: two round trips to start, and two to end (a pending clock update and the
+next).
+"""
 _TURN_WAYS: Final = _LEASE_WAYS + 4
-"""The leader then asks for the job's lock, and claims the turn."""
+"""One-way delays allowed for a job's run: the leader also requests the job's lock, and claims the turn."""
 _STEP_WAYS: Final = 2
 _RECOVERY_TICKS: Final = 3
 _RECOVERY_WAYS: Final = 6
 _RETRY_SECONDS: Final = 1.0
-"""A job whose claim has failed tries again after so long."""
+"""The delay before a job retries a failed claim."""
 
 
 @dataclass(slots=True, eq=False)
 class _Deadline:
-    """Something that is due `length` seconds after `begin`."""
+    """An event that is due `length` seconds after the time `begin`."""
 
     law: str
     what: str
     point: str
-    """The coverage point, if it happens with no time excused."""
+    """The coverage point to count if the event happens without any excused time."""
     is_over: Callable[[PartsState], bool]
     begin: float
     length: float
     ways: int
     way: float
-    """The longest that one way has taken since the begin."""
+    """The longest one-way delay since `begin`, in seconds."""
     excused: float = 0.0
 
 
 class Deadlines:
-    """Knows what is due, and looks at the leader's state twice in each tick."""
+    """Tracks pending deadlines, and checks them against the leader's state twice per tick."""
 
     def __init__(self, judge: Judge, options: Options) -> None:
         self.latency = options.latency
-        """That of the network, at the last look."""
+        """The network's one-way latency in seconds at the last poll."""
         self._judge = judge
         self._options = options
         self._latencies: deque[tuple[float, float]] = deque()
-        """The time at which a message of a recent look has arrived, and its latency."""
+        """For each recent poll, the time by which messages sent then have arrived, and the latency at that poll."""
         self._way = 0.0
-        """The seconds from a request on one machine to its effect on the disk of another, at most."""
+        """The maximum seconds from a request on one machine to its effect on another machine's disk."""
         self._leases: list[_Deadline] = []
         self._turns: dict[str, tuple[_Deadline, float, Held, Process]] = {}
-        """By job: its next turn, its period, and the lock and the process of the last turn."""
+        """For each job: the deadline of its next run, its period, and the lock and the process of its last run."""
         self._running: list[Node] = []
-        """The members that were up at the last look."""
+        """The members that were up at the last poll."""
         self._recovered_at: dict[tuple[Node, int], float] = {}
-        """By working member and term: the time from which it counts for a quorum."""
+        """For each (working member, term), the time from which the member counts towards a quorum."""
         self._steps: int | None = None
-        """The number of steps at the last look, if those that follow excuse their commits."""
+        """The number of clock updates at the last poll, or None if the commit time of later updates is not excused."""
         self._dead: set[int] = set()
-        """The tokens of dead holders that have a deadline."""
+        """The lock tokens of dead holders for which a release deadline has been set."""
 
     def note_key(self, write: Change, ttl: float) -> None:
-        """A write with a ttl has returned."""
+        """Set the expiry deadline of a key whose write with a TTL has just returned."""
 
         def is_over(state: PartsState) -> bool:
             return state.keys.revision_of(write.key.encode()) != write.revision
@@ -88,7 +90,7 @@ class Deadlines:
         self._leases.append(_Deadline("P10", what, point, is_over, virtual_loop().now, ttl, _LEASE_WAYS, self._way))
 
     def note_turn(self, turn: Turn, every: float) -> None:
-        """The running process, a leader, has begun a turn."""
+        """Set the deadline for a job's next run. The current process, a leader, has just begun `turn`."""
         name = turn.lock.name
         if name in self._turns and not self._turns[name][0].excused:
             self._judge.note(f"timed {name}", "turns timed")
@@ -106,7 +108,7 @@ class Deadlines:
         self._leases.append(_Deadline("P12", what, "dead holders timed", is_over, now, ttl, _LEASE_WAYS, self._way))
 
     async def enforce(self, cluster: SimulatedCluster) -> None:
-        """Report what is too late, until cancelled."""
+        """Report every missed deadline as a violation, until cancelled."""
         tick = self._options.tick
         while True:
             await asyncio.sleep(tick / 2)
@@ -138,7 +140,7 @@ class Deadlines:
         return all(2 * len(recovered.intersection(voters)) > len(voters) for voters in halves if voters)
 
     def _count_costly_steps(self, leader: Node) -> int:
-        """Return the number of steps since the last look whose commits may have made leases longer."""
+        """Return the number of clock updates since the last poll whose commit time may have extended leases."""
         state = leader.state(PartsState)
         steps = 0 if self._steps is None else state.leases.steps - self._steps
         is_behind = state.leases.is_behind() or state.holds.is_behind()
@@ -156,7 +158,9 @@ class Deadlines:
         return self._leases + [deadline for deadline, *_ in self._turns.values()]
 
     def _note_latency(self, latency: float) -> None:
-        """A connection keeps its order, so a high latency counts until the messages that had it have arrived."""
+        """Update the maximum one-way delay. Connections are FIFO, so a high latency counts until its messages
+        arrive.
+        """
         now = virtual_loop().now
         self.latency = latency
         self._latencies.append((now + latency + self._options.tick, latency))
@@ -171,8 +175,10 @@ class Deadlines:
         self._running = running
 
     def _put_off_turns(self, is_excused: bool) -> None:
-        """A turn waits for the end of the last one. After a fault, or if the network is too slow for the ttl of the
-        job's lock, it may also wait for a token or a claim whose answer nobody got.
+        """Extend the deadlines of job runs that have a valid reason to wait.
+
+        A run waits for the previous run to end. After a fault, or if the network is too slow for the TTL of the job's
+        lock, it may also wait for a token or a claim whose response was lost.
         """
         now, ttl = virtual_loop().now, self._options.ttl
         for deadline, every, held, process in self._turns.values():
