@@ -1,21 +1,21 @@
-"""Connection: a client's connection, which answers whole GETs and PUTs of one key without aiohttp's application.
+"""A client connection with a fast path that serves single-key GETs and PUTs without aiohttp's application layer.
 
-    bytes ─> one whole GET or PUT of a key ─> HttpApi.begin ─> the answer, in one write
+    bytes ─> one complete GET or PUT of a key ─> HttpApi.begin ─> the response, in one write
                  └── anything else, unchanged ─> aiohttp ─> HttpApi.handle
 
-aiohttp creates a task and several objects for each request, which takes more time than all the work of the store for a
-write. This module saves that for the most frequent requests. Nobody can tell the two ways apart by their answers:
+aiohttp creates a task and several objects per request, which costs more than the store's own work for a write. The fast
+path avoids that for the most frequent requests. Both paths give identical responses:
 
-- The bytes of a request go one way only. aiohttp gets them before anything is done for the request, so it also refuses
-  and forwards requests, and answers everything that is not valid HTTP.
-- A request is answered here only if it ends where the received bytes end. aiohttp's parser must have found exactly one
-  complete request, and the bytes up to the first empty line and those of the body must be all that there are. Either
-  condition alone is not enough: the parser does not tell what follows, and it skips empty lines before a request.
-- Bytes that arrive while a request is answered here wait. Reading is paused until then.
-- The parser is skipped for header lines that it has accepted on this connection (`examples.raftexample.heads`).
-- The body of a PUT may come in several reads, and is gathered here. It counts as an upload. If it is late, the node
-  stops, or anything else is unusual, aiohttp gets all its bytes and answers, with the time that is left.
-- aiohttp keeps the connection for good as soon as it has a byte of a second request.
+- Each request takes only one path. aiohttp gets its bytes before anything is done for it, so aiohttp also handles
+  refusals, forwarding and all invalid HTTP.
+- The fast path takes a request only if it ends exactly where the received bytes end. aiohttp's parser must find exactly
+  one complete request, and the data must consist of just the bytes up to the first empty line plus the body. Both
+  checks are needed: the parser does not report trailing bytes, and it skips empty lines before a request.
+- Bytes that arrive while the fast path serves a request are buffered, and reading pauses until it has responded.
+- Header lines that the parser already accepted on this connection are not parsed again (`examples.raftexample.heads`).
+- The fast path collects a PUT body that arrives in several reads, and counts it as an upload. If the body is late, the
+  node stops, or anything else is unusual, aiohttp gets all the bytes and responds within the remaining time.
+- Once aiohttp has received a byte of a second request, it keeps the connection permanently.
 """
 
 from __future__ import annotations
@@ -43,36 +43,40 @@ from .operation.traffic import Traffic
 _USUAL: Final = frozenset({"GET", "PUT"})
 _HEAD_END: Final = b"\r\n\r\n"
 _LENGTH_DIGITS: Final = 18
-"""The parser allows any number of zeros before a length, and `int` does not."""
+"""The maximum length of a Content-Length value here. The parser accepts any number of leading zeros, but `int` does
+not.
+"""
 _NO_HEAD: Final[Head] = ("", "", {}, 0, 0)
 _UNLIMITED_BYTES: Final = 1 << 30
-"""More than arrives at once, so that the parser's streams never ask for a pause."""
+"""A buffer limit larger than any single read, so that the parser's streams never pause reading."""
 _MAX_PIECES: Final = 1024
-"""Of a body that is gathered here. Each takes some memory besides its bytes."""
+"""The maximum number of pieces in which the fast path collects a body, since each piece has a memory overhead."""
 _NO_TIMEOUT: Final = 3e9
-"""Seconds. ClientListener closes silent connections; aiohttp does not know which requests are answered here."""
+"""Seconds; disables aiohttp's keep-alive timeout, which misses fast-path requests. ClientListener closes idle
+clients.
+"""
 
 
 class _Turn(Enum):
-    """Says who gets the bytes that arrive next."""
+    """The state of a connection, which decides whether the fast path or aiohttp gets the next bytes."""
 
     FREE = auto()
-    """No request is being answered. The next one may be answered here."""
+    """No request is in progress. The next one may take the fast path."""
     GATHERING = auto()
-    """The rest of a body is awaited here. Nothing has been done for its request yet."""
+    """The fast path is waiting for the rest of a body, and has not yet acted on the request."""
     HERE = auto()
-    """A request is being answered here. The bytes wait."""
+    """The fast path is serving a request. Further bytes are buffered."""
     LENT = auto()
-    """aiohttp has one request, and no byte after it. The connection is free again when that is answered."""
+    """aiohttp is serving exactly one request. The connection becomes FREE again after the response."""
     GIVEN = auto()
     """aiohttp gets all bytes until the connection ends."""
 
 
-_FREE, _GATHERING, _HERE, _LENT, _GIVEN = _Turn  # up to Python 3.11 a member that is looked up in its class takes long
+_FREE, _GATHERING, _HERE, _LENT, _GIVEN = _Turn  # up to Python 3.11, looking up an enum member on its class is slow
 
 
 class AnsweringInJson(web.RequestHandler):
-    """A connection on which aiohttp's own errors look as those of the API."""
+    """A connection that reports aiohttp's own errors in the API's JSON error format."""
 
     __slots__ = ()
 
@@ -83,7 +87,7 @@ class AnsweringInJson(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Answer with an error in JSON. The text of aiohttp would repeat what the client has sent."""
+        """Respond with a JSON error, because aiohttp's default text would echo the client's input."""
         super().handle_error(request, status, exc, message)  # writes the log
         is_bug = status >= HTTPStatus.INTERNAL_SERVER_ERROR
         reason = FAILED_INSIDE if is_bug else "expected an HTTP request, with lines and headers below the limits"
@@ -93,7 +97,7 @@ class AnsweringInJson(web.RequestHandler):
 
 
 class Connection(AnsweringInJson, HttpConnection):
-    """One connection of a client. It belongs to the aiohttp server `manager`."""
+    """A client connection of the aiohttp server `manager`, with a fast path for single-key GETs and PUTs."""
 
     __slots__ = (
         "_api",
@@ -119,17 +123,17 @@ class Connection(AnsweringInJson, HttpConnection):
         self._turn = _FREE
         self._heads = Heads()
         self._head = _NO_HEAD
-        """That of the request that is gathered or answered here."""
+        """The parsed head of the request that the fast path is collecting or serving."""
         self._began = 0.0
         self._pieces: list[bytes] = []
-        """The bytes of the request that is gathered, as they have arrived."""
+        """The pieces received so far of the request that the fast path is collecting."""
         self._missing = 0
-        """The bytes of a gathered or lent request that have not arrived yet; negative if bytes of the next one have."""
+        """The number of bytes of the current request still to arrive; negative if part of the next one has arrived."""
         self._unread = b""
-        """The bytes that arrived while a request was answered here."""
+        """The bytes that arrived while the fast path was serving a request."""
 
     def _new_reader(self) -> HttpRequestParser:
-        """Return a parser with the limits of aiohttp's own. It has no influence on the connection."""
+        """Return an HTTP parser with the same limits as aiohttp's, but detached from the connection."""
         return HttpRequestParser(
             BaseProtocol(self._loop),
             self._loop,
@@ -141,7 +145,7 @@ class Connection(AnsweringInJson, HttpConnection):
         )
 
     def data_received(self, data: bytes) -> None:
-        """See `asyncio.Protocol`. aiohttp also calls it, without data, to continue after a pause."""
+        """Route received bytes to the fast path or aiohttp. aiohttp also calls this without data, to resume."""
         if data:
             if self._turn is _FREE:
                 self._turn = self._begin(data)
@@ -160,8 +164,9 @@ class Connection(AnsweringInJson, HttpConnection):
         super().data_received(data)
 
     def _begin(self, data: bytes) -> _Turn:
-        """Begin to answer `data` if it is one usual request. Return who gets the next bytes; if that is aiohttp, it
-        also gets `data`.
+        """Start serving `data` on the fast path if it is one eligible request, and return the new connection state.
+
+        If that state is LENT or GIVEN, the caller must pass `data` to aiohttp.
         """
         head = self._heads.find(data)
         if head is None:
@@ -175,7 +180,7 @@ class Connection(AnsweringInJson, HttpConnection):
             return _GIVEN
         if (
             self.transport is None
-            or self.transport.get_write_buffer_size()  # aiohttp waits until the client has read its answers
+            or self.transport.get_write_buffer_size()  # aiohttp waits for the client to read earlier responses
             or self._port.is_leaving
         ):
             return _LENT
@@ -191,12 +196,13 @@ class Connection(AnsweringInJson, HttpConnection):
         return _GATHERING if self._missing else _HERE
 
     def _parse(self, data: bytes) -> Head | _Turn:
-        """Return the head of `data` if that is one usual request, or its head and a part of its body. Otherwise return
-        how aiohttp gets it.
+        """Return the parsed head if `data` is one request for the fast path, possibly with an incomplete body.
+
+        Otherwise return the state, LENT or GIVEN, in which aiohttp takes over.
         """
         try:
             messages, is_upgrade, _ = self._reader.feed_data(data)
-        except Exception:  # aiohttp's own parser says so again, and answers
+        except Exception:  # aiohttp's own parser will hit the same error and respond
             return _GIVEN
         if len(messages) != 1:
             return _GIVEN
@@ -229,7 +235,7 @@ class Connection(AnsweringInJson, HttpConnection):
         return head
 
     def _gather(self, data: bytes) -> None:
-        """Take more of a body; begin to answer if that is all of it."""
+        """Collect another piece of a request body, and start serving the request once the body is complete."""
         pieces = self._pieces
         pieces.append(data)
         self._missing -= len(data)
@@ -245,20 +251,20 @@ class Connection(AnsweringInJson, HttpConnection):
         self._hand_over()
 
     def _hand_over(self) -> None:
-        """Let aiohttp have the request that is gathered here, if there is one. It remains the same upload."""
+        """Pass the partly collected request, if any, to aiohttp. It still counts as the same upload."""
         if self._turn is not _GATHERING:
             return
         pieces = self._pieces
         self._turn, self._head, self._pieces = _LENT, _NO_HEAD, []
         self._port.end(self)
         try:
-            for piece in pieces:  # the parser drops a request if it finds an error behind it in the same piece
+            for piece in pieces:  # one at a time: the parser drops a request if an error follows in the same piece
                 super().data_received(piece)
         except Exception as error:
             self._abort(error)
 
     def _answer(self, response: KeyAnswer | web.Response) -> None:
-        """Send the answer to the request that is answered here. Never raises: the caller is the host."""
+        """Send the response to the current fast-path request. Never raises, because the host calls it."""
         head, self._head = self._head, _NO_HEAD
         self._traffic.note(head[0], head[1], response.status, time.perf_counter() - self._began)
         self._port.end(self)
@@ -282,7 +288,7 @@ class Connection(AnsweringInJson, HttpConnection):
             self._turn = _FREE
 
     def _go_on(self) -> None:
-        """Take the bytes that have waited."""
+        """Resume reading, and process the bytes buffered during the previous request."""
         data, self._unread = self._unread, b""
         self._turn = _FREE
         if self.transport is None:
@@ -301,7 +307,7 @@ class Connection(AnsweringInJson, HttpConnection):
             abort(self.transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """See `asyncio.Protocol`."""
+        """Release the connection's upload and any partly collected request, then notify aiohttp."""
         if self._turn is _GATHERING:
             self._turn, self._pieces = _GIVEN, []
             self._port.end(self)
@@ -311,8 +317,9 @@ class Connection(AnsweringInJson, HttpConnection):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Send an answer of aiohttp's application. The connection is free again if aiohttp keeps it open and has no
-        byte that it has not used.
+        """Send a response from aiohttp's application.
+
+        The fast path becomes available again if the connection stays open and aiohttp holds no unprocessed bytes.
         """
         self._api.uploads.release(self)
         if isinstance(resp, web.Response) and isinstance(resp.body, bytes):
@@ -325,8 +332,9 @@ class Connection(AnsweringInJson, HttpConnection):
 
 
 def as_bytes(response: KeyAnswer | web.Response) -> bytes:
-    """Return a response as it is sent, with the headers that aiohttp adds to each. Raises ValueError if a header
-    contains a line end: the client would take what follows for another header or another answer.
+    """Serialize a response, including the headers that aiohttp adds to every response.
+
+    Raises ValueError if a header contains a line break, which the client would read as another header or response.
     """
     if isinstance(response, KeyAnswer):
         return (response.head() + _usual_headers(int(time.time()))).encode() + (response.body or b"")
@@ -344,5 +352,5 @@ def as_bytes(response: KeyAnswer | web.Response) -> bytes:
 
 @lru_cache(maxsize=1)
 def _usual_headers(now: int) -> str:
-    """Return the last headers of every response, and the end of its head."""
+    """Return the Date and Server headers, and the blank line that ends a response head."""
     return f"Date: {formatdate(now, usegmt=True)}\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"

@@ -1,6 +1,6 @@
-"""`make demo`: three processes keep a store between them, and one after the other is killed.
+"""`make demo`: runs the store in three processes, then kills first the leader and later all of them.
 
-What the scenario claims is checked, and the exit code is 1 if anything is not so.
+Every claim that the demo prints is checked. The exit code is 1 if any check fails.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from .load import Load
 
 NODES = 3
 FAIL_OVER_SECONDS = 10.0
-"""An election takes one to two seconds; a machine that is busy with other things may double that, and more."""
+"""The time allowed for failover. An election takes one to two seconds, but twice that or more on a busy machine."""
 
 
 class Scenario:
-    """The teller: prints what happens, and remembers what turned out not to be so."""
+    """Prints the demo's narration, and collects the claims that failed their check."""
 
     def __init__(self) -> None:
         self.failures: list[str] = []
 
     def chapter(self, text: str) -> None:
-        """Print what happens next."""
+        """Print the heading of the next part of the demo."""
         print(f"\n{text}", flush=True)
 
     def tell(self, text: str) -> None:
@@ -47,7 +47,7 @@ class Scenario:
 
 
 class Demo:
-    """The three nodes, their clients, and what becomes of them."""
+    """The steps of the demo, run against three nodes and their clients."""
 
     def __init__(
         self, scenario: Scenario, cluster: ClusterProcesses, client: Client, load: Load, books: Bookkeeping
@@ -70,7 +70,7 @@ class Demo:
         self.leave()
 
     async def start(self) -> None:
-        """Three processes, and an election."""
+        """Start the three node processes, and wait for a leader."""
         scenario, cluster = self.scenario, self.cluster
         scenario.chapter(f"{NODES} processes start, each with a directory of its own.")
         began = time.monotonic()
@@ -83,7 +83,7 @@ class Demo:
         scenario.tell(f"After {seconds:.1f} s they have elected node {leader} to lead them, in term {status.term}.")
 
     async def use(self) -> None:
-        """Any node takes any request."""
+        """Show that any node serves any request."""
         scenario, client = self.scenario, self.client
         scenario.chapter("Any node takes any request.")
         await client.put(1, "colour", b"green")
@@ -101,7 +101,7 @@ class Demo:
         scenario.check(f"three clients want the same lock at once: {refused} are refused", refused == len(results) - 1)
 
     async def work(self) -> int:
-        """A load that goes on through all that follows; returns who leads."""
+        """Start the load that continues through the following steps, and return the leader's ID."""
         scenario, load = self.scenario, self.load
         scenario.chapter("Twelve clients now write and read without pause, on all nodes, and check every answer.")
         scenario.tell("Two more add 1 to a number, again and again; another one copies the store by watching it.")
@@ -116,7 +116,7 @@ class Demo:
         return await self.cluster.wait_for_leader(self.client)
 
     async def lose(self, leader: int) -> None:
-        """Kill the leader; the others go on."""
+        """Kill the leader, and check that the other nodes keep serving."""
         scenario, cluster, load = self.scenario, self.cluster, self.load
         term = (await self.client.status(leader)).term
         scenario.chapter(
@@ -163,7 +163,7 @@ class Demo:
         )
 
     async def compare(self) -> None:
-        """End the load, and check what all nodes have."""
+        """Stop the load, and check the data on all nodes."""
         scenario, load = self.scenario, self.load
         await self.pass_time(0.5)
         await load.end()
@@ -183,7 +183,7 @@ class Demo:
             scenario.tell(f"({counts.unknown} writes were cut off with no answer, and may have happened or not.)")
 
     async def black_out(self) -> None:
-        """Kill all of them at once, and start them again."""
+        """Kill all nodes at once, restart them, and check that no acknowledged write was lost."""
         scenario, cluster = self.scenario, self.cluster
         scenario.chapter("The lights go out: kill -9 of all three at once. Then they are started again.")
         for id in cluster.nodes:
@@ -207,7 +207,7 @@ class Demo:
         self.scenario.check(f"{claim} ({keys} keys, compared on each node)", len(self.load.violations) == wrong)
 
     async def write_somehow(self, node: int, key: str) -> None:
-        """Write as a patient client does: again, until it is acknowledged."""
+        """Retry a write until it is acknowledged. Raises TimeoutError if that takes too long."""
         deadline = time.monotonic() + 2 * FAIL_OVER_SECONDS
         while True:
             try:
@@ -219,7 +219,7 @@ class Demo:
                 await asyncio.sleep(0.02)
 
     async def pass_time(self, seconds: float) -> None:
-        """Let the load work for a while."""
+        """Let the load run for `seconds`, then raise any failure of a node or client."""
         await asyncio.sleep(seconds)
         self.cluster.check()
         self.load.check()
@@ -236,7 +236,7 @@ def _show(value: bytes | None) -> str:
 
 
 async def run(directory: Path, scenario: Scenario) -> None:
-    """Raises NodeDiedError, TimeoutError or ProtocolError if the scenario cannot go on."""
+    """Run the demo in `directory`. Raises NodeDiedError, TimeoutError or ProtocolError if it cannot continue."""
     with ClusterProcesses(directory, NODES, ["--snapshot-count", "1000"]) as cluster:
         async with (
             Client(cluster.urls) as client,
@@ -247,7 +247,7 @@ async def run(directory: Path, scenario: Scenario) -> None:
 
 
 def main() -> int:
-    """Tell the scenario; exit code 0 if all of it is so."""
+    """Run the demo, and return exit code 0 if all checks pass."""
     signal.signal(signal.SIGTERM, _exit)
     directory = Path(tempfile.mkdtemp(prefix="raftexample-demo-"))
     scenario = Scenario()
@@ -265,7 +265,7 @@ def main() -> int:
 
 
 def _exit(number: int, _: FrameType | None) -> None:
-    """Leave the `with` blocks in order, so that no process stays behind."""
+    """Exit by raising SystemExit, so that the `with` blocks stop all node processes."""
     sys.exit(128 + number)
 
 

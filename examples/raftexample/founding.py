@@ -1,4 +1,4 @@
-"""Founding: the first leader of a new store gives it the newest format, if all founders can read that."""
+"""Upgrades a newly bootstrapped store to the newest format, if all initial members support that format."""
 
 from __future__ import annotations
 
@@ -10,18 +10,20 @@ from .store import formats, raise_format
 
 
 def is_first_leader(group: Group) -> bool:
-    """Return whether a node that began with an empty directory, and leads now, has taken no state from another one.
-    If it has, the store may be an old one, in which this node is only late.
+    """Return whether this leader, which started with an empty directory, never received state from another node.
+
+    If it did, the store may be an existing one that this node merely joined late.
     """
     events = group.status().events
     return events["leader_started"] == 1 and not events["following_started"] and not events["snapshot_installed"]
 
 
 async def raise_when_all_can(group: Group, pause: float) -> None:
-    """On the first leader: raise the format once all founders have announced the newest; look every `pause` seconds.
+    """Upgrade the format once all initial members have announced the newest one. Run this on the first leader.
 
-    Give up for good when a founder turns out to run an older release, the members change, or this node stops leading
-    and so cannot tell any more. The operator decides then: a node that is upgraded must be able to go back.
+    Check every `pause` seconds. Give up permanently if an initial member runs an older release, the membership changes,
+    or this node loses leadership and so can no longer tell. The operator must then decide, because an upgraded node
+    must remain able to roll back.
     """
     term, founders = group.term, group.members.voters
     while True:
@@ -33,10 +35,11 @@ async def raise_when_all_can(group: Group, pause: float) -> None:
         lacking = versions.lacking(formats.NEWEST)
         if not lacking:
             break
-        if any(versions.members[id] or progress[id].match for id in lacking):  # announcements come before messages
+        # a member announces its version before it sends messages
+        if any(versions.members[id] or progress[id].match for id in lacking):
             return
         await asyncio.sleep(pause)
     try:
         await group.propose(raise_format(formats.NEWEST))
     except (NotServedError, RemovedError):
-        return  # the store works at its present format, too
+        return  # the store also works in its current format

@@ -1,7 +1,7 @@
-"""Heads: the header lines that a connection has sent before need not be parsed again.
+"""Caches the parsed header lines of a connection, so that repeated headers need not be parsed again.
 
-Most clients send the same lines with each request, but for the length. If the request line is a plain one too, the
-parser would only repeat what it has said. Nothing is concluded from the headers here: each request is checked anew.
+Most clients send the same headers with every request, apart from the length. If the request line is also simple,
+parsing again would give the same result. Only the parsing is cached: each request is still checked individually.
 """
 
 from __future__ import annotations
@@ -11,18 +11,19 @@ from collections.abc import Mapping
 from typing import Final
 
 Head = tuple[str, str, Mapping[str, str], int, int]
-"""Method, path, headers, the size of the head, and that of the body. Only the last says how long the body is: the
-`Content-Length` among the headers may be that of an earlier request."""
+"""A parsed request head: (method, path, headers, head size, body size). Use only the last field for the body size,
+because `Content-Length` in the cached headers may come from an earlier request.
+"""
 
 _MAX_BYTES: Final = 4096
-"""Of the header lines that a connection keeps."""
+"""The maximum size of a block of header lines that a connection caches."""
 _PLAIN_LINE: Final = re.compile(rb"(GET|PUT) (/(?!-/)[\w/.%~:@,=+-]{1,1024}) HTTP/1\.1(?=\r\n)")
 _LENGTH: Final = re.compile(rb"\r\n(?i:content-length): ([0-9]{1,7})\r\n")
 _DIGITS: Final = re.compile(rb"[0-9]{1,7}")
 
 
 class _Known:
-    """Header lines, from the end of the request line to the body, and what the parser has made of them."""
+    """A cached block of header lines, from the end of the request line to the body, with its parsed form."""
 
     __slots__ = ("after", "before", "headers", "length", "lines", "method")
 
@@ -33,12 +34,12 @@ class _Known:
         self.length = length
         found = _LENGTH.search(lines)
         self.before = lines[: found.start(1)] if found is not None else b""
-        """The lines up to the digits of the length; empty if there are none, or they are written in an unusual way."""
+        """The header bytes before the Content-Length digits; empty if that header is absent or unusually formatted."""
         self.after = lines[found.end(1) :] if found is not None else b""
 
 
 class Heads:
-    """The last usual head of a GET, and that of a PUT, on one connection."""
+    """Caches the most recent simple GET head and PUT head of one connection."""
 
     __slots__ = ("_known",)
 
@@ -46,14 +47,14 @@ class Heads:
         self._known: dict[bytes, _Known] = {}
 
     def keep(self, data: bytes, head: Head) -> None:
-        """Take note that the parser has found `head` at the beginning of `data`."""
+        """Cache `head`, which the parser found at the start of `data`, unless it is unusual or too large."""
         method, _, headers, size, length = head
         line = _PLAIN_LINE.match(data)
         if line is not None and size - line.end() <= _MAX_BYTES:
             self._known[line[1]] = _Known(method, data[line.end() : size], headers, length)
 
     def find(self, data: bytes) -> Head | None:
-        """Return the head with which `data` begins; None if that takes the parser."""
+        """Return the head at the start of `data` if it matches a cached one; None if it needs the parser."""
         line = _PLAIN_LINE.match(data)
         if line is None or (known := self._known.get(line[1])) is None:
             return None

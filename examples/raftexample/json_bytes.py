@@ -6,11 +6,11 @@ import base64
 
 
 class JsonBytesError(ValueError):
-    """JSON that stands for no bytes."""
+    """A JSON value is not a valid encoding of bytes."""
 
 
 def from_bytes(data: bytes) -> str | dict[str, str]:
-    """Return bytes as JSON has them."""
+    """Encode bytes as a JSON value: a string if they are valid UTF-8, otherwise a base64 object."""
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -18,7 +18,7 @@ def from_bytes(data: bytes) -> str | dict[str, str]:
 
 
 def to_bytes(said: object) -> bytes:
-    """Return the bytes that JSON has as `said`. Raises JsonBytesError."""
+    """Decode the JSON value `said` to bytes. Raises JsonBytesError if it is not a valid encoding."""
     try:
         match said:
             case str():

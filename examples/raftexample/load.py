@@ -1,12 +1,12 @@
-"""Clients that write and read without pause, and check every answer.
+"""Clients that write and read continuously, and check every response.
 
-Each key has one writer, which writes versions 1, 2, 3 ... to it, each after the last was acknowledged. When what became
-of a version is unknown, it is the key's last one: it may come true at any time later, and a version after it could be
-overtaken. Under these conditions reads are linearizable exactly if each returns a version
+Each key has one writer, which writes versions 1, 2, 3 ... in turn, each after the previous one has been answered. A
+version with an unknown outcome is the key's last, because it may still take effect and overwrite a later version. Under
+these conditions, reads are linearizable if and only if each returns a version that is
 
-- not older than the last that was acknowledged, or that any read had returned, before this read began;
-- not newer than the last that was begun before it ended;
-- not one of which a node had said that it would never happen.
+- not older than the latest one acknowledged, or returned by any read, before this read began;
+- not newer than the latest one whose write began before this read ended;
+- not one that a node has definitely refused.
 
 Source: Herlihy and Wing, Linearizability (1990); for one writer, Lamport, On Interprocess Communication (1986).
 """
@@ -24,10 +24,10 @@ from .background import Background
 from .client import RefusedError, UnknownOutcomeError
 
 VERSIONS_A_KEY = 8
-"""Then the writer takes another key, so that there are many whose last value can be checked in the end."""
+"""The versions written to a key before its writer moves on, so that many keys have a final value to check."""
 
 _PAUSE_SECONDS = 0.02
-"""After a refusal, so that a cluster without a leader is not asked at full speed."""
+"""The back-off after a failed request, so that a cluster without a leader is not flooded."""
 
 
 class Store(Protocol):
@@ -40,13 +40,13 @@ class Store(Protocol):
 
 @dataclass
 class Register:
-    """A key as its writer knows it."""
+    """The write history of one key, against which reads are checked."""
 
     key: str
     begun: int = 0
     acknowledged: int = 0
     seen: int = 0  # the newest version that a finished read has returned
-    never: dict[int, str] = field(default_factory=dict)  # versions that were refused, and with what words
+    never: dict[int, str] = field(default_factory=dict)  # the refused versions, each with its error message
     closed: bool = False
 
     @property
@@ -59,15 +59,16 @@ class Register:
         return f"{self.key} version {version}".encode()
 
     def version_of(self, value: bytes | None) -> int | None:
-        """Which version a value is, 0 for none; None if it was never written to this key."""
+        """Return the version that `value` encodes: 0 for an absent value, None if it was never written to this key."""
         if value is None:
             return 0
         head, _, number = value.decode(errors="replace").rpartition(" version ")
         return int(number) if head == self.key and number.isascii() and number.isdigit() else None
 
     def check(self, value: bytes | None, oldest: int) -> str | None:
-        """Take what a read returned that has just ended; `oldest` is `oldest_allowed` from when it began. None, or
-        what is wrong with it.
+        """Check the `value` of a read that has just ended, and return a description of the violation, or None.
+
+        `oldest` is the value of `oldest_allowed` when the read began.
         """
         version = self.version_of(value)
         if version is None:
@@ -84,7 +85,7 @@ class Register:
 
 @dataclass
 class Counts:
-    """Counts of what happened so far. `last_write` and `last_read`: when one last succeeded, by the monotonic clock."""
+    """Request counts so far. `last_write` and `last_read` are the monotonic times of the latest successes."""
 
     writes: int = 0
     reads: int = 0
@@ -95,10 +96,10 @@ class Counts:
 
 
 class Load(Background):
-    """Writers and readers, each at one node as long as the list of nodes is the same: one that does not answer holds up
-    its own clients, and no others. `violations` has what must not be, in words.
+    """Runs writers and readers, and collects descriptions of consistency errors in `violations`.
 
-    Leaving the `with` block stops them at once.
+    Each client sticks to one node while the node list is unchanged, so an unresponsive node blocks only its own
+    clients. Leaving the `with` block stops all clients immediately.
     """
 
     def __init__(self, store: Store, nodes: Callable[[], list[int]], rng: random.Random) -> None:
@@ -112,18 +113,18 @@ class Load(Background):
         self._stopping = False
 
     def begin(self, writers: int, readers: int) -> None:
-        """Set to work."""
+        """Start the given numbers of writer and reader tasks."""
         self.counts.last_write = self.counts.last_read = time.monotonic()
         self._tasks = [asyncio.create_task(self._write(number)) for number in range(writers)]
         self._tasks += [asyncio.create_task(self._read(number)) for number in range(readers)]
 
     async def end(self) -> None:
-        """Finish what has been begun, and stop. Raises what a client met that no node may answer."""
+        """Let the requests in flight finish, then stop. Re-raises a client's error from an unexpected response."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
     def check(self) -> None:
-        """Raises what a client met that no node may answer."""
+        """Re-raise the error of any client that failed on an unexpected response."""
         for task in self._tasks:
             if task.done():
                 task.result()
@@ -180,13 +181,15 @@ class Load(Background):
             self.violations.append(f"GET /{register.key} on node {node}, from {began:.3f} to {ended:.3f} s: {wrong}")
 
     def _node(self, number: int) -> int:
-        """Return the node of a client."""
+        """Return the node that client `number` uses."""
         nodes = self._nodes()
         return nodes[number % len(nodes)]
 
     async def check_everything(self, nodes: list[int]) -> int:
-        """Read every key on every node, as it lies there; return how many keys there are. To be called at rest, once
-        the nodes are equal: each then has to have the last version acknowledged, or the unknown one after it.
+        """Check every key in the local state of every node, and return the number of keys.
+
+        Call this after the load has stopped and the nodes have converged. Each node must then have the last
+        acknowledged version, or a later one whose outcome was unknown.
         """
         many = asyncio.Semaphore(32)
 
