@@ -135,8 +135,8 @@ class LogError(Exception):
 def log_error(store: object, problem: str) -> LogError:
     """Build the LogError for a log store that has failed.
 
-    `place` is read only on failure, so a user's store may lack it or give it any type. `store` is therefore untyped:
-    compiled code would check the attribute's type, and that error would hide the real failure.
+    `place` is read only on failure, so a user's store may lack it or give it any type. `store` is typed as `object`
+    because compiled code would otherwise check that type, and hide the real failure.
     """
     return LogError(getattr(store, "place", type(store).__name__), problem)
 

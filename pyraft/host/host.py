@@ -522,7 +522,9 @@ class Host:
             self._clock.add(number)
             self._rivals.note_opened(number)
         if versioned is not None:
-            if levels := levels_of(versioned):  # first, or peers would assume that it has no protocol version
+            # Announce the protocol version first: peers assume that a member which has announced only its application
+            # version has no protocol version.
+            if levels := levels_of(versioned):
                 group.announce(levels.name, levels.newest)
             group.announce(versioned.versions.name, versioned.versions.newest)
         entry.life.suspend(self._why_suspended())

@@ -1,5 +1,4 @@
-"""Verdict: the log entry that decides whether a failed request is skipped or run
-(`pyraft.host.replica.skipping.rules`).
+"""Verdict: the log entry that decides to skip or run a failed request (`pyraft.host.replica.skipping.rules`).
 
     version | 2 | key | 1 to skip, 0 to run
 
