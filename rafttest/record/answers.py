@@ -99,24 +99,19 @@ class ReplayedStorage:
         raise DivergedError("the core asks for its initial state")
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """Return the recorded result of `Storage.entries`."""
         answer = self._script.ask(calls.ENTRIES, lo, hi, max_size)
         return answer if isinstance(answer, list) else []
 
     def term(self, index: int, /) -> int:
-        """Return the recorded result of `Storage.term`."""
         return self._integer(calls.TERM, index)
 
     def first_index(self) -> int:
-        """Return the recorded result of `Storage.first_index`."""
         return 1 if self.is_building else self._integer(calls.FIRST_INDEX)
 
     def last_index(self) -> int:
-        """Return the recorded result of `Storage.last_index`."""
         return 0 if self.is_building else self._integer(calls.LAST_INDEX)
 
     def snapshot(self) -> Snapshot:
-        """Return the recorded result of `Storage.snapshot`."""
         answer = self._script.ask(calls.SNAPSHOT)
         return answer if isinstance(answer, Snapshot) else Snapshot()
 
@@ -132,7 +127,6 @@ class ReplayedRandom:
         self._script = script
 
     def randrange(self, stop: int, /) -> int:
-        """Return the next recorded random number."""
         answer = self._script.ask(calls.RANDRANGE, stop)
         return answer if isinstance(answer, int) else 0
 

@@ -37,7 +37,6 @@ class Call:
         return tuple([codec.decode(cursor) for codec in self.arguments])
 
     def describe(self, arguments: Sequence[object]) -> str:
-        """Format the call as one line of text."""
         shown = [codec.describe(value) for codec, value in zip(self.arguments, arguments, strict=True)]
         return f"{self.name}({', '.join(shown)})"
 
@@ -89,7 +88,6 @@ class Question:
     answer: Codec[Any]
 
     def describe(self, arguments: Sequence[int]) -> str:
-        """Format the call as one line of text."""
         if self is LOG:
             return "a logger, which raised"
         return f"{self.name}({', '.join(map(str, arguments))})"

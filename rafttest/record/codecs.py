@@ -73,7 +73,6 @@ def dict_of(key: Codec[K], value: Codec[T]) -> Codec[dict[K, T]]:
 
 
 def pair_of(first: Codec[K], second: Codec[T]) -> Codec[tuple[K, T]]:
-    """Return a codec for a pair of values."""
     return Codec(
         lambda pair: first.encode(pair[0]) + second.encode(pair[1]),
         lambda cursor: (first.decode(cursor), second.decode(cursor)),
@@ -81,7 +80,6 @@ def pair_of(first: Codec[K], second: Codec[T]) -> Codec[tuple[K, T]]:
 
 
 def optional(item: Codec[T]) -> Codec[T | None]:
-    """Return a codec for an `item` value or None."""
     return Codec(
         lambda value: b"\0" if value is None else b"\1" + item.encode(value),
         lambda cursor: item.decode(cursor) if cursor.flag() else None,

@@ -73,7 +73,6 @@ class Answers:
         return bool(self._items) or self.problem is not None
 
     def clear(self) -> None:
-        """Discard the collected results and any encoding error."""
         self._items = []
         self.problem = None
         self.log_calls = 0
@@ -92,23 +91,18 @@ class RecordingStorage:
         return self.recorded_storage.initial_state()
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """Call `Storage.entries` and record the result."""
         return self._ask(calls.ENTRIES, self.recorded_storage.entries, lo, hi, max_size)
 
     def term(self, index: int, /) -> int:
-        """Call `Storage.term` and record the result."""
         return self._ask(calls.TERM, self.recorded_storage.term, index)
 
     def first_index(self) -> int:
-        """Call `Storage.first_index` and record the result."""
         return self._ask(calls.FIRST_INDEX, self.recorded_storage.first_index)
 
     def last_index(self) -> int:
-        """Call `Storage.last_index` and record the result."""
         return self._ask(calls.LAST_INDEX, self.recorded_storage.last_index)
 
     def snapshot(self) -> Snapshot:
-        """Call `Storage.snapshot` and record the result."""
         return self._ask(calls.SNAPSHOT, self.recorded_storage.snapshot)
 
 
@@ -120,7 +114,6 @@ class RecordingRandom:
         self._ask = answers.ask
 
     def randrange(self, stop: int, /) -> int:
-        """Return a number from the wrapped source, and record it."""
         return self._ask(calls.RANDRANGE, self._random.randrange, stop)
 
 

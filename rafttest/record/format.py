@@ -70,7 +70,6 @@ _SMALL: Final = tuple(bytes((n,)) for n in range(128))
 
 
 def varint(value: int) -> bytes:
-    """Encode a non-negative integer as a varint."""
     if value < 128:
         return _SMALL[value]
     digits = bytearray()

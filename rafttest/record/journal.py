@@ -72,7 +72,6 @@ class Journal:
                 self._stop(error)
 
     def close(self) -> None:
-        """End the recording."""
         if self._answers.is_on:
             self._end(End.CLOSED, "it was closed")
 

@@ -136,7 +136,6 @@ class Ring:
 
 
 def segment_name(node: int, number: int) -> str:
-    """Return the file name of a segment."""
     return f"node-{node}-{number:08d}{SUFFIX}"
 
 

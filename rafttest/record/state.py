@@ -77,7 +77,6 @@ class Fields:
         return value
 
     def number(self, name: str) -> int:
-        """Take field `name` as a signed integer."""
         cursor = self.take(name)
         value = cursor.signed()
         cursor.finish()
@@ -91,7 +90,6 @@ class Fields:
         return value
 
     def flag(self, name: str) -> bool:
-        """Take field `name` as a boolean."""
         cursor = self.take(name)
         value = cursor.flag()
         cursor.finish()
@@ -272,7 +270,6 @@ def encode_state(state: CoreState) -> dict[str, bytes]:
 
 
 def decode_state(fields: Fields) -> CoreState:
-    """Return the state that was recorded."""
     state = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger())).export_state()
     for name, owner, short, codec in _leaves(state):
         cursor = fields.take(name)

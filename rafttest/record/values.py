@@ -46,7 +46,6 @@ class Cursor:
         self.pos = 0
 
     def is_at_end(self) -> bool:
-        """Return True if all bytes have been read."""
         return self.pos >= len(self.data)
 
     def finish(self) -> None:
@@ -55,14 +54,12 @@ class Cursor:
             raise BadValueError(f"{len(self.data) - self.pos} bytes too many")
 
     def byte(self) -> int:
-        """Read one byte."""
         if self.pos >= len(self.data):
             raise BadValueError("cut short")
         self.pos += 1
         return self.data[self.pos - 1]
 
     def flag(self) -> bool:
-        """Read a boolean."""
         value = self.byte()
         if value > 1:
             raise BadValueError(f"{value} is neither true nor false")
@@ -128,21 +125,18 @@ class Cursor:
             raise BadValueError(f"no message: {error}") from error
 
     def entries(self) -> list[Entry]:
-        """Read a list of log entries."""
         try:
             return list(codec.decode_message(self.blob()).entries)
         except DecodeError as error:
             raise BadValueError(f"no entries: {error}") from error
 
     def snapshot(self) -> Snapshot:
-        """Read a snapshot."""
         try:
             return codec.decode_snapshot(self.blob())
         except DecodeError as error:
             raise BadValueError(f"no snapshot: {error}") from error
 
     def conf_state(self) -> ConfState:
-        """Read a ConfState."""
         try:
             return codec.decode_conf_state(self.blob())
         except DecodeError as error:
@@ -163,7 +157,6 @@ class Cursor:
         return None
 
     def progress(self) -> Progress:
-        """Read a follower's Progress."""
         id, match, next = self.number(), self.number(), self.number()
         is_learner, recent_active, flow_paused = self.flag(), self.flag(), self.flag()
         state = self.byte()
@@ -247,7 +240,6 @@ def signed(value: int) -> bytes:
 
 
 def flag(value: bool) -> bytes:
-    """Encode a boolean."""
     return b"\1" if value else b"\0"
 
 
@@ -294,7 +286,6 @@ def encode_conf_change(change: AnyConfChange | None) -> bytes:
 
 
 def encode_progress(one: Progress) -> bytes:
-    """Encode a follower's Progress."""
     parts = [number(one.id), number(one.match), number(one.next)]
     parts += [flag(one.is_learner), flag(one.recent_active), flag(one.flow_paused), number(one.state.value)]
     parts += [number(one.sent_commit), number(one.pending_snapshot)]

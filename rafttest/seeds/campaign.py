@@ -41,9 +41,7 @@ class Run(Protocol):
     """Identifies one run: a seed, and the names of the faults that are disabled."""
 
     @property
-    def seed(self) -> int:
-        """The random seed."""
-        ...
+    def seed(self) -> int: ...
 
     def arguments(self) -> str:
         """Return the command-line arguments that repeat this run."""
@@ -59,9 +57,7 @@ class Result(Protocol):
         ...
 
     @property
-    def events(self) -> int:
-        """The number of events."""
-        ...
+    def events(self) -> int: ...
 
     @property
     def trace_hash(self) -> str:
@@ -138,7 +134,6 @@ class _Kept:
         return _Kept(command, commit, one.seed, one.arguments(), *found)
 
     def line(self) -> str:
-        """Return this result as one line of JSON."""
         names = [name for name in self.__slots__ if name != "unchecked" or self.unchecked]
         return json.dumps({name: getattr(self, name) for name in names}) + "\n"
 

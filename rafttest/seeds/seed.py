@@ -18,16 +18,13 @@ class Seed:
     """The tick by which the faults must end, or None to use the duration that the seed chooses."""
 
     def arguments(self) -> str:
-        """Return the command-line arguments that repeat this run."""
         without = f" --without {','.join(self.without)}" if self.without else ""
         return f"--seed {self.seed}{without}{'' if self.until is None else f' --until {self.until}'}"
 
     def leave_out(self, names: Sequence[str]) -> Self:
-        """Return a copy of this run with the faults in `names` also disabled."""
         return replace(self, without=(*self.without, *names))
 
     def end_at(self, tick: int) -> Self:
-        """Return a copy of this run whose faults end no later than `tick`."""
         return replace(self, until=tick)
 
     def faults(self, drawn: Sequence[str], known: Collection[str]) -> tuple[str, ...]:

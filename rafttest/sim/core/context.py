@@ -101,7 +101,6 @@ class Context:
             del self.recent[:200]
 
     def trace_hash(self) -> str:
-        """Hash of the trace so far."""
         return self._hash.hexdigest()
 
     def members(self) -> list[int]:
@@ -109,7 +108,6 @@ class Context:
         return oracle.members_of(self.checker.conf)
 
     def send(self, m: Message) -> None:
-        """Send a message over the network."""
         if self.observer is not None:
             self.observer.sent(m)
         self.network.send(m)

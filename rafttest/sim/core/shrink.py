@@ -50,11 +50,9 @@ class Run:
         return " ".join(parts)
 
     def leave_out(self, names: Sequence[str]) -> Run:
-        """Return a copy of this run with the faults in `names` also disabled."""
         return replace(self, without=(*self.without, *names))
 
     def end_at(self, tick: int) -> Run:
-        """Return a copy of this run whose faults end no later than `tick`."""
         return replace(self, until=tick)
 
 

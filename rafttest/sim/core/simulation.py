@@ -35,7 +35,6 @@ class Simulation(Context):
 
     @property
     def nodes(self) -> dict[int, SimNode]:
-        """All nodes, in ID order."""
         return self._nodes
 
     def up(self) -> list[SimNode]:

@@ -52,7 +52,6 @@ class Judge(Trace):
     # -- clusters
 
     def see_start(self, replica: Replica) -> None:
-        """Record that a replica is starting."""
         self._started_at[replica.settings.advertise] = _now()
         self._started_with[replica.settings.advertise] = replica.settings.listed
         self._see_list(replica.cluster_id, len(replica.settings.listed))
@@ -61,7 +60,6 @@ class Judge(Trace):
         self._shortest_list[cluster_id] = min(length, self._shortest_list.get(cluster_id, length))
 
     def see_unmount(self, replica: Replica) -> None:
-        """Record that a replica's volume is about to be unmounted."""
         self.may_be_removed.add(replica.id)
         if not replica.cluster_id:
             self._empty_until[replica.settings.advertise] = _now()

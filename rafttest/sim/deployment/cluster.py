@@ -106,7 +106,6 @@ class Replicas(Cluster):
         return len(self._template.listed)
 
     def address_of(self, number: int) -> str:
-        """Return the address that replica `number` advertises."""
         return f"replica-{number}:9021" if self._has_names else self._address(number)
 
     def set_list(self, listed: int) -> None:

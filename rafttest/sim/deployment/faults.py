@@ -55,7 +55,6 @@ class Nemesis(NodeFaults[Replica]):
     # -- processes
 
     def nodes(self) -> list[Replica]:
-        """Return the replicas that faults may target."""
         return self._cluster.all
 
     def check(self, node: Replica) -> None:

@@ -148,5 +148,4 @@ class Site:
         return is_done
 
     def others(self, replica: Replica) -> list[Replica]:
-        """Return all replicas except `replica`."""
         return [one for one in self.cluster.all if one is not replica]

@@ -76,7 +76,6 @@ def with_deploys_and_disks(options: Options, seed: int) -> Options:
 
 
 def draw_options(random: Random) -> Options:
-    """Generate the options of a seed from `random`."""
     faults = [name for name, share in _USUAL.items() if random.random() < share]
     return Options(
         listed=random.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 5)),

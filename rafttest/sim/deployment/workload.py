@@ -23,12 +23,10 @@ class Numbers(State):
 
     @command
     def add(self, value: int) -> None:
-        """Append a number to the list."""
         self.values.append(value)
 
     @query
     def read(self) -> list[int]:
-        """Return all numbers."""
         return self.values
 
 

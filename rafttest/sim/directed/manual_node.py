@@ -139,7 +139,6 @@ class ManualNode(ReadyDriver):
         self._send(m)
 
     def tick(self) -> None:
-        """Advance this node's clock by one tick."""
         self._checker.ticked(self.id, 1)
         self.raw.tick()
         self.observe()
@@ -201,7 +200,6 @@ class ManualNode(ReadyDriver):
             self.observe()
 
     def send(self) -> None:
-        """Send the Ready's messages."""
         if self.is_asynchronous:
             raise ScheduleError("with asynchronous writes messages leave with ready(), answers with persist()")
         self._go_to(_SENT)

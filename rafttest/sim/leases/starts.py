@@ -54,13 +54,11 @@ class StartBuilder:
         self.state = after
 
     def deliver_all(self) -> None:
-        """Deliver messages until none is in flight."""
         while self.state.wire:
             message = self.state.wire[0]
             self.do("deliver", decoded(message).to, message)
 
     def lose_all(self) -> None:
-        """Drop all messages in flight."""
         self.state = self.state._replace(wire=())
 
     def tick_all(self, count: int = 1, loses: bool = False) -> None:
@@ -155,7 +153,6 @@ STARTS: Final[Mapping[str, Callable[[StartBuilder], None]]] = {
 
 
 def start(name: str, setting: Setting, budget: Budget) -> GroupState:
-    """Build the initial state called `name`."""
     setting.loses_appends = False
     script = StartBuilder(setting)
     STARTS[name](script)

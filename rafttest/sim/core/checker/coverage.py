@@ -153,7 +153,6 @@ class Coverage:
             self._count("reads refused the lease after an invitation")
 
     def leaving(self, m: Message) -> None:
-        """Count the coverage points of the outgoing message `m`."""
         t, node = m.type, self.node
         if t is MSG_APP and self.sim.options.batch_append:
             self._count("appends of several proposals", int(len(m.entries) > 1))
@@ -205,7 +204,6 @@ class Coverage:
             self._probed.add(id)
 
     def crashing(self) -> None:
-        """Count the coverage points of a crash that is about to happen."""
         lives, id = self.sim.checker.lives, self.node.id
         if self._life().role is Role.StateLeader and self.node.conf.voters_outgoing:
             self._count("leaders crashed in a joint configuration")
@@ -258,7 +256,6 @@ class Coverage:
         self._last_reads[kind] = max(last, int(number))
 
     def aborted(self, read: AbortedRead) -> None:
-        """Count an aborted read, by reason."""
         self._count("reads aborted")
         self._count(f"reads aborted: {read.reason.name}")
 

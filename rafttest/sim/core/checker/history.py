@@ -22,7 +22,6 @@ class Mirror:
         self.terms = terms
 
     def last(self) -> int:
-        """Index of the last entry."""
         return self.offset + len(self.terms)
 
     def term(self, index: int) -> int | None:
@@ -89,7 +88,6 @@ class Truth:
     committed_in: int
 
     def is_conf_change(self) -> bool:
-        """Return True if the entry is a ConfChange or a ConfChangeV2."""
         return self.type is not ENTRY_NORMAL
 
 

@@ -23,7 +23,6 @@ class DamagedError(Exception):
 
 
 def encode_frame(m: Message) -> bytes:
-    """Encode a message for the wire."""
     data = encode_message(m)
     return crc32(data).to_bytes(_CRC_BYTES, "big") + data
 

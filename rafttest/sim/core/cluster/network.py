@@ -41,7 +41,6 @@ class Envelope:
 
     @property
     def from_(self) -> int:
-        """Sender of the message."""
         return self.message.from_
 
 
@@ -81,7 +80,6 @@ class SimNetwork:
         self.streams = Streams(schedule, options.piece_bytes, self._transmit, self._whole, lost, self._count)
 
     def send(self, m: Message) -> None:
-        """Send a message."""
         options = self.options
         if options.piece_bytes and m.type is MSG_SNAP:
             self.streams.begin(m)

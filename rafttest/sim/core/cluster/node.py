@@ -85,11 +85,9 @@ class SimNode(ReadyDriver):
         return config_of(o, self.id, storage, Random(self.random.randrange(1 << 32)), knobs, sim.is_calm)
 
     def is_writing(self) -> bool:
-        """Return True if the append thread has pending writes."""
         return bool(self.append_work)
 
     def asking_for_read(self) -> None:
-        """Tell the coverage tracker that a ReadIndex request is about to be made."""
         self.coverage.asking_for_read()
 
     def crash(self) -> None:
@@ -163,11 +161,9 @@ class SimNode(ReadyDriver):
     # -- pauses and time
 
     def is_paused(self) -> bool:
-        """Return True if the node is currently paused."""
         return self.paused_until > self.sim.schedule.now
 
     def wait_for_end_of_pause(self, action: Action) -> None:
-        """Do `action` when the pause is over."""
         self.sim.schedule.after(self.paused_until - self.sim.schedule.now, action)
 
     def later(self, moments: int, action: Action) -> None:

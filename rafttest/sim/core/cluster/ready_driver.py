@@ -172,7 +172,6 @@ class ReadyDriver:
             self.sync()
 
     def send_ready(self, ready: Ready) -> None:
-        """Send the messages."""
         for m in ready.messages:
             self.send_message(m)
 

@@ -45,7 +45,6 @@ class DiskRecord:
             image.compact(self.compact_to)
 
     def encode(self) -> bytes:
-        """Encode this record as bytes for a simulated log file."""
         if self.snapshot is not None:
             state = encode_hard_state(self.hard_state or HardState())
             return b"R" + bytes([len(state)]) + state + encode_snapshot(self.snapshot)
@@ -60,7 +59,6 @@ class DiskRecord:
 
     @staticmethod
     def decode(data: bytes) -> DiskRecord:
-        """Decode the bytes that `encode` wrote."""
         kind, rest = data[:1], data[1:]
         if kind == b"R":
             end = 1 + rest[0]

@@ -26,7 +26,6 @@ class KvRequest:
     value: int
 
     def encode(self) -> bytes:
-        """Encode this request as the data of a log entry."""
         return b"kv %d %d %d %d" % (self.client, self.number, self.key, self.value)
 
 
@@ -48,7 +47,6 @@ class Machine:
         """The highest applied request number of each client."""
 
     def copy(self) -> Machine:
-        """Copy the machine; the two change independently from then on."""
         other = Machine()
         other.values = self.values.copy()
         other.sessions = self.sessions.copy()

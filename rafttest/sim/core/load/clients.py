@@ -42,7 +42,6 @@ class _Client:
         """True if this client's read never times out."""
 
     def is_idle(self) -> bool:
-        """Return True if the client has no pending operation."""
         return self.write is None and self.read is None
 
 

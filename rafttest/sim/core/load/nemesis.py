@@ -249,7 +249,6 @@ class Nemesis:
             node.disk.broken = access
 
     def sync_fails(self) -> None:
-        """Make the next sync of a random node fail."""
         self._break(SYNC)
 
     def write_fails(self) -> None:
@@ -257,7 +256,6 @@ class Nemesis:
         self._break(WRITE)
 
     def read_fails(self) -> None:
-        """Make the core's next disk read fail on a random node."""
         self._break(READ)
 
     def interrupt(self) -> None:

@@ -106,7 +106,6 @@ class Workload:
             self.change_at(node, None if leave else self._any_change())
 
     def change_at(self, node: SimNode, asked: AnyConfChange | None) -> None:
-        """Propose a membership change at `node`."""
         self.sim.note(f"change {node.id} {asked!r}")
         try:
             node.raw.propose_conf_change(asked)
@@ -138,7 +137,6 @@ class Workload:
             node.settle()
 
     def campaign(self) -> None:
-        """Let a node stand for election."""
         if (node := self._pick()) is not None:
             self.sim.note(f"campaign {node.id}")
             refusal = node.raw.campaign()
