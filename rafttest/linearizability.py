@@ -172,7 +172,7 @@ class _Search(Generic[C, R, S]):
         self.operations = sorted(operations, key=lambda one: (one.begin, one.end))
         self.budget = budget
         self.owed = sum(1 << at for at, one in enumerate(self.operations) if not one.is_open())
-        """Bit mask of the operations that received an answer, all of which a valid order must include."""
+        """Bit mask of the answered operations, which must all be ordered."""
 
     def run(self, key: Hashable) -> Finding[C, R]:
         seen: set[tuple[int, S]] = set()

@@ -45,7 +45,7 @@ class Member(Duties):
         self.answered = 0
 
     def channel(self, to: int) -> Callable[[list[Message]], object]:
-        """Return a function that delivers messages to node `to` immediately."""
+        """Deliver messages to node `to` immediately."""
         return self._carry if self.has_wire else self.driven[to].receive
 
     def _carry(self, messages: list[Message]) -> None:

@@ -29,7 +29,7 @@ logger = logging.getLogger("pyraft.secret_files")
 _MAX_BYTES: Final = 16 << 20
 
 _warned: Final[set[tuple[str, int]]] = set()
-"""The (path, mode) pairs already warned about, so that a file that is read repeatedly causes only one warning."""
+"""The (path, mode) pairs already warned about, since some files are read repeatedly."""
 
 
 def read_secret(path: StrPath) -> str:

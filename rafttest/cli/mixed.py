@@ -52,7 +52,7 @@ def _positive(text: str) -> int:
 
 
 def run_command(options: argparse.Namespace) -> int:
-    """Run the seeds against each etcd/raft release, print the coverage counts, and return the exit code."""
+    """Run the seeds, print the coverage counts, and return the exit code."""
     is_good = True
     with tempfile.TemporaryDirectory() as folder:
         for release in options.library or RELEASES:

@@ -83,7 +83,7 @@ class _RecordingCounts:
 
 
 class _RecordingSession:
-    """One invocation of the command, which replays all given segments and counts the results."""
+    """Replays all given segments and counts the results."""
 
     def __init__(self, files: Sequence[Path], until: int | None) -> None:
         self.files = files

@@ -116,10 +116,7 @@ class _Counts:
 
 
 class _Session:
-    """One invocation of the command, which replays each trace in a fresh environment.
-
-    `environment` replaces the fresh one, and is passed only when there is a single trace.
-    """
+    """Replays each trace in a fresh environment, or a single trace in the given `environment`."""
 
     def __init__(self, files: list[str], rewrite: bool, environment: Environment | None = None) -> None:
         self.files = files

@@ -29,7 +29,7 @@ SMALLER_ENTRY: Final = "the empty entry in place of a refused membership change"
 """The known differences from etcd/raft, as docs/differences.md names them."""
 
 _SAVED_BYTES: Final = 2
-"""How many bytes smaller than in etcd/raft the empty entry is that replaces a refused membership change."""
+"""Bytes that pyraft saves over etcd/raft on the entry replacing a refused membership change."""
 
 _BATCH: Final = 100
 """Number of scripts between progress lines."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from rafttest.generate.writer import ScriptWriter
 
-# Command templates for `noise`. {a} and {b} are replaced with random node ids.
+# Command templates for `noise`; {a} and {b} are node ids.
 _COMMANDS: Final = """\
 campaign {a}
 forget-leader {a}
@@ -123,7 +123,7 @@ def elect(w: ScriptWriter) -> None:
 
 
 def ensure_leader(w: ScriptWriter) -> None:
-    """Usually run an election if the leader is uncertain. Called by moves that need a leader."""
+    """Usually run an election if the leader is uncertain."""
     if not w.sure and w.chance(0.9):
         elect(w)
 

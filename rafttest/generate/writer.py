@@ -138,7 +138,7 @@ class ScriptWriter:
     # Work and messages.
 
     def settle(self) -> None:
-        """Stabilize the entire cluster, so that all pending work and messages are processed."""
+        """Process all pending work and messages."""
         if self.chance(0.2):  # A heartbeat makes the leader detect lost messages.
             self.say(f"tick-heartbeat {self.leader}")
         self.say("stabilize log-level=none" if self.chance(0.03) else "stabilize")
@@ -160,7 +160,7 @@ class ScriptWriter:
             self.rounds()
 
     def rounds(self) -> None:
-        """Run one or two rounds in which random nodes process their Readys and receive their messages."""
+        """Let random nodes process Readys and receive messages."""
         for _ in range(self.rng.choice((1, 1, 1, 2))):
             self.work(self.some(self.nodes())[:4])
             for node in self.some(self.nodes())[:4]:

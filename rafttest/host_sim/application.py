@@ -106,7 +106,7 @@ class Application(ABC):
 
 
 class _LedgerMachine:
-    """The default state machine, which stores named lists and sums of integers."""
+    """A state machine of named lists and sums."""
 
     def __init__(self) -> None:
         self.lists: dict[str, list[int]] = {}
@@ -127,17 +127,14 @@ class _LedgerMachine:
         return replies
 
     def capture(self) -> Callable[[], bytes]:
-        """Copy the state, and return a function that encodes the copy as JSON."""
         lists = {key: items.copy() for key, items in self.lists.items()}
         sums = self.sums.copy()
         return lambda: json.dumps([lists, sums]).encode()
 
     def install(self, data: bytes) -> None:
-        """Replace the state with the contents of a snapshot."""
         self.lists, self.sums = json.loads(data)
 
     def digest(self) -> bytes:
-        """Return a cheap state digest: the total length of the lists and the total of the sums."""
         return b"%d %d" % (sum(map(len, self.lists.values())), sum(self.sums.values()))
 
 
@@ -147,13 +144,11 @@ class _LedgerModel:
     """
 
     def init(self) -> tuple[int, ...]:
-        """Return the empty initial state."""
         return ()
 
     def step(
         self, state: tuple[int, ...], call: Call, result: bytes | None, is_open: bool
     ) -> tuple[bool, tuple[int, ...]]:
-        """Return whether `call` can produce `result` in `state`, and the state after the call."""
         is_list = call.data.startswith(b"list")
         if call.is_query:
             return is_open or result == _shown(state, is_list), state
@@ -162,7 +157,7 @@ class _LedgerModel:
         return is_open or result == b"%d" % (len(after) if is_list else after[0]), after
 
     def key(self, call: Call) -> bytes:
-        """Return the name of the list or sum that a request or query addresses."""
+        """Return the name of the list or sum that `call` addresses."""
         return b" ".join(call.data.split()[:2])
 
 

@@ -15,7 +15,7 @@ from rafttest.host_sim.seeded_run import SeededRun
 
 @dataclass(frozen=True, slots=True)
 class HostCase:
-    """A regression case: the run, the invariant that it violated (`law`), and a description of the bug."""
+    """A run, the invariant that it violated, and the bug behind it."""
 
     run: SeededRun
     law: str

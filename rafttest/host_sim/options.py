@@ -209,7 +209,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
         faults |= {name: FAULTS[name][0] / 2 for name in Random(f"{seed} slow").sample(_SLOW, 3)}
     is_tiny = chance() < (
         0.2 if "check" in theme else 1.0 if "replay" in theme or "absence" in faults else 0.5
-    )  # The `check` theme mostly keeps a long log, so that replaying it takes a while.
+    )  # The `check` theme mostly wants a long, slow replay.
     # Use long timeouts, or connections would close before delayed responses arrive.
     is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8
     leases = chance() < 0.15

@@ -31,7 +31,7 @@ _LOOK_SECONDS: Final = 1.0
 
 
 class RunObserver(HostObserver, Protocol):
-    """A `HostObserver` that also receives the cluster at the start of the run."""
+    """An observer that also receives the cluster."""
 
     def begins(self, cluster: Cluster) -> None:
         """Receive the cluster before its nodes start."""

@@ -19,12 +19,12 @@ _ONLY_SLOW: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class SeededRun(Seed):
-    """A run as the command line specifies it: a seed, the faults to leave out, and the application."""
+    """A seed, the faults to leave out, and the application."""
 
     machine: str = ""
     """The application class as `module:name`. Empty means `Ledger`."""
     is_slow: bool = False
-    """If True, the run gets additional faults that slow down disks, links or state machines."""
+    """If True, the run gets extra slowdown faults."""
 
     @property
     def is_only_slow(self) -> bool:

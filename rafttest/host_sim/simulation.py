@@ -37,7 +37,7 @@ _ENCODING_DELAY_SECONDS: Final = 0.2
 
 
 class Simulation:
-    """The shared state of one run: virtual event loop and network, random generators, trace, counters and checkers."""
+    """One run's virtual event loop, network, trace and checkers."""
 
     def __init__(self, options: Options, application: Application) -> None:
         self.options = options
@@ -155,7 +155,7 @@ class Simulation:
         self.meetings.note(kind, group, self.loop.now)
 
     def report(self, law: str, detail: str) -> None:
-        """Record a violation of the invariant `law` and end the run. Only the first violation is kept."""
+        """End the run with a violation of the invariant `law`."""
         if self.violation is None:
             self.violation = Violation(law, detail)
             self.note(f"violation {law}")
@@ -174,14 +174,14 @@ class Simulation:
         return whole.hexdigest()
 
     def lead(self, group: str, term: int, leader: int) -> None:
-        """Record that a node sees `leader` as the leader of `term`, and check that the term has no other leader."""
+        """Record `leader` for `term`, and check that the term has no other."""
         self.leases.note_leader(group, term)
         known = self.leaders.setdefault((group, term), leader)
         if known != leader:
             self.report("S1", f"nodes {known} and {leader} both lead term {term} of group {group}")
 
     def ask_to_read(self, context: bytes) -> None:
-        """Record the context of a ReadIndex request, and check that it has never been used before."""
+        """Check that a ReadIndex context has never been used before."""
         if context in self.contexts:
             self.report("H5", f"two questions were asked under the name {context.hex()}")
         self.contexts.add(context)

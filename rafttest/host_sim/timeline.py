@@ -81,7 +81,7 @@ class _Watcher:
         self._recorder.arrived(Kind.RECEIVE, self._now, message, at=node)
 
     def end(self, result: HostResult) -> None:
-        """Add the violation, if any, and the run's options and trace hash to the timeline."""
+        """Add the run's result to the timeline."""
         if result.violation is not None:
             self._recorder.add(Kind.VIOLATION, self._now, WORLD, str(result.violation))
         self.timeline.facts = [

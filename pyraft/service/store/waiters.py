@@ -27,7 +27,7 @@ _HAS_ANSWER: Final[dict[str, Callable[..., bool]]] = {
 
 
 class Waiters:
-    """The calls that wait on this node. The `state` argument is a function that returns the node's current state."""
+    """The calls waiting on this node. `state()` returns its current state."""
 
     def __init__(self, state: Callable[[], PartsState]) -> None:
         self._state = state

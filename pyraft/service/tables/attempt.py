@@ -65,9 +65,7 @@ class Attempt:
     def __init__(self) -> None:
         self.is_open = True
         self.conflict: HotName | None = None
-        """The key or prefix on which this attempt conflicted, and on which the retry queues. None without a
-        conflict.
-        """
+        """The key or prefix that conflicted, on which the retry queues, or None."""
         self.is_hot = False
         """True if the conflict arose because another transaction holds the lock on the `conflict` name."""
         self.failure: HostError | None = None

@@ -32,7 +32,7 @@ class LockHolder:
             raise self._error
 
     def cancel(self) -> None:
-        """Cancel the task so that it exits its context managers, without waiting for it."""
+        """Cancel the task without waiting for it."""
         if not self._task.get_loop().is_closed():
             self._task.cancel()
 

@@ -184,7 +184,7 @@ class Transaction(_Writes):
         return _as_items(table, await self._attempt.items(self._caller, *span), self._attempt)
 
     def _close_forgotten(self) -> bool:
-        """Close the read coroutines that were never awaited, and return True if there were any."""
+        """Close any reads that were never awaited; return True if there were any."""
         is_forgotten = False
         for read in self._reads:
             if inspect.getcoroutinestate(read) == inspect.CORO_CREATED:
@@ -377,7 +377,7 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
 
 
 def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable[..., R], args: Any, kwargs: Any) -> R:
-    """Retry `function` in the calling thread until it commits. Implements `BlockingParts.transact`."""
+    """Retry `function` until it commits, for `BlockingParts.transact`."""
     _check_not_nested()
     waiting, process, has_waited = HotKeyWait(queues, time.monotonic()), os.getpid(), False
     try:

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Choices:
-    """Random choices built on one function, `below(n)`, which returns an integer in [0, n)."""
+    """Random choices based on `below(n)`, an integer in [0, n)."""
 
     def __init__(self, below: Callable[[int], int]) -> None:
         self.below = below

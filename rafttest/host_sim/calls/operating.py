@@ -62,7 +62,7 @@ async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], r
 
 
 def _draw_wish(turn: Turn) -> tuple[dict[int, str], dict[int, str], list[int]]:
-    """Generate a random membership change, as the `add`, `learners` and `remove` arguments of `Group.change`."""
+    """Return random `add`, `learners` and `remove` arguments for `Group.change`."""
     world, choose, members = turn.world, turn.choose, turn.facts.members
     add: dict[int, str] = {}
     learners: dict[int, str] = {}
@@ -96,7 +96,7 @@ async def prefer(turn: Turn) -> None:
 
 
 async def transfer(turn: Turn) -> None:
-    """Request a leadership transfer to a random node, and check the reported leader."""
+    """Transfer leadership to a random node."""
     group, choose = turn.group, turn.choose
     to = choose.rarely(choose.pick(sorted(turn.facts.members.ids) or [0]), 0, 0, _STRANGER)
     seconds = choose.rarely(2.0, 0.0, 0.05)

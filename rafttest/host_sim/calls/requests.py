@@ -11,7 +11,7 @@ from pyraft.host import ClientNumber, SessionExpiredError
 from rafttest.host_sim.calls.turn import NOT_SERVED, CallFailedError, Proposal, Query, Turn
 
 _REFUSED: Final = (*NOT_SERVED, ValueError)
-"""The errors allowed for a proposal. ValueError is included because a random size limit may reject every request."""
+"""Allowed errors. A random size limit may reject every request with ValueError."""
 _ATTEMPTS: Final = 4
 
 

@@ -96,9 +96,7 @@ class Site(ABC):
             self.world.groups[name].members = arguments[0]
 
     def founders_of(self, name: str) -> Collection[int] | None:
-        """Return the `founders` argument for opening a group: its initial members, or None if they are the host's
-        own.
-        """
+        """Return a group's initial members, or None if they equal the host's `founders`."""
         founders = self.world.groups[name].founders
         return None if {*founders} == self.host.options.founders.keys() else founders
 

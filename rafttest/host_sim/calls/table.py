@@ -20,7 +20,7 @@ from rafttest.host_sim.calls.world import World
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Row:
-    """One test action that can be chosen at random, and the API calls that it covers."""
+    """One random test action, and the API calls it covers."""
 
     act: Callable[[Turn], Awaitable[object]]
     kind: str

@@ -73,7 +73,7 @@ class Turn:
             raise CallFailedError from None
 
     async def do(self, work: Callable[[], T], raises: Errors = ()) -> T:
-        """Run the synchronous `work` inside the site's process, and check its errors. Raises CallFailedError."""
+        """Run the synchronous `work` in the site's process, checking its errors."""
 
         async def at_once() -> T:
             try:
@@ -142,7 +142,7 @@ class Turn:
         return CallFailedError(error)
 
     async def expect_refusal(self, work: Callable[[], Awaitable[object]], raises: Errors) -> None:
-        """Make a call that must fail, and report a violation if it succeeds. Raises CallFailedError when it fails."""
+        """Make a call, and report a violation unless it fails with CallFailedError."""
         await self.call(work, raises)
         self.report("H15", "it accepts arguments that make no sense")
 
@@ -165,7 +165,7 @@ class Proposal:
         bare = world.application.make_request(turn.choose.random(), self.number)
         self.data = numbered(self.number, bare)
         self.is_doubtful = False
-        """True if an attempt with an unknown outcome may have taken effect, or still may."""
+        """True if an attempt has an unknown outcome."""
         self.is_answered = False
         turn.history.ask(self.number, bare, world.now())
 

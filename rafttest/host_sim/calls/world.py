@@ -14,7 +14,7 @@ from rafttest.host_sim.checker.history import History
 T = TypeVar("T")
 
 OWN_TASK: Final = "of the test"
-"""The name given to every task that the test creates, to tell them apart from the host's tasks."""
+"""Task name that distinguishes the test's tasks from the host's."""
 
 
 class GroupFacts:
@@ -43,7 +43,7 @@ class GroupFacts:
 
 
 class World(ABC):
-    """The cluster that test actions run against. Its first group is never destroyed on one of that group's members."""
+    """The cluster under test. Its first group is never destroyed on a member."""
 
     client_tls: TlsFiles | None = None
     """The TLS files for clients and client ports, or None for plain TCP."""

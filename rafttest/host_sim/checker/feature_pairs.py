@@ -26,7 +26,7 @@ PAIRS: Final = frozenset(name_of(*pair) for pair in combinations(KINDS, 2))
 
 
 class Meetings:
-    """Records which features and faults were active in each group and time slot of one run."""
+    """Records when each feature or fault was active in a run."""
 
     def __init__(self) -> None:
         self._slots: dict[tuple[str, int], set[str]] = {}

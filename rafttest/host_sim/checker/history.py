@@ -28,7 +28,7 @@ class Applied:
 
 
 class History:
-    """The agreed order of one group's applied requests, and the calls of its clients."""
+    """One group's applied requests and client calls."""
 
     def __init__(self, report: Report) -> None:
         self.applied: list[Applied] = []
@@ -76,7 +76,7 @@ class History:
         self._open[number] = (data, begin)
 
     def answer(self, number: int, reply: bytes, end: float) -> None:
-        """Record the reply to request `number`, and check that it matches the reply of the applied request."""
+        """Record and check the reply to request `number`."""
         self.acknowledged += 1
         data, begin = self._open.pop(number)
         self._calls.append(Call(data, reply, begin, end, False))

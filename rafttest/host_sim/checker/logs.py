@@ -10,7 +10,7 @@ from rafttest.host_sim.checker.history import Report
 
 
 class _Mirror:
-    """The checker's copy of one group's log on one disk: each entry's term by index, and the commit and last index."""
+    """The checker's copy of one log on one disk: entry terms by index."""
 
     def __init__(self) -> None:
         self.terms: dict[int, int] = {}
@@ -35,7 +35,7 @@ class Logs:
             del self._mirrors[key]
 
     def write(self, node: int, records: Sequence[Record]) -> None:
-        """Check the log `records` that `node` has written, and add them to the copy of its log."""
+        """Check and record the log `records` that `node` has written."""
         for record in records:
             if isinstance(record, Write):
                 mirror = self._mirrors.setdefault((node, record.group), _Mirror())

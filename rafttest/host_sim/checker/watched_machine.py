@@ -23,7 +23,7 @@ _FILE: Final = "state"
 
 
 def numbered(number: int, data: bytes) -> bytes:
-    """Return the bytes to propose for a request: `data` prefixed with the request's number."""
+    """Return `data` prefixed with its request number."""
     return number.to_bytes(_NUMBER) + data
 
 
@@ -48,7 +48,7 @@ class Watched:
         self._process = process
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """Handle version upgrade requests, and pass all other requests to the wrapped state machine."""
+        """Apply the requests, handling version upgrades in the wrapper."""
         self.on_use("apply")
         raised = [self.versions.requested(request.data) for request in requests]
         if (version := max(filter(None, raised), default=0)) > self.version:
@@ -81,7 +81,7 @@ class Watched:
 
 
 class WatchedMachine(Watched):
-    """A wrapper that implements StateMachine, whose snapshot is a single byte string."""
+    """A wrapper with in-memory snapshots."""
 
     def capture(self) -> Callable[[], bytes]:
         self.on_use("capture")

@@ -38,7 +38,7 @@ class Cluster(World):
         self.histories = sim.histories
         self.cancel_share = 0.3 if "cancel" in sim.options.faults else 0.0
         self.has_quorum_reads = "quorum-reads" in sim.options.faults
-        # Node 1 keeps its address and stays a member, so that nodes that move can find each other.
+        # Node 1 stays put, so that moved nodes can find each other.
         self.staying = {1} if "move" in sim.options.faults else set()
         self._playing: dict[asyncio.Future[None], str] = {}
         """The test actions in flight: each one's completion future, mapped to its kind."""
@@ -214,7 +214,7 @@ class Cluster(World):
         return self.sim.next_number()
 
     async def run_client(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run `work` in a new client process, and check that it leaves no task, thread or socket behind."""
+        """Run `work` in a new client process, and check for leaks."""
         process = Process(_OUTSIDE)
         result = await run_in(self.sim, process, work)
         if left := leftovers(self.sim, process):

@@ -48,7 +48,7 @@ class Start:
 
 
 class Node:
-    """One simulated machine with its disk, on which host processes run one after another."""
+    """A machine and its disk, running one host process at a time."""
 
     def __init__(self, sim: Simulation, world: World, id: int, start: Start) -> None:
         self.world = world
@@ -56,7 +56,7 @@ class Node:
         self.id = id
         self.given = start
         self.host: Host | None = None
-        """The running host, or None while the node is down or still opening it."""
+        """The running host, if any."""
         self.program: Program | None = None
         """The application that runs the host, or None while there is no host."""
         self.has_workable_options = True

@@ -40,7 +40,7 @@ _ON_A_COPY: Final = frozenset({"the function of capture", "Capture.write", "Capt
 
 
 class Program(Site):
-    """A `Site` that keeps its groups open, and closes its host if that fails."""
+    """A `Site` that keeps its groups open, and closes a failed host."""
 
     def __init__(
         self,
@@ -248,7 +248,7 @@ class Program(Site):
         return machine.place, self._sim.application.answer(machine.inner, query)
 
     def release(self, machine: Watched) -> None:
-        """Check that no `apply` call or worker thread still uses the state machine of a closed group."""
+        """Check that nothing still uses a closed group's state machine."""
         if machine.is_in_call:
             self._report("H17", "a group is closed, and a call of its apply is still running")
         for call, job in self._jobs.pop(machine):
@@ -329,7 +329,7 @@ class Program(Site):
     # -- shutdown
 
     def ended(self) -> None:
-        """Check that the closed host has left nothing behind, and let the process exit."""
+        """Check the closed host for leaks, then exit."""
         self.is_ready = False
         self._sim.note(f"closed {self.id}")
         self._sim.count("nodes stopped in good order")

@@ -18,7 +18,7 @@ _PAUSE: Final = {"load": 0.12, "client": 0.3}
 _PATIENCE: Final = 0.2
 """Seconds that a client waits for an action to finish before it moves on to the next."""
 _SILENT: Final = 4.0
-"""Length in seconds of the period without requests that the `silence` fault causes."""
+"""Seconds without requests under the `silence` fault."""
 
 
 class Clients:

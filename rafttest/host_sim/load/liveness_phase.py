@@ -53,7 +53,7 @@ class LivenessPhase:
         self._sim = cluster.sim
         self._law = "H10"
         self._closed: set[tuple[int, str]] = set()
-        """The (node id, group name) pairs for groups that are deliberately kept closed on running nodes."""
+        """The (node id, group) pairs kept closed on running nodes."""
 
     async def run(self) -> None:
         sim, nodes = self._sim, self._cluster.nodes
@@ -236,7 +236,7 @@ class LivenessPhase:
     # -- the steps
 
     async def _check_service(self) -> int:
-        """Check that each group with a quorum elects a leader and serves requests. Return the number of such groups."""
+        """Check that each group with a quorum serves; return their number."""
         cluster = self._cluster
         for name in list(cluster.groups):
             await self._until(name, "has a quorum and no leader", partial(self._has_leader, name))

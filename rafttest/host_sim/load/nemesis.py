@@ -106,7 +106,7 @@ class Nemesis(FaultLoop):
         return self._sim.begin(work)
 
     def leader(self) -> VirtualMachine | None:
-        """Return the machine that leads a randomly chosen group, or None if that group has no leader."""
+        """Return the leader of a random group, if it has one."""
         node = self._cluster.leader_of(self._random.choice(list(self._cluster.groups)))
         return None if node is None else node.vm
 

@@ -13,7 +13,7 @@ from rafttest.host_sim.simulation import GROUP
 
 
 class Operator:
-    """Upgrades and downgrades the nodes' programs, and replaces a node that has lost its data directory."""
+    """Upgrades and downgrades programs, and replaces lost nodes."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

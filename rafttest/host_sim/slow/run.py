@@ -39,9 +39,7 @@ LAWS: Final = {
     "H21": "On average, retries put at most three copies of a request into the log, plus one for each new term.",
     "H22": "Writes and reads complete on every member, and through a `Client`, if the caller waits long enough.",
 }
-"""The invariants specific to slow runs, which also check H2, H3, H4 and H8 of
-`rafttest.host_sim.checker.invariants`.
-"""
+"""Checked in addition to H2, H3, H4 and H8 of `rafttest.host_sim.checker.invariants`."""
 
 _WAIT_SECONDS: Final = 300.0
 """Timeout of each call."""
@@ -126,7 +124,7 @@ class _Run:
         self._is_slow = False
 
     async def play(self) -> None:
-        """Start the hosts, run the plan's load, and check the invariants. Raises Violation."""
+        """Run and check the plan. Raises Violation."""
         for vm in self._vms.values():
             vm.start()
         if self.plan.is_slow_from_start:
