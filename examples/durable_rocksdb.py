@@ -14,7 +14,7 @@ from pyraft.host.durable_rocksdb import Pairs, RocksStateMachine
 
 
 class Words(RocksStateMachine):
-    """A state machine that counts how often each word occurs. Each request is a text."""
+    """Counts how often each word occurs. Each request is a text."""
 
     applied = 0
 

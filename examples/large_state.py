@@ -47,13 +47,13 @@ class Words:
 
 
 class CapturedWords:
-    """A frozen view of the word counts, from which a snapshot is written."""
+    """A frozen view of the word counts, for a snapshot."""
 
     def __init__(self, counts: CapturedDict[bytes, int]) -> None:
         self._counts = counts
 
     def write(self, writer: SnapshotWriter) -> None:
-        """Write the captured counts to the snapshot. The host calls this in another thread."""
+        """Write the counts to the snapshot. Runs in another thread."""
         with writer.open("words") as file:
             for word, count in self._counts.items():
                 file.write(_PAIR.pack(len(word), count) + word)

@@ -48,7 +48,7 @@ class Loop:
             self.node.advance()
 
     def send(self, message: Message) -> None:
-        """Send a message to a peer; losing it would be harmless. A single node never calls this."""
+        """Send a message to a peer. Raft tolerates lost messages."""
         raise AssertionError(f"a cluster of one has nobody to send {message} to")
 
     def apply(self, entry: Entry) -> None:

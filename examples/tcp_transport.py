@@ -66,7 +66,7 @@ class Transport:
             queue.put_nowait(m)
 
     async def close(self) -> None:
-        """Stop listening, close all connections and stop the sender tasks."""
+        """Stop listening, and close all connections."""
         if self._server is not None:
             self._server.close()
         for writer in self._accepted:
@@ -187,7 +187,6 @@ class _Bridge:
         await asyncio.gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
 
     async def close(self) -> None:
-        """Close the listener and all connections to release 0.4 peers."""
         with suppress(OSError):
             await self._listening
         await self._network.close()

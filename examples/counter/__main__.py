@@ -19,7 +19,6 @@ from examples.counter.server import run
 
 
 def arguments() -> Namespace:
-    """Read the command line."""
     parser = ArgumentParser(prog="python -m examples.counter", description=__doc__)
     roles = parser.add_subparsers(dest="role", required=True)
     add_server_options(roles.add_parser("server", help="run one node of the cluster"))

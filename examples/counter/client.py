@@ -16,7 +16,7 @@ ATTEMPT_SECONDS = 6.0
 
 
 class RefusedError(Exception):
-    """The server rejected the request, and retrying will not help. The message gives the reason."""
+    """The server rejected the request for good. The message says why."""
 
 
 class Client:

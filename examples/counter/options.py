@@ -20,7 +20,6 @@ SERVERS = "127.0.0.1:8101,127.0.0.1:8102,127.0.0.1:8103"
 
 
 def add_server_options(parser: ArgumentParser) -> None:
-    """Add the options of a node."""
     parser.add_argument("--id", type=int, required=True, help="this node's, one of those in --cluster")
     parser.add_argument("--cluster", default=CLUSTER, help="ID=HOST:PORT of all nodes, with commas (%(default)s)")
     parser.add_argument(
@@ -30,7 +29,6 @@ def add_server_options(parser: ArgumentParser) -> None:
 
 
 def add_client_options(parser: ArgumentParser) -> None:
-    """Add the options of a client."""
     parser.add_argument(
         "--servers",
         type=argument(_servers),
@@ -56,7 +54,7 @@ def errors_in_a_line(name: str, *errors: type[Exception]) -> Iterator[None]:
 
 
 def host_options(given: Namespace, cluster: str) -> HostOptions:
-    """Build a node's `HostOptions` from the parsed command line. Raises ValueError if they are invalid."""
+    """Build `HostOptions` from the command line. Raises ValueError."""
     return HostOptions(
         cluster=cluster,
         node=given.id,

@@ -51,11 +51,11 @@ class Counter:
         self.value = 0
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Add each request's amount, and reply with the new value or an error text."""
+        """Add each amount, and reply with the new value or an error."""
         return [self._add(request.data) for request in requests]
 
     def capture(self) -> Callable[[], bytes]:
-        """Return a function that encodes the current value for a snapshot."""
+        """Capture the value for a snapshot."""
         value = self.value
         return lambda: b"%d" % value
 

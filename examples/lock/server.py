@@ -66,7 +66,7 @@ class Locks:
         return [self._apply(request.data) for request in requests]
 
     def capture(self) -> Callable[[], bytes]:
-        """Return a function that encodes the current locks for a snapshot."""
+        """Capture the locks for a snapshot."""
         held, token = self.held, self._state.last_token
         return lambda: json.dumps([token, *([name, *astuple(one)] for name, one in held.items())]).encode()
 
@@ -133,7 +133,7 @@ class Clock(WhileLeading):
         self._step_seconds = step_seconds
 
     async def lead(self, term: int) -> None:
-        """Propose one time step every `step_seconds` while any lock is held."""
+        """Propose time steps while any lock is held."""
         while True:
             await asyncio.sleep(self._step_seconds)
             if self._locks.held:

@@ -8,7 +8,7 @@ from typing import Self
 
 
 class Background:
-    """Base class for async context managers that run background tasks and cancel them on exit."""
+    """Base class that cancels its background tasks when `async with` ends."""
 
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[None]] = []

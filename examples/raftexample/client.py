@@ -346,10 +346,10 @@ class Client:
         version: int | None = None,
         force: bool = False,
     ) -> None:
-        """Add and remove several members in one change through `node`, and return once the change is complete.
+        """Add and remove several members at once through `node`, and wait for completion.
 
-        With `version`, the change requires that membership version (see `members`). `force` allows it even if the
-        remaining members currently have no quorum.
+        With `version`, require that membership version (see `members`). `force` proceeds even if the remaining members
+        currently have no quorum.
         """
         change = {
             "add": {str(id): url for id, url in (add or {}).items()},

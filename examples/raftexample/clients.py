@@ -97,7 +97,7 @@ class OneLine(logging.Filter):
         self._log = QuietLog(logger)
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Log a short warning and return False for an HTTP parsing error. Let all other records pass."""
+        """Replace the record of an HTTP parsing error with a short warning."""
         error = record.exc_info[1] if record.exc_info else None
         if not isinstance(error, HttpProcessingError):
             return True

@@ -43,9 +43,7 @@ from .operation.traffic import Traffic
 _USUAL: Final = frozenset({"GET", "PUT"})
 _HEAD_END: Final = b"\r\n\r\n"
 _LENGTH_DIGITS: Final = 18
-"""The maximum length of a Content-Length value here. The parser accepts any number of leading zeros, but `int` does
-not.
-"""
+"""The most digits accepted in Content-Length. The parser allows any number of leading zeros; `int` does not."""
 _NO_HEAD: Final[Head] = ("", "", {}, 0, 0)
 _UNLIMITED_BYTES: Final = 1 << 30
 """A buffer limit larger than any single read, so that the parser's streams never pause reading."""
@@ -58,7 +56,7 @@ clients.
 
 
 class _Turn(Enum):
-    """The state of a connection, which decides whether the fast path or aiohttp gets the next bytes."""
+    """Whether the fast path or aiohttp gets a connection's next bytes."""
 
     FREE = auto()
     """No request is in progress. The next one may take the fast path."""
@@ -235,7 +233,7 @@ class Connection(AnsweringInJson, HttpConnection):
         return head
 
     def _gather(self, data: bytes) -> None:
-        """Collect another piece of a request body, and start serving the request once the body is complete."""
+        """Collect more of a request body, and serve the request once it is complete."""
         pieces = self._pieces
         pieces.append(data)
         self._missing -= len(data)
@@ -288,7 +286,7 @@ class Connection(AnsweringInJson, HttpConnection):
             self._turn = _FREE
 
     def _go_on(self) -> None:
-        """Resume reading, and process the bytes buffered during the previous request."""
+        """Process the bytes buffered during the previous request."""
         data, self._unread = self._unread, b""
         self._turn = _FREE
         if self.transport is None:
@@ -307,7 +305,6 @@ class Connection(AnsweringInJson, HttpConnection):
             abort(self.transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Release the connection's upload and any partly collected request, then notify aiohttp."""
         if self._turn is _GATHERING:
             self._turn, self._pieces = _GIVEN, []
             self._port.end(self)

@@ -59,7 +59,6 @@ class Demo:
         self.books = books
 
     async def run(self) -> None:
-        """Play the whole scenario."""
         await self.start()
         await self.use()
         leader = await self.work()
@@ -219,7 +218,7 @@ class Demo:
                 await asyncio.sleep(0.02)
 
     async def pass_time(self, seconds: float) -> None:
-        """Let the load run for `seconds`, then raise any failure of a node or client."""
+        """Let the load run, then raise any node or client failure."""
         await asyncio.sleep(seconds)
         self.cluster.check()
         self.load.check()

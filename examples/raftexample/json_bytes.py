@@ -10,7 +10,7 @@ class JsonBytesError(ValueError):
 
 
 def from_bytes(data: bytes) -> str | dict[str, str]:
-    """Encode bytes as a JSON value: a string if they are valid UTF-8, otherwise a base64 object."""
+    """Encode bytes as a JSON string, or as a base64 object if not UTF-8."""
     try:
         return data.decode()
     except UnicodeDecodeError:

@@ -113,7 +113,7 @@ class Load(Background):
         self._stopping = False
 
     def begin(self, writers: int, readers: int) -> None:
-        """Start the given numbers of writer and reader tasks."""
+        """Start the writer and reader tasks."""
         self.counts.last_write = self.counts.last_read = time.monotonic()
         self._tasks = [asyncio.create_task(self._write(number)) for number in range(writers)]
         self._tasks += [asyncio.create_task(self._read(number)) for number in range(readers)]

@@ -43,7 +43,7 @@ def batch_for(store: object, state: StoreState, draw: Draw) -> list[Record]:
 
 
 def tour_for(store: Any) -> Iterator[list[Record]]:
-    """Yield the fixed sequence of batches from the `tour` module, adapted to a new `store`."""
+    """Yield the fixed batches of the `tour` module for a new `store`."""
     if not isinstance(store, _OneGroup):
         # Larger values are slow to record, and `check_log_store` already tests reopening with them.
         yield from tour.batches(store.identity.cluster_id, large=2**16 + 1)

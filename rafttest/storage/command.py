@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Check the store named on the command line, print a line for each invariant, and return the exit status."""
+    """Check the store named in `options`, and print a line for each invariant."""
     if options.examples < 1 or options.states < 0:
         print("expected --examples of at least 1, and --states of at least 0", file=sys.stderr)
         return 2

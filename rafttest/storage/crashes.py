@@ -355,10 +355,7 @@ def _count(pending: list[Change]) -> int:
 
 
 def _choices(pending: list[Change], most: int, chance: random.Random) -> Iterator[Arrived]:
-    """Yield ways in which `pending` may have reached the disk.
-
-    If there are at most `most`, yield all in random order. Otherwise mix typical cases with random ones.
-    """
+    """Yield possible sets of surviving changes: all, shuffled, if at most `most`; else typical and random ones."""
     numbers = [change.number for change in pending]
     if _count(pending) <= most:
         everything = list(product(*(change.masks() for change in pending)))

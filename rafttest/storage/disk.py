@@ -48,7 +48,7 @@ class Change:
     size: int | None = None
     """The new file size if the change is a resize; otherwise None."""
     names: tuple[tuple[Name, int | None], ...] = ()
-    """The directory entries that change, each with its new file number, or None if it is removed."""
+    """Each changed directory entry with its file number; None means removed."""
     is_certain: bool = False
     """True if the change is synced but follows an unsynced one, so it cannot be merged into the durable contents
     yet.
@@ -90,7 +90,6 @@ class File:
         self._has_holes = False
 
     def write(self, number: int, text: str, offset: int, data: bytes) -> None:
-        """Write into the page cache."""
         self.has_news |= self._has_holes or offset + len(data) > len(self.cached)
         if offset > len(self.cached):
             self.cached.extend(bytes(offset - len(self.cached)))
@@ -285,7 +284,6 @@ class Disk:
         self._rename(number, text, ((self.name(other), self.names[name]), (name, None)))
 
     def unlink(self, number: int, text: str, path: str) -> None:
-        """Remove the directory entry at `path`."""
         self._rename(number, text, ((self.name(path), None),))
 
     def sync_names(self, inode: int, *, of_data: bool = False) -> None:
@@ -341,6 +339,5 @@ def write_tree(tree: Tree, target: Path) -> None:
 
 
 def read_tree(source: Path) -> Tree:
-    """Return the files below `source`."""
     found = sorted(source.rglob("*"))
     return {str(path.relative_to(source)): None if path.is_dir() else path.read_bytes() for path in found}

@@ -141,7 +141,7 @@ def name_of(open_store: Callable[[Path], object]) -> str:
 
 
 def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> None:
-    """Open the store and commit the batches that `life` specifies, reporting each event to `mark`."""
+    """Open the store and commit `life`'s batches, reporting events to `mark`."""
     mark(Mark("opening"))
     try:
         store = open_as_log_store(open_store, Path(life.directory))

@@ -31,7 +31,6 @@ _LARGE = 1 << 20
 
 
 def check(open_store: OpenStore, options: settings | None) -> None:
-    """Implement `check_log_store`."""
     with scratch() as home:
         try_function(open_store, LogStore, Path(home, "node"))
     machine = type("LogStoreMachine", (_LogStoreMachine,), {"open_store": staticmethod(open_store)})
@@ -77,7 +76,7 @@ def _check_fixed_history(machine: _LogStoreMachine, draw: Draw) -> None:
 
 
 class _LogStoreMachine(RuleBasedStateMachine):
-    """Applies the same operations to a store and to its model, and compares the two."""
+    """Runs a store and its model side by side, and compares them."""
 
     open_store: OpenStore
 
@@ -102,7 +101,6 @@ class _LogStoreMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def commit(self, data: st.DataObject) -> None:
-        """Commit a batch."""
         self.commit_step(data.draw(batches(self.expected), label="commit"))
 
     def commit_step(self, step: Step) -> None:
@@ -140,7 +138,6 @@ class _LogStoreMachine(RuleBasedStateMachine):
 
     @rule()
     def reopen(self) -> None:
-        """Close the store and open it again."""
         before = Promises().opened(self.store.identity, self.expected)
         self.store.close()
         del self.store
@@ -172,7 +169,6 @@ class _LogStoreMachine(RuleBasedStateMachine):
         demand("refusals", False, f"{step.refused} was taken: {describe(step.records[-1])}")
 
     def teardown(self) -> None:
-        """Close the store, and remove its files."""
         if hasattr(self, "store"):
             self.store.close()
         if hasattr(self, "home"):

@@ -148,7 +148,6 @@ class StoreState:
 
 
 def read(store: LogStore) -> StoreState:
-    """Read the entire contents of `store`."""
     return StoreState(
         store.identity.cluster_id,
         store.nodes,

@@ -36,7 +36,7 @@ class Promises:
     acknowledged: int = 0
     """The newest version that was acknowledged, synced or not."""
     identity: Identity | None = None
-    """The identity that the store had when it was last opened; None if no open has completed."""
+    """The store's identity at its last completed open, or None."""
     openings: int = 0
     """The number of opens that have started since the last completed one."""
     may_refuse: bool = False
@@ -95,7 +95,7 @@ class Promises:
         return replace(version, groups={id: log.compacted_like(found.groups[id]) for id, log in version.groups.items()})
 
     def judge_state(self, state: StoreState) -> None:
-        """Raise BrokenLawError unless the contents `state` meet the guarantees. The identity is not checked."""
+        """Raise BrokenLawError unless the contents `state` meet the guarantees."""
         groups = {group: None for version in (*self.versions, state) for group in version.groups}
         parts: list[Part] = ["cluster", "nodes", *groups]
         possible = {part: self._possible(part, state) for part in parts}
@@ -120,7 +120,7 @@ class Promises:
         )
 
     def _possible(self, part: Part, state: StoreState) -> list[int]:
-        """Return the indexes of the allowed versions that match `part` of `state`. Raises BrokenLawError if none do."""
+        """Return the allowed versions that match `part` of `state`, by index."""
         owed = self.owed.get(part, 0)
         allowed = [value(self.as_shown(version, state), part) for version in self.versions[owed:]]
         found = value(state, part)

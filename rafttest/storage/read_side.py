@@ -27,7 +27,6 @@ _FIXED_WRITES = 100
 
 
 def check(make: Callable[[], WrittenStorage], options: settings | None) -> None:
-    """Implement `check_storage`."""
     try_function(make, WrittenStorage)
     machine = type("StorageMachine", (_StorageMachine,), {"new": staticmethod(make)})
     run_state_machine_as_test(machine, settings=chosen(options))
@@ -55,7 +54,7 @@ def _check_fixed_history(machine: _StorageMachine, writes: Iterable[Write]) -> N
 
 
 class _StorageMachine(RuleBasedStateMachine):
-    """Applies the same writes to a storage and to its model, and compares the two."""
+    """Runs a storage and its model side by side, and compares them."""
 
     new: Callable[[], WrittenStorage]
 
@@ -102,7 +101,7 @@ class _StorageMachine(RuleBasedStateMachine):
         self.expected = self.expected.with_write(Write(1, snapshot=write.snapshot, compact_to=first - 1))
 
     def read(self, chance: random.Random) -> None:
-        """Make every kind of read that the core makes, and compare the results with the model."""
+        """Check every kind of read that the core makes against the model."""
         expected, storage = self.expected, self.storage
         bounds = (storage.first_index(), storage.last_index())
         demand("bounds", bounds == (expected.offset + 1, expected.last), f"got {bounds}, expected {_range(expected)}")

@@ -47,7 +47,7 @@ _KINDS: Final = (
     "failed synced write",
 )
 KILL, SYNC, FULL = 1, 2, 3
-"""The kinds of faults that `recorder.c` can inject: a killed process, a failed sync and a full disk."""
+"""The faults that `recorder.c` injects: process kill, failed sync, full disk."""
 
 
 class RecordingError(Exception):
@@ -127,7 +127,6 @@ class Recorder:
             raise RecordingError(f"a process with {life.target} has ended with {code or 'nothing'}; it has said why")
 
     def close(self) -> None:
-        """End the helper process, and remove the compiled library."""
         with suppress(OSError):
             self._process.communicate()
         self._home.cleanup()
@@ -242,7 +241,7 @@ class Replay:
         return "a file without a name"
 
     def _hear(self, mark: Mark) -> None:
-        """Update the guarantees and the event history from a `Mark` that the recorded process wrote."""
+        """Update the guarantees from an event that the recorded process reported."""
         promises = self.promises
         text = mark.kind
         if mark.kind == "opening":

@@ -48,7 +48,6 @@ CONF_STATES: Final = (
 
 
 def node_id(draw: Draw) -> int:
-    """Return a random node ID, possibly a very large one."""
     return _NODES[draw(len(_NODES))]
 
 
@@ -59,7 +58,7 @@ def above(number: int, draw: Draw) -> int:
 
 
 def entries(first: int, last: int, term: int, draw: Draw) -> list[Entry]:
-    """Return the entries from index `first` to `last` in `term`, with random types and data."""
+    """Return random entries `first` to `last`, all in `term`."""
     made = []
     for index in range(first, last + 1):
         kind = _TYPES[draw(len(_TYPES))]

@@ -104,7 +104,7 @@ class Shape:
     takes_input: bool = False
 
     def check(self, command: Command) -> None:
-        """Raise CommandError unless this shape accepts the arguments and input of `command`."""
+        """Raise CommandError if `command` has invalid arguments or input."""
         words = command.words()
         if len(words) < self.min_words:
             raise CommandError(f"{command.name} needs at least {self.min_words} plain argument(s), not {len(words)}")

@@ -18,7 +18,7 @@ _MOST_LINES: Final = 1000
 
 
 def significant_lines(output: str) -> list[str]:
-    """Return the lines of `output` to compare, without log lines and trailing spaces. Only log lines give `["ok"]`."""
+    """Return the lines of `output` without log lines and trailing spaces."""
     if not output:
         return []
     lines = output.split("\n")

@@ -35,7 +35,7 @@ class Output:
         return self.level is Level.NONE
 
     def write(self, text: str) -> None:
-        """Append `text` to the output unchanged, unless output is suppressed."""
+        """Append `text` unless output is suppressed."""
         if not self.is_quiet():
             self._parts.append(text)
 
@@ -44,7 +44,6 @@ class Output:
         return "".join(self._parts)
 
     def clear(self) -> None:
-        """Discard the collected output."""
         self._parts = []
 
     @contextmanager
@@ -63,19 +62,15 @@ class Output:
             outer += ["  " + line.removesuffix("\r") + "\n" for line in lines]
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Log at the level DEBUG."""
         self._log(Level.DEBUG, msg, args)
 
     def info(self, msg: str, /, *args: object) -> None:
-        """Log at the level INFO."""
         self._log(Level.INFO, msg, args)
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Log at the level WARN."""
         self._log(Level.WARN, msg, args)
 
     def error(self, msg: str, /, *args: object) -> None:
-        """Log at the level ERROR."""
         self._log(Level.ERROR, msg, args)
 
     def _log(self, level: Level, msg: str, args: tuple[object, ...]) -> None:

@@ -17,7 +17,7 @@ from typing import Final, TextIO
 from pyraft.core.trace_logger import TraceEvent
 
 _FIRST: Final = 10**12
-"""The `ts` value of the first line. It is large so that all `ts` values have the same number of digits."""
+"""The first `ts` value, large so that all have the same width."""
 
 
 class StateTraceWriter:

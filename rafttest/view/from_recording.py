@@ -55,7 +55,6 @@ class _RecordingWatcher(Player):
         self._log = SharedLog(1)
 
     def watch(self) -> None:
-        """Play the whole segment."""
         opening = self.opening
         self.timeline.facts = [
             ("recording", self.segment.path),

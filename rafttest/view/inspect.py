@@ -69,7 +69,7 @@ class Inspector:
 
 
 def state_of(core: CoreState, log: SharedLog, applied: int = 0) -> NodeState:
-    """Build the `NodeState` of a running node from its exported core state and its log."""
+    """Build a running node's `NodeState` from its core state and log."""
     return NodeState(
         is_up=True,
         role=core.role,

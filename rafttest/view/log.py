@@ -18,7 +18,7 @@ from raftpb.message import Entry
 
 @final
 class SharedLog:
-    """An immutable view of the log entries from index `first` to `last`. It is empty if `last == first - 1`."""
+    """An immutable view of log entries `first` to `last`; empty if `last < first`."""
 
     __slots__ = ("_shared", "_shared_first", "first", "last")
     __hash__ = None  # type: ignore[assignment]

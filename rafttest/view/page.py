@@ -27,7 +27,7 @@ SCRIPTS: Final = (
     "help.js",
     "page.js",
 )
-"""The page's scripts in dependency order: each uses definitions from earlier ones."""
+"""The page's scripts, in dependency order."""
 
 
 def page(timeline: Timeline) -> str:

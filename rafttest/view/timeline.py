@@ -25,8 +25,6 @@ WORLD: Final = 0
 
 
 class Kind(StrEnum):
-    """Kind of an event."""
-
     START = "start"
     CRASH = "crash"
     TICK = "tick"
@@ -137,7 +135,6 @@ class Timeline:
     sections: list[Section] = field(default_factory=list)
 
     def of_kind(self, kind: Kind) -> list[Event]:
-        """Return the events of the given kind, in order."""
         return [event for event in self.events if event.kind is kind]
 
 

@@ -18,10 +18,7 @@ _LONG_SECONDS: Final = 1.0
 
 
 class Database:
-    """One process's handle on the stored state of a group's durable state machine.
-
-    `misuse` is called with a description if the host uses the state while it is being written.
-    """
+    """One process's handle on a group's durable state. `misuse` is called if the host uses it during a write."""
 
     def __init__(self, disk: VirtualDisk, group: str, process: Process, misuse: Callable[[str], None]) -> None:
         self.on_write: Callable[[bytes], None] = lambda _: None
@@ -49,7 +46,7 @@ class Database:
         self.sync()
 
     def commit(self, saved: bytes, state: bytes) -> None:
-        """Write the host's metadata `saved` and the application's `state` together, without syncing. Raises OSError."""
+        """Write the host's metadata and the state, without syncing. Raises OSError."""
         if self._disk.refuses_state:
             self._disk.refuses_state, self._disk.has_refused = False, True
             raise OSError(errno.ENOSPC, "the virtual disk has no space for it")

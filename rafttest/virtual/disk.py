@@ -40,10 +40,7 @@ class _Commit:
 
 
 class VirtualDisk:
-    """One node's simulated disk, which outlives processes and can be slow, fail or lose unsynced data.
-
-    `spend` is called with the extra seconds that a slow write takes.
-    """
+    """One node's simulated disk. `spend` is called with the extra seconds that a slow write takes."""
 
     def __init__(
         self, node: int, random: Random, spend: Callable[[float], None], make_store: Callable[[], ReopenableStore]
@@ -62,7 +59,7 @@ class VirtualDisk:
         self.refuses_state = False
         """If True, the next commit of a durable state machine fails with ENOSPC. Later commits succeed."""
         self.has_refused = False
-        """True if `refuses_state` has made a commit fail since the last `open`."""
+        """True if `refuses_state` has failed a commit since `open`."""
         self.wrote: Callable[[Sequence[Record]], None] = lambda _: None
         """Called with the records of each commit."""
         self.reverted: Callable[[list[tuple[Record, ...]]], None] = lambda _: None
@@ -79,7 +76,7 @@ class VirtualDisk:
         self._store = make_store()
         self._is_new = True
         self.opened = 1
-        """The number of processes that have opened this disk, counting the first in advance."""
+        """The number of processes that have opened this disk; at least 1."""
         self._commits: list[_Commit] = []
 
     def open(self) -> LogStore:
@@ -147,7 +144,6 @@ class VirtualDisk:
         return lost
 
     def copy(self) -> VirtualDisk:
-        """Return a copy of the directory as it is now."""
         copied = VirtualDisk(self.node, self._random, self._spend, self._make_store)
         copied._commits = self._commits.copy()
         copied.files = self.files.copy()
@@ -180,7 +176,7 @@ class VirtualDisk:
         return seconds
 
     def commit(self, store: ReopenableStore, records: Sequence[Record]) -> None:
-        """Commit `records` to a process's `store`, with any injected delay or failure. Raises OSError."""
+        """Commit `records`, with any injected delay or failure. Raises OSError."""
         self.wait()
         if self.fails_after is not None:
             self.fails_after -= 1
@@ -195,7 +191,7 @@ class VirtualDisk:
 
 
 class _Store:
-    """One process's handle on the disk's log store. It is unusable after a failed write."""
+    """One process's handle on the disk's log store."""
 
     def __init__(self, disk: VirtualDisk, store: ReopenableStore) -> None:
         self._disk = disk

@@ -247,4 +247,4 @@ COMMON_FAULTS: Final[Mapping[str, CommonFault]] = {
     "slow-disk": CommonFault(FaultLoop.slow_disk, 4.0, 0.25),
 }
 COMMON_SHARES: Final[Mapping[str, float]] = {name: fault.share for name, fault in COMMON_FAULTS.items()}
-"""The fraction of seeds that enable each common fault. A simulator's fault table starts with these rows."""
+"""Each common fault's `share`. A simulator's fault table starts with these rows."""

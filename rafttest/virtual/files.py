@@ -35,7 +35,7 @@ class _Directory:
         self.versions: list[dict[str, _File | _Directory]] = [{}]
 
     def lose(self, random: Random) -> None:
-        """Revert this directory and everything under it to random versions, no older than their last sync."""
+        """Recursively revert to random versions, no older than the last sync."""
         self.versions = [random.choice(self.versions)]
         for _, one in sorted(self.versions[0].items()):
             one.lose(random)
@@ -47,7 +47,7 @@ class _Directory:
 
 
 class VirtualFiles:
-    """An in-memory implementation of `Files`, like `MemoryFiles`, that can lose unsynced data in `lose_power`."""
+    """In-memory files like `MemoryFiles`, which can also lose unsynced data."""
 
     def __init__(self) -> None:
         self.free_bytes = PLENTY
@@ -55,11 +55,10 @@ class VirtualFiles:
         self._root = _Directory()
 
     def copy(self) -> VirtualFiles:
-        """Return a deep copy of all files and directories."""
         return deepcopy(self)
 
     def lose_power(self, random: Random) -> None:
-        """Simulate a power failure, losing a random part of the unsynced changes."""
+        """Lose a random part of the unsynced changes."""
         self._root.lose(random)
 
     def names(self, directory: str) -> list[str]:

@@ -41,7 +41,7 @@ def make_disk(loop: VirtualLoop, random: Random, cluster: str, node: int, founde
 
 
 class HostMachine(VirtualMachine):
-    """A virtual machine that runs a Host, with its log and snapshots on `disk`. `random` seeds each host it starts."""
+    """A virtual machine that runs a Host on `disk`. `random` seeds each host."""
 
     disk: VirtualDisk
 

@@ -46,16 +46,14 @@ _LEAST_WAIT: Final = 1e-9
 class Network(Protocol):
     """The interface that the loop needs from `rafttest.virtual.network`. The network defines its own socket type."""
 
-    def make_socket(self, family: socket.AddressFamily) -> Any:
-        """Return a new socket."""
-        ...
+    def make_socket(self, family: socket.AddressFamily) -> Any: ...
 
     async def connect(self, sock: Any, place: tuple[str, int]) -> None:
         """Connect a socket. Raises OSError."""
         ...
 
     def attach(self, sock: Any, make_protocol: Callable[[], Any], **more: Any) -> tuple[asyncio.Transport, Any]:
-        """Attach a new protocol to a connected socket, and return (transport, protocol)."""
+        """Attach a new protocol to a connected socket."""
         ...
 
     def serve(self, make_protocol: Callable[[], Any], place: tuple[str, int], **more: Any) -> Any:
@@ -84,16 +82,13 @@ class Step:
         self.time = time
 
     def cancel(self) -> None:
-        """Cancel the callback."""
         self.call = None
         self.arguments = ()
 
     def cancelled(self) -> bool:
-        """Return True if the callback was cancelled."""
         return self.call is None
 
     def when(self) -> float:
-        """Return the time for which the callback is scheduled."""
         return self.time
 
 
@@ -106,7 +101,7 @@ class _Future(asyncio.Future[Any]):
 
 
 class _Task(asyncio.Task[Any]):
-    """A task that hashes by serial number instead of address, so that sets of tasks iterate deterministically."""
+    """A task hashed by serial number, so that sets of tasks iterate deterministically."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], serial: int, **options: Any) -> None:
         self._serial = serial
@@ -143,10 +138,7 @@ class _Threads:
 
 
 class VirtualLoop(_Loop):
-    """A deterministic asyncio loop that runs many simulated processes in virtual time.
-
-    `thread_seconds` is called for each delay before and after the work of an executor job.
-    """
+    """A deterministic asyncio loop in virtual time. `thread_seconds` returns each delay of an executor job."""
 
     network: Network
     runs_jobs_in_parallel = False
@@ -207,7 +199,6 @@ class VirtualLoop(_Loop):
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """Schedule a callback from the loop's thread or a real thread. Raises RuntimeError in an executor job."""
         if self._has_ended:
             raise RuntimeError("Event loop is closed")
         if threading.current_thread() is self._own_thread:
@@ -224,7 +215,6 @@ class VirtualLoop(_Loop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        """Schedule a callback for the time `when` on its process's clock."""
         if context is None:
             context = copy_context()
         process = context.get(PROCESS)
@@ -449,7 +439,6 @@ class VirtualLoop(_Loop):
         fd.watch(lambda: callback(*args))
 
     def remove_reader(self, fd: Any) -> bool:
-        """Stop watching the listening socket `fd`."""
         fd.watch(None)
         return True
 
@@ -460,7 +449,7 @@ class VirtualLoop(_Loop):
     async def create_connection(
         self, protocol_factory: Callable[[], Any], host: Any = None, port: Any = None, *, sock: Any = None, **more: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """Open a virtual connection. TLS is not supported, and `host` must be a numeric address."""
+        """Open a virtual connection, without TLS. `host` must be numeric."""
         if sock is None:
             sock = self.network.make_socket(socket.AF_INET)
             await self.network.connect(sock, (host, port))
@@ -469,13 +458,13 @@ class VirtualLoop(_Loop):
     async def connect_accepted_socket(
         self, protocol_factory: Callable[[], Any], sock: Any, **more: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """Attach a protocol to an accepted virtual socket. TLS is not supported."""
+        """Attach a protocol to an accepted socket, without TLS."""
         return self.network.attach(sock, protocol_factory, **more)
 
     async def create_server(
         self, protocol_factory: Callable[[], Any], host: Any = None, port: Any = None, **more: Any
     ) -> Any:
-        """Start a virtual server. TLS is not supported, and `host` must be a numeric address."""
+        """Start a virtual server, without TLS. `host` must be numeric."""
         return self.network.serve(protocol_factory, (host, port), **more)
 
 

@@ -29,10 +29,7 @@ class Disk(Protocol):
 
 
 class VirtualMachine:
-    """One simulated computer, which runs one process at a time and is identified in the network by `number`.
-
-    A machine without a `disk` either stores nothing or uses real files.
-    """
+    """A simulated computer with the network ID `number`. Without a `disk`, it stores nothing or uses real files."""
 
     def __init__(self, network: VirtualNetwork, number: int, disk: Disk | None = None, clock_rate: float = 1.0) -> None:
         self.network = network
@@ -55,7 +52,6 @@ class VirtualMachine:
 
     @property
     def is_paused(self) -> bool:
-        """True while its process is paused."""
         return self.is_up and self.process.is_paused
 
     def start(self) -> Process:
@@ -97,7 +93,6 @@ class VirtualMachine:
         self.process.is_paused = True
 
     def resume(self) -> None:
-        """Resume the paused process."""
         self.network.loop.resume(self.process)
 
     def slow_down_link(self, seconds: float) -> None:

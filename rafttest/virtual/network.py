@@ -51,10 +51,9 @@ class VirtualSocket:
         self.place = self._network.bind(self, place)
 
     def listen(self, _: int = 0) -> None:
-        """Do nothing: a bound virtual socket is already listening."""
+        """Do nothing: a bound socket already listens."""
 
     def getsockname(self) -> Place:
-        """Return the address."""
         return self.place
 
     def accept(self) -> tuple[VirtualSocket, Place]:
@@ -104,7 +103,6 @@ class VirtualServer:
         self.sockets = (listening,)
 
     def close(self) -> None:
-        """Stop accepting connections."""
         self.sockets[0].close()
 
     async def wait_closed(self) -> None:
@@ -112,7 +110,7 @@ class VirtualServer:
 
 
 class End(asyncio.Transport):
-    """One end of a simulated TCP connection, as an asyncio transport."""
+    """One end of a simulated TCP connection."""
 
     def __init__(self, network: VirtualNetwork, process: Process | None) -> None:
         super().__init__()
@@ -150,7 +148,6 @@ class End(asyncio.Transport):
     # -- for the protocol
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return an item of `extra_info`."""
         return self.extra_info.get(name, default)
 
     def is_closing(self) -> bool:
@@ -165,11 +162,9 @@ class End(asyncio.Transport):
         return self.unsent
 
     def can_write_eof(self) -> bool:
-        """Return True."""
         return True
 
     def write(self, data: Any) -> None:
-        """Send `data`."""
         if self._is_closing or self._has_finished or not data or not self._may_act():
             return
         self.unsent += len(data)
@@ -180,17 +175,14 @@ class End(asyncio.Transport):
             self.protocol.pause_writing()
 
     def write_eof(self) -> None:
-        """Send end-of-stream to the other end."""
         if not self._has_finished and self._may_act():
             self._has_finished = True
             self._network.carry(self, None)
 
     def pause_reading(self) -> None:
-        """Buffer incoming data instead of delivering it to the protocol."""
         self._is_reading = False
 
     def resume_reading(self) -> None:
-        """Resume delivering incoming data to the protocol."""
         self._is_reading = True
         if self._inbox:
             self._loop.call_soon(self._read, context=self._context)
@@ -225,7 +217,7 @@ class End(asyncio.Transport):
             self._loop.call_soon(self._read, context=self._context)
 
     def lose(self, error: Exception) -> None:
-        """Mark the connection as broken, and report `error` to the protocol."""
+        """Break the connection, and report `error` to the protocol."""
         self.is_gone = True
         if not self._is_closing and self.protocol is not None:
             self._loop.call_soon(self._lose, error, context=self._context)
@@ -249,7 +241,7 @@ class End(asyncio.Transport):
             self.protocol.data_received(data)
 
     def arrived(self, size: int) -> None:
-        """Record that the other end has read `size` bytes, and resume writing if the buffer has drained enough."""
+        """Record that the other end has read `size` bytes."""
         self.unsent -= size
         if self._is_full and self.unsent <= self._high // 4:
             self._is_full = False
@@ -262,9 +254,8 @@ class End(asyncio.Transport):
 
 
 class VirtualNetwork:
-    """The simulated network with all its connections.
-
-    `latency` returns the one-way delay in seconds between two machines. `note` is called to count notable events.
+    """The simulated network. `latency` gives the one-way seconds between two machines, and `note` counts rare
+    events.
     """
 
     def __init__(
@@ -302,7 +293,7 @@ class VirtualNetwork:
         return cast(socket.socket, VirtualSocket(self))
 
     def bind(self, listening: VirtualSocket, place: Place) -> Place:
-        """Bind a socket to `place` and return the address, choosing a free port for port 0. Raises OSError."""
+        """Bind a socket, and return its address. Raises OSError."""
         host, port = place
         while port == 0 or (place[1] == 0 and (host, port) in self._listening):
             port = _FIRST_PORT + len(self._listening) + self._random.randrange(1000)
@@ -313,7 +304,6 @@ class VirtualNetwork:
         return host, port
 
     def unbind(self, listening: VirtualSocket) -> None:
-        """Release the socket's address."""
         if self._listening.get(listening.place) is listening:
             del self._listening[listening.place]
 
@@ -344,7 +334,7 @@ class VirtualNetwork:
     def attach(
         self, sock: Any, make_protocol: Callable[[], Any], ssl: Any = None, **_: Any
     ) -> tuple[asyncio.Transport, Any]:
-        """Attach a new protocol to a connected socket, and return (transport, protocol)."""
+        """Attach a new protocol to a connected socket."""
         if ssl is not None:
             raise NotImplementedError("the virtual network has no TLS: leave it out of the options")
         protocol = make_protocol()
@@ -469,7 +459,7 @@ class VirtualNetwork:
         self._ends = [end for end in self._ends if not (end.is_gone and end.other.is_gone)]
 
     def break_some(self, share: float) -> int:
-        """Break connections at random, with probability `share` per end, and return the number broken."""
+        """Break random connections, and return their number."""
         broken = 0
         for end in self._ends:
             if not end.is_gone and not end.other.is_gone and self._random.random() < share:

@@ -86,7 +86,7 @@ def is_small(seed: int) -> bool:
 
 
 def draw_thresholds(seed: int) -> dict[str, int]:
-    """Return the seed's randomly chosen small thresholds, as the argument for `lowered`."""
+    """Return the seed's small thresholds, for `lowered`."""
     values: dict[str, int] = {}
     for one in THRESHOLDS:
         random = Random(f"{seed} threshold {one.name}")  # Separate streams, so that a new row affects no others.

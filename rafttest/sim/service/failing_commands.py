@@ -78,7 +78,6 @@ def _awaits_verdict(node: ClusterNode) -> bool:
 
 
 async def play_failing(judge: Judge, random: Random, options: Options) -> None:
-    """Run the simulated cluster with failing commands to completion."""
     loop = virtual_loop()
     assert isinstance(loop, _Loop)
     loop.thread_seconds = lambda: random.random() * options.thread_seconds
@@ -116,7 +115,6 @@ class _FailingRun(NodeFaults[ClusterNode]):
         """True if members may run different programs, which deploys then change."""
 
     async def play(self) -> None:
-        """Run all phases of the scenario."""
         cluster = self._cluster
         for node in cluster:
             node.service = self._draw_program(always_fails=True)

@@ -299,7 +299,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         for node in cluster.members:
             self.check(node)
             node.kill()
-        # let old leases expire: the new cluster's locks do not exclude the old cluster's holders
+        # let old leases expire: locks do not exclude holders in another cluster
         await asyncio.sleep(max(self._options.ttl, _LEAST_DOWNTIME))
         self._judge.end_cluster()
         saved = cluster.restore(archive)

@@ -134,7 +134,6 @@ MOST_DRIFT: Final = 0.09
 
 
 def virtual_loop() -> VirtualLoop:
-    """Return the running event loop as a `VirtualLoop`."""
     return cast(VirtualLoop, asyncio.get_running_loop())
 
 

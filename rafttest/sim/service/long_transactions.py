@@ -61,7 +61,6 @@ def _draw_plan(random: Random) -> _Plan:
 
 
 async def play_reports(judge: Judge, random: Random) -> None:
-    """Run the simulated cluster with reports and writers to completion."""
     plan = _draw_plan(random)
     judge.note(str(plan))
     cast(_Loop, virtual_loop()).latency = lambda *_: _LATENCY

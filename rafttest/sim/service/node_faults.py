@@ -22,9 +22,8 @@ _DOOM_SECONDS: Final = 1.0
 
 
 class NodeFaults(FaultLoop, Generic[N]):
-    """Injects faults into a service's nodes and restarts dead nodes, in tasks that belong to `tasks`.
-
-    A node is busy while a fault stops it, starts it or calls it.
+    """Injects faults into nodes and restarts dead ones, in `tasks`. A node is busy while a fault stops, starts or calls
+    it.
     """
 
     def __init__(
@@ -66,11 +65,9 @@ class NodeFaults(FaultLoop, Generic[N]):
         self._busy.add(node._vm.number)
 
     def release(self, node: N) -> None:
-        """Make a reserved node available to other faults again."""
         self._busy.remove(node._vm.number)
 
     def free_nodes(self) -> list[N]:
-        """Return the nodes that are up and not busy."""
         return [node for node in self.nodes() if node.is_up and not self.is_busy(node)]
 
     def _choose_node(self) -> N:
@@ -109,7 +106,6 @@ class NodeFaults(FaultLoop, Generic[N]):
         self._trace.note(text)
 
     def count(self, point: str) -> None:
-        """Count a coverage point."""
         self._trace.note(point, point)
 
     def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -120,7 +116,6 @@ class NodeFaults(FaultLoop, Generic[N]):
         return self._choose_node()._vm if self.free_nodes() else None
 
     def leader(self) -> VirtualMachine | None:
-        """Return the machine of a running leader, or None."""
         leaders = [node._vm for node in self.nodes() if node.is_up and node.node.group.leader == node.id]
         return leaders[0] if leaders else None
 

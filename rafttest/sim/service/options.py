@@ -68,7 +68,6 @@ class Options:
 
 
 def draw_options(seed: int) -> Options:
-    """Return the options of a seed."""
     random, further = Random(f"{seed} options"), Random(f"{seed} further faults")
     is_quiet = random.random() < 0.25
     faults = [name for name, share in _MAIN_FAULTS.items() if random.random() < share]

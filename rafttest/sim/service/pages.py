@@ -14,7 +14,7 @@ _KEYS: Final = "abcdef"
 
 
 async def read_pages(tx: Transaction, judge: Judge, random: Random) -> None:
-    """Write and delete random keys in `tx`, and check that the pages it then reads reflect those changes."""
+    """Write and delete random keys, and check the pages read in between."""
     values = await asyncio.gather(*(tx.get(_TABLE, key) for key in _KEYS))
     expected = {key: value for key, value in zip(_KEYS, values, strict=True) if value is not None}
     for number in range(3):

@@ -21,9 +21,7 @@ FENCE: Final = "fence"
 
 @dataclass(frozen=True)
 class Cell:
-    """A value stored in the tables. It names the transaction attempt that wrote it, so attempts never write equal
-    values.
-    """
+    """A value in the tables. It is unique to the transaction attempt that wrote it."""
 
     attempt: int
     expiry: float | None = None

@@ -36,10 +36,10 @@ _MOST_RUNS: Final = 30
 
 
 class PartsRun(Seed):
-    """A simulator run of a service's built-in store: keys, locks and jobs."""
+    """A simulator run of the built-in keys, locks and jobs."""
 
     def options(self) -> Options:
-        """Return the options of the run. Raises ValueError for an unknown fault."""
+        """Return the run's options. Raises ValueError for an unknown fault."""
         drawn = draw_options(self.seed)
         seconds = self.seconds(drawn.seconds, drawn.tick)
         return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))

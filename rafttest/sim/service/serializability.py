@@ -43,7 +43,7 @@ class Call:
     applied_at: int = 0
     """The log index of the call's commit in the current cluster; 0 if there is none."""
     refusal: str = ""
-    """The error that told the caller that the call had no effect; empty if there was none."""
+    """The error that reported the call as having no effect; empty if none."""
 
 
 @dataclass(slots=True, eq=False)
@@ -54,10 +54,10 @@ class Attempt:
     number: int
     reads: list[Read] = field(default_factory=list)
     writes: Writes = field(default_factory=dict)
-    """The attempt's writes. Unless empty, they include at least one that is not a deletion."""
+    """The attempt's writes. They are never all deletions."""
     fence: int = 0
     state: int = 0
-    """The index in `Ledger._states` of the state that the attempt's commit produced; 0 if it has not committed."""
+    """The index in `Ledger._states` of the state after its commit; 0 if uncommitted."""
 
     def __str__(self) -> str:
         return f"attempt {self.number} ({self.call.name})"
@@ -74,7 +74,7 @@ class Ledger:
         self._states: list[tuple[int, dict[str, Cell]]] = [(0, {})]
         """Every state that the tables have had, with its log index. A restore appends an earlier state again."""
         self._lineage = [0]
-        """The indexes in `_states` of the current state and its ancestors, without states lost in a restore."""
+        """The indexes in `_states` of the current state and its ancestors."""
         self._acknowledged = 0
 
     # -- what callers see

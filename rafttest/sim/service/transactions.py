@@ -42,7 +42,7 @@ _MEAN_SECONDS: Final = 0.8
 _RACE_SHARE: Final = 0.4
 """The share of the seeds that end with a race between a slow transaction and quick ones."""
 _RACE_LATENCY: Final = 0.05
-"""The race runs only if the network latency is at most this many seconds."""
+"""The maximum network latency at which the race runs."""
 _RACE_MACHINES: Final = (2001, 2002)
 _MOST_ATTEMPTS: Final = 12
 """The slow transaction of a race counts as starved if it needs more attempts than this."""

@@ -50,7 +50,6 @@ class Sum(State):
 
     @command
     def add(self, number: int) -> None:
-        """Add a number."""
         self.changes += 1
         self.total = (3 * self.total + number) % 1_000_003
         self.numbers.append(number)
@@ -58,7 +57,7 @@ class Sum(State):
 
 
 class SignedSum(Sum):
-    """Version 2 of the application state, which adds `subtract`."""
+    """Version 2 of the application state."""
 
     @migration(2)
     def shift(self) -> None:
@@ -67,12 +66,11 @@ class SignedSum(Sum):
 
     @command(since=2)
     def subtract(self, number: int) -> None:
-        """Subtract a number."""
         self.add(-number)
 
 
 class Workload:
-    """Defines two versions of a service, and the key, lock and job operations that its nodes and clients run."""
+    """A service in two versions, and its callers' key, lock and job operations."""
 
     def __init__(self, judge: Judge, deadlines: Deadlines, random: Random, options: Options) -> None:
         self.is_calm = False

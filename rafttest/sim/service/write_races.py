@@ -49,7 +49,6 @@ _Write = tuple[str, int | None]
 
 
 async def play_rivals(judge: Judge, random: Random) -> None:
-    """Run the simulated cluster with write races to completion."""
     cluster = await start_cluster(Service(), random.choice((1, 3)), replay=False)
     await _RivalRun(judge, random, cluster).play()
 
@@ -77,7 +76,7 @@ class _RivalRun:
         await self._watch_with_pauses()
 
     async def _change(self, keys: list[str], deleted_share: float) -> list[_Write]:
-        """Write or delete `keys` in `_NUMBERS` in one transaction of the competing writer, and return the writes."""
+        """Write or delete `keys` in one competing transaction, and return the writes."""
         writes: list[_Write] = []
         for key in keys:
             if key in self._stored and self._random.random() < deleted_share:
@@ -194,7 +193,7 @@ class _RivalRun:
         return commits
 
     def _take_commits(self, commits: list[list[_Write]], batch: list[_Write]) -> None:
-        """Remove from `commits` the leading commits that `batch` covers, and check that it equals their writes."""
+        """Check that `batch` equals the first few `commits`, and remove those."""
         due = commits.pop(0)
         while commits and len(due) < len(batch):
             due += commits.pop(0)

@@ -33,9 +33,7 @@ class Arithmetic(Protocol):
         """Return the highest index acknowledged by a majority of both `incoming` and `outgoing`."""
         ...
 
-    def vote_result(self, voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
-        """Return the result of an election among `voters`."""
-        ...
+    def vote_result(self, voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult: ...
 
     def joint_vote_result(
         self, incoming: tuple[int, ...], outgoing: tuple[int, ...], votes: dict[int, bool]
@@ -62,7 +60,7 @@ class QuorumEnv(Environment):
 
 @dataclass(frozen=True, slots=True)
 class _Voters:
-    """The incoming and outgoing voters of a command. `joint` is True if `cfgj` was given, even as empty."""
+    """A command's incoming and outgoing voters. `joint` is True if `cfgj` was given."""
 
     incoming: tuple[int, ...]
     outgoing: tuple[int, ...]

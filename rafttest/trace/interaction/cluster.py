@@ -73,7 +73,6 @@ class InteractionCluster:
         return [self.node(text) for text in texts]
 
     def take_ready(self, node: InteractionNode) -> Ready:
-        """Take the next Ready of `node`."""
         return node.raw.ready()
 
     def send(self, node: InteractionNode, messages: Iterable[Message]) -> None:

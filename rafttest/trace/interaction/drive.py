@@ -30,7 +30,6 @@ _TRANSITIONS: Final[dict[str, ConfChangeTransition]] = {
 
 
 def campaign(cluster: InteractionCluster, command: Command) -> None:
-    """Start an election."""
     (node_id,) = command.words()
     cluster.node(node_id).raw.campaign()
 
@@ -52,7 +51,6 @@ def tick_heartbeat(cluster: InteractionCluster, command: Command) -> None:
 
 
 def propose(cluster: InteractionCluster, command: Command) -> None:
-    """Propose data."""
     node_id, data = command.words()
     cluster.node(node_id).raw.propose(data.encode())
 
@@ -116,7 +114,6 @@ def transfer_leadership(cluster: InteractionCluster, command: Command) -> None:
 
 
 def forget_leader(cluster: InteractionCluster, command: Command) -> None:
-    """Let a follower forget its leader."""
     (node_id,) = command.words()
     try:
         cluster.node(node_id).raw.forget_leader()

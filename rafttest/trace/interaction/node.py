@@ -45,7 +45,7 @@ class EnvironmentStorage:
         self.position, self._data = snapshot.metadata, bytearray(snapshot.data)
 
     def extend(self, update: bytes, position: SnapshotMetadata) -> None:
-        """Append an applied entry's data, `update`, to the application's state, and advance to `position`."""
+        """Append an entry's data to the application's state, and advance to `position`."""
         self._data += update
         self.position = position
 
@@ -65,7 +65,7 @@ class EnvironmentStorage:
         return self.memory.last_index()
 
     def snapshot(self) -> Snapshot:
-        """Return the application's current state, regardless of how far the log is compacted."""
+        """Return the application's current state."""
         return self.applied
 
 

@@ -1,6 +1,6 @@
-"""Trace commands that set up a scenario: nodes, log level, election timeouts and compaction.
+"""Trace commands that set up a scenario.
 
-Source: etcd rafttest/interaction_env_handler_add_nodes.go and the matching files for the other commands.
+Source: etcd rafttest/interaction_env_handler_add_nodes.go and the other commands' handler files.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ class Shortest:
     """A stand-in random generator that always returns 0, so that every election timeout is the shortest possible."""
 
     def randrange(self, _stop: int, /) -> int:
-        """Always return 0."""
         return 0
 
 
@@ -93,7 +92,6 @@ def _start(command: Command) -> Snapshot:
 
 
 def set_log_level(cluster: InteractionCluster, command: Command) -> None:
-    """Set the log level for subsequent output."""
     (name,) = command.words()
     cluster.output.level = to_level(name)
 
@@ -118,7 +116,7 @@ def set_randomized_election_timeout(cluster: InteractionCluster, command: Comman
 
 
 def compact(cluster: InteractionCluster, command: Command) -> None:
-    """Compact a node's log up to the given index, and print the remaining entries."""
+    """Compact a node's log, and print the remaining entries."""
     node_id, text = command.words()
     node = cluster.node(node_id)
     index = _to_index(text)

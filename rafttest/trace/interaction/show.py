@@ -1,4 +1,4 @@
-"""Trace commands that print the state of nodes without changing it.
+"""Trace commands that only print node state.
 
 Source: etcd rafttest/interaction_env_handler_raft_log.go, ..._raftstate.go, ..._status.go.
 """
@@ -13,7 +13,6 @@ from rafttest.trace.interaction.node import InteractionNode
 
 
 def raft_log(cluster: InteractionCluster, command: Command) -> None:
-    """Show a node's log."""
     (node_id,) = command.words()
     show_log(cluster, cluster.node(node_id))
 
@@ -28,7 +27,7 @@ def show_log(cluster: InteractionCluster, node: InteractionNode) -> None:
 
 
 def raft_state(cluster: InteractionCluster, _command: Command) -> None:
-    """Print each node's role, voter status, term and leader, one node per line."""
+    """Print each node's role, term and leader."""
     for node in cluster.nodes:
         status = node.raw.status()
         place = "Voter" if status.config.is_voter(node.id) else "Non-Voter"
