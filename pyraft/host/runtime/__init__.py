@@ -1,1 +1,1 @@
-"""What exists once in a process: the table of its groups. It may import `pyraft.host.replica`."""
+"""The per-process components of a host, such as its table of groups. They may import `pyraft.host.replica`."""

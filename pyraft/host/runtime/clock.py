@@ -1,22 +1,22 @@
-"""Clock: gives ticks to the groups that are awake, no faster than the host can serve them.
+"""Ticks the groups that are awake, no faster than the host can serve them.
 
-                 no leader, and too many are awake
-     at rest <─> awake ─────────────────────────> queued
+                  no leader, and too many are awake
+    quiesced <─> awake ─────────────────────────> queued
                    ^─────────────────────────────────┘
                      there is room, or another node has won
 
-A tick costs nothing for a group at rest (`pyraft.host.runtime.rest` decides which are). A queued group takes messages
-and votes, and its requests time out, but it does not campaign. So thousands of groups that start, or lose their leader,
-elect a few hundred at a time. Those that somebody waits for come first, and then those that this node should lead.
-While the host has a backlog of groups to load, new groups are queued, and only those that somebody waits for leave the
-queue. The others would slow down the loading with their heartbeats, and be at rest again before their first request.
+A quiesced group costs nothing per tick (`pyraft.host.runtime.rest` decides which groups quiesce). A queued group
+handles messages and votes, and its requests time out, but it does not campaign. So when thousands of groups start or
+lose their leader, a few hundred elect at a time: first those with waiting callers, then those that this node should
+lead. While groups wait to be loaded, new groups are queued, and only those with callers leave the queue. The others
+would slow the loading with heartbeats, and quiesce before their first request.
 
-Many awake groups get their tick in slices, and the event loop does what follows from one slice before the next. If such
-a round takes longer than a tick, their cores get one tick for it all the same: on a host that is short of processor
-time, heartbeats and election timeouts slow down alike. Nor does such a host begin the next round at once:
-heartbeats would take the processor from the writes that elections, and requests, wait for.
+A round ticks all awake groups. If there are many, it runs in slices, and the event loop handles each slice's work
+before the next. A round that takes longer than a tick still counts as one tick, so heartbeats and election timeouts
+slow down alike on a host that is short of CPU time. Such a host also pauses between rounds, or heartbeats would starve
+the writes that elections and requests wait for.
 
-Slices begin above 64 awake groups, and the queue above 256 or with a backlog.
+Slicing starts above 64 awake groups, and queueing above 256 or while groups wait to be loaded.
 """
 
 from __future__ import annotations
@@ -39,29 +39,29 @@ from pyraft.host.runtime.rest import SILENT_TICKS, Rest
 from pyraft.host.runtime.slowness import Slowness
 
 _SLICE: Final = 64
-"""Groups that get their tick at once."""
+"""Number of groups ticked in one slice, without yielding to the event loop."""
 _TURNS_A_SLICE: Final = 4
-"""Turns of the loop that the next slice waits for at most: a busy group must not keep ticks from the others."""
+"""Maximum event loop iterations between two slices, so that a busy group cannot delay the others' ticks."""
 _CROWD: Final = 128
-"""With more awake groups than this, they rest sooner."""
+"""With more awake groups than this, groups quiesce sooner."""
 _MOST_AWAKE: Final = 256
-"""Beyond so many awake groups, those without a leader are queued."""
+"""With more awake groups than this, groups without a leader are queued."""
 _LEAST_ROOM: Final = 16
-"""Groups that leave the queue in a round, or are woken by the host, however many are awake."""
+"""Number of groups that may leave the queue or be woken in each round, however many are awake."""
 _ELECTED_FACTOR: Final = 4
-"""So many times `_MOST_AWAKE` groups may be awake while elections succeed: each needs some rounds to come to rest."""
+"""While elections succeed, this many times `_MOST_AWAKE` groups may be awake, as each needs some rounds to quiesce."""
 _MOST_ROUND_TICKS: Final = 3
-"""No pause makes a round begin later than so many ticks after the one before."""
+"""Maximum ticks from the start of one round to the next that a pause may cause."""
 _TRIAL_TIMEOUTS: Final = 6
-"""Election timeouts after which a group that finds no leader makes way for those in the queue."""
+"""Election timeouts after which a group that finds no leader yields its place to the queued groups."""
 _RARE_TICKS: Final = 5
-"""The disk, and the requests of queued groups, are looked at once in so many ticks."""
+"""Ticks between checks of the disk and of the request timeouts of queued groups."""
 _TURNS_TO_TAKE_MESSAGES: Final = 3
-"""Turns of the loop from a socket that can be read to a message that was taken."""
+"""Event loop iterations from a socket becoming readable until its message is processed."""
 
 
 class Clock:
-    """The time of one host, and which of its groups get it."""
+    """The host's tick source. It decides which groups get ticks."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Clock:
         slowness: Slowness,
         has_backlog: Callable[[], bool],
     ) -> None:
-        """Look for open groups in `groups`, by number. `has_backlog` tells whether groups wait to be loaded."""
+        """Set up the clock for the open `groups`, by number. `has_backlog()` tells whether groups wait to be loaded."""
         self._groups = groups
         self._has_backlog = has_backlog
         self._turns = turns
@@ -91,20 +91,20 @@ class Clock:
         self._now = 0
         """Ticks since the start."""
         self._due = 0.0
-        """The loop's time at which the last one was due."""
+        """Loop time at which the last tick was due."""
         self._round_at = self._queue_at = 0
         self._pause_until = 0.0
-        """The loop's time at which the last round of many slices has been over for as long as it took."""
+        """Loop time until which the next round may pause: the end of the last sliced round plus its duration."""
         self._awake: dict[int, Driver] = {}
         self._queue = ElectionQueue()
         turns.watch(self._queue.note_events)
         self._ticked_at: dict[int, int] = {}
-        """By awake group, the last tick that it has got."""
+        """By awake group, the value of `_now` at its last tick."""
         self._trials: dict[int, int] = {}
-        """By awake group without a leader, the rounds for which it may stay awake."""
+        """By awake group without a leader, the remaining rounds before it can be queued."""
 
     def add(self, number: int) -> None:
-        """Give ticks to a group that was opened, or does not rest any more, or whose election another node awaits."""
+        """Start ticking a group that was opened or woken, or whose election another node is waiting for."""
         if self._queue.is_first(number):
             self._start_election(self._groups[number])
         elif number not in self._awake and number not in self._queue:
@@ -115,14 +115,14 @@ class Clock:
         self._ticked_at[group.group] = self._now
 
     def remove(self, number: int) -> None:
-        """Give no more ticks to a group that rests, or is about to be closed."""
+        """Stop ticking a group that has quiesced or is about to be closed."""
         for table in (self._awake, self._ticked_at, self._trials):
             table.pop(number, None)
         self._queue.remove(number)
         self._lost_leaders.forget(number)
 
     async def run(self, tick_seconds: float, figures: Figures, scope: Scope) -> None:
-        """Pass time on, for ever; when the loop was held up, only after what came meanwhile."""
+        """Tick until cancelled. After a stall of the loop, process the pending messages before the missed ticks."""
         loop = asyncio.get_running_loop()
         due = loop.time() + tick_seconds
         unfinished: asyncio.Task[None] | None = None
@@ -155,7 +155,7 @@ class Clock:
             self._lost_leaders.note_ended(id)
         for id in self._presence.changed:
             self._rest.note_node(id)
-            for group in self._awake.values():  # an answer may have been lost with a connection from there
+            for group in self._awake.values():  # a response may have been lost with that node's connection
                 group.note_loss(id)
         self._rest.tick()
 
@@ -168,7 +168,7 @@ class Clock:
         return asyncio.get_running_loop().time() < self._pause_until or self._log.busy_seconds > tick_seconds / 2
 
     def _begin_round(self) -> list[int]:
-        """Give the first slice of the awake groups their tick; return the others."""
+        """Tick the first slice of the awake groups, and return the numbers of the remaining groups."""
         self._complaints.on_ticks(self._now - self._round_at, self._awake)
         self._round_at = self._now
         numbers = list(self._awake)
@@ -189,7 +189,7 @@ class Clock:
 
     def _tick(self, number: int, is_sliced: bool) -> None:
         group = self._awake.get(number)
-        if group is None or self._ticked_at[number] == self._now:  # it has gone to rest meanwhile
+        if group is None or self._ticked_at[number] == self._now:  # it has quiesced meanwhile
             return
         leader = group.leader
         if leader and not self._lost_leaders.is_vacant(number, group):
@@ -211,13 +211,13 @@ class Clock:
     # -- the queue
 
     def _makes_way(self, number: int, group: Driver) -> bool:
-        """Queue a group without a leader, and return True, if it has to make way for others."""
+        """Queue a leaderless group if it must yield to other groups, and return True if it was queued."""
         trial = self._trials.get(number)
         has_room = len(self._awake) <= _MOST_AWAKE
         is_crowded = not has_room or len(self._queue) or self._has_backlog()
         if trial is None and (has_room if group.leadership.has_had_leader else not is_crowded):
             trial = _TRIAL_TIMEOUTS * group.options.election_ticks
-        if trial or not is_crowded or group.elections.has_leases:  # promises have to end, or it could not vote
+        if trial or not is_crowded or group.elections.has_leases:  # needs ticks for its no-vote promise to expire
             self._trials[number] = max(0, (trial or 0) - 1)
             return False
         is_new = self._trials.pop(number, None) is None
@@ -226,23 +226,25 @@ class Clock:
         return True
 
     def _let_in(self) -> None:
-        """Give ticks to the queued groups that have a leader, and to as many others as there is room for."""
+        """Wake the queued groups that have a leader, and as many other groups as there is room for."""
         for group in self._queue.take_led():
             self._wake(group)
         for group in self._queue.next(self._room_for_elections(), self._has_backlog()):
             self._start_election(group)
             if (first := self._lost_leaders.first(group)) not in (0, group.id):
-                self._rest.wake_at(first, group.group)  # or the node whose queue moves faster would win all groups
+                self._rest.wake_at(first, group.group)  # or the node with the faster queue would win all groups
         for number in self._rest.overdue(self._room()):
             self._rest.wake(number)
-            if self._groups[number].leader != self._groups[number].id:  # it has not heard its leader for so long
+            if self._groups[number].leader != self._groups[number].id:  # count the time that its leader was silent
                 self._ticked_at[number] -= SILENT_TICKS
 
     def _room(self) -> int:
         return max(_LEAST_ROOM, _MOST_AWAKE - len(self._awake))
 
     def _room_for_elections(self) -> int:
-        """Return how many groups may leave the queue. Half of `_MOST_AWAKE` may elect beside those that have won."""
+        """Return how many groups may leave the queue. Half of `_MOST_AWAKE` may be electing, besides those with a
+        leader.
+        """
         electing = sum(not self._awake[number].leader for number in self._trials)
         return max(self._room(), min(_MOST_AWAKE // 2 - electing, _ELECTED_FACTOR * _MOST_AWAKE - len(self._awake)))
 

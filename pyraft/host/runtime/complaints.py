@@ -1,8 +1,8 @@
-"""Complaints: a group that cannot work says why, once, with the way out.
+"""Logs, once, why a group cannot work and how to fix it.
 
-A group without a leader is normal for a second. After some election timeouts it is logged once, with what keeps each of
-its voters away; many groups with the same trouble share one line. A node that does not serve a group is named too, and
-so is a disk that does not finish a write.
+A group may normally lack a leader for a second. After several election timeouts, this is logged with the reason why
+each voter is unreachable. Groups with the same problem share one line. A node that does not serve a group and a disk
+that does not finish a write are logged too.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from pyraft.host.replica.driver import Driver
 logger = logging.getLogger("pyraft.host.complaints")
 
 _SECONDS: Final = 5.0
-"""After so long without a leader, a group complains."""
+"""Seconds that a problem, such as a missing leader, must last before it is logged."""
 _NAMES: Final = 3
-"""Groups that are named in a line; of the others there is a number."""
+"""Maximum number of groups named in one log line. The rest are counted."""
 
 
 @dataclass(slots=True)
 class _Refusal:
-    """The reason why a node did not serve a group, as it has said, once."""
+    """A node's reason for not serving a group. The node sends it only once."""
 
     text: str
     is_last: bool = True
-    """The node has sent nothing for the group since."""
+    """True if the node has sent no message for the group since its refusal."""
     silence: int = 0
-    """Ticks for which this node leads the group and has heard nothing of the other one."""
+    """Ticks for which this node has led the group without hearing from the refusing node."""
     is_logged: bool = False
 
 
 class Complaints:
-    """The troubles of a host's groups that were logged already."""
+    """Detects lasting problems in a host's groups, and logs each once."""
 
     def __init__(self, tick_seconds: float, peers: Callable[[], dict[int, PeerStatus]]) -> None:
         self._patience = max(1, round(_SECONDS / tick_seconds))
@@ -44,25 +44,27 @@ class Complaints:
         self._leaderless: dict[int, int] = {}
         """By group, ticks without a leader."""
         self._refusals: dict[int, dict[int, _Refusal]] = {}
-        """By group and node. They stay: a node that opens a group may close it again, and does not repeat itself."""
+        """Refusals by group and node. They are kept, because a node that closes a group again does not repeat its
+        refusal.
+        """
         self._logged: set[int] = set()
         """The groups that were logged as leaderless, and still are."""
         self._too_old: set[int] = set()
         self._is_disk_stuck = False
 
     def note_refusal(self, group: int, node: int, text: str) -> None:
-        """Take note that `node` does not serve a group."""
+        """Record that `node` does not serve `group`."""
         refusals = self._refusals.setdefault(group, {})
         refusals[node] = _Refusal(text, is_logged=node in refusals and refusals[node].is_logged)
 
     def note_message(self, group: int, node: int) -> None:
-        """Take note that `node` serves a group: it has sent something for it."""
+        """Record that `node` has sent a message for `group`, and so serves it."""
         if group in self._refusals and (refusal := self._refusals[group].get(node)) is not None:
             refusal.is_last, refusal.silence = False, 0
             refusal.is_logged = False
 
     def note_too_old(self, node: int, text: str) -> None:
-        """Log, once for all groups, that `node` is not heard because of its release."""
+        """Warn, once for all groups, that the messages of `node` are refused because its release is too old."""
         if node not in self._too_old:
             self._too_old.add(node)
             logger.warning("%s; it is no part of a quorum until it runs one", text)
@@ -74,13 +76,13 @@ class Complaints:
         self._logged.discard(group)
 
     def on_ticks(self, ticks: int, groups: Mapping[int, Driver]) -> None:
-        """Time passed for `groups`, those that are awake: log what has lasted."""
+        """Advance the awake `groups` by `ticks`, and log the problems that have lasted long enough."""
         stuck = []
         new: dict[int, int] = {}
         for number, group in groups.items():
             if group.log.ticks_under_way >= self._patience:
                 stuck.append(group.name)
-            if group.leader or group.life.is_removed or group.life.suspended:  # that has been logged
+            if group.leader or group.life.is_removed or group.life.suspended:  # these are logged elsewhere
                 if number in self._leaderless:
                     del self._leaderless[number]
                     self._logged.discard(number)
@@ -129,7 +131,7 @@ class Complaints:
         return f"{len(away)} of {len(members.voters)} voters cannot be reached ({'; '.join(away)})"
 
     def _log_refusals(self, ticks: int, groups: Mapping[int, Driver]) -> None:
-        """Log which nodes do not serve a group that this one leads. Only a leader hears from all who do."""
+        """Log the nodes that do not serve a group that this node leads. Only a leader hears from all members."""
         waiting: list[tuple[Driver, int, _Refusal]] = []
         for number, group in groups.items():
             for node, refusal in self._refusals.get(number, {}).items():
@@ -145,13 +147,13 @@ class Complaints:
             if node in peers and peers[node].connected:
                 refusal.is_logged = True
                 names.setdefault((node, refusal.text), []).append(group.name)
-            else:  # that has been logged, and has other reasons
+            else:  # a lost connection is logged elsewhere
                 refusal.silence = 0
         for (node, text), alike in names.items():
             logger.warning("group %s: node %d does not serve it: %s", some(alike), node, text)
 
 
 def some(names: Sequence[str]) -> str:
-    """Return the first names, and how many more there are."""
+    """Join the first few `names`, and add a count of the rest."""
     more = f" and {len(names) - _NAMES} more" if len(names) > _NAMES else ""
     return ", ".join(names[:_NAMES]) + more

@@ -1,16 +1,17 @@
-"""Doubts: a node that was told that its id belongs to another directory, or to a later start, neither votes nor serves.
+"""Identity conflicts: a node stops voting and serving if a peer knows its id with another directory or a later start.
 
-That the others refuse it is not enough: two such nodes know nothing against each other, and are a quorum of three.
+It is not enough that its peers refuse it: two such nodes would accept each other, and form a quorum in a group of
+three.
 
-An accusation may be wrong, so these do not count:
+The peer's accusation may be wrong, so it is ignored in two cases:
 
-    another directory, says a node that    the two have met, or members have met both: it is the accuser that has lost
-    is known here with a directory         its directory, or has learned from a node that has
-    a removed node says so                 it has no part in any group here
+- It is about another directory, and this node knows the accuser with a directory. Then the two have met, or members
+  have met both, so the accuser has lost its own directory or learned from a node that has.
+- The accuser was removed, and so is in no group of this node.
 
-An accusation ends when the accuser accepts this node. It does not end when the accuser falls silent: it may be the only
-node that has the data. That of another directory ends with the process. That of a later start is kept in the directory,
-until `pyraft readmit` or `pyraft recover`: a restart makes an old copy no newer.
+An accusation ends when the accuser accepts this node, but not when it falls silent, since it may be the only node with
+the data. An accusation about another directory also ends with this process. One about a later start is stored on disk
+until `pyraft readmit` or `pyraft recover`, because a restart does not make an old copy newer.
 """
 
 from __future__ import annotations
@@ -34,16 +35,16 @@ _ACCUSATIONS: Final = {
         "this directory has all that the node ever acknowledged: stop the node, and use `pyraft readmit`",
     ),
 }
-"""What the accuser knows and what to do; then the way out of a wrong accusation."""
+"""For each refusal code, two message parts: the conflict with its remedy, and the remedy if the accuser is wrong."""
 
 
 class Doubts:
-    """What other nodes hold against the directory of this one."""
+    """Tracks the peers that refuse this node's data directory, and decides whether this node may vote and serve."""
 
     def __init__(self, nodes: NodeTable, changed: Callable[[], None]) -> None:
         """Call `changed()` whenever `reason` changes."""
         self.reason = ""
-        """Why this node must not vote or serve, with the way out; empty if it may."""
+        """Why this node must not vote or serve, and the remedy; empty if it may."""
         self._nodes = nodes
         self._changed = changed
         self._accusers: dict[int, Refusal] = {}
@@ -54,7 +55,7 @@ class Doubts:
         nodes.watch(self._judge)
 
     def note_verdict(self, id: int, refusal: Refusal | None) -> None:
-        """Take note that node `id` has refused this one; None: it has accepted it."""
+        """Record that node `id` refused this node, or accepted it if `refusal` is None."""
         if refusal is None:
             self._accusers.pop(id, None)
         elif refusal in _ACCUSATIONS:

@@ -1,6 +1,6 @@
-"""Draining: waiting until a host leads no group that another voter could lead.
+"""Waits until a draining host leads no group that another voter could lead.
 
-`pyraft.host.runtime.placement` makes the transfers, for as long as the host announces that it drains.
+`pyraft.host.runtime.placement` makes the leadership transfers while the host announces that it is draining.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ _POLL_SECONDS: Final = 0.05
 async def wait_drained(
     groups: Mapping[int, Driver], placement: Placement, host: Lifecycle, is_draining: Callable[[], bool], seconds: float
 ) -> list[str]:
-    """Return the names of the groups that have no other voter, once all others have another leader. Raises
-    NotServedError after `seconds`, or if the host stops, or stops draining.
+    """Wait until this host leads only groups that have no other voter, and return their names.
+
+    Raises NotServedError after `seconds`, or if the host stops or the drain is ended.
     """
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds

@@ -1,7 +1,7 @@
-"""ElectionQueue: the groups without a leader that wait for their turn to campaign (`pyraft.host.runtime.clock`).
+"""The queue of leaderless groups that wait for their turn to campaign (`pyraft.host.runtime.clock`).
 
-They get no ticks, but take messages and vote, and their requests time out. Only those to which something has happened
-are looked at, so a tick does not cost by the length of the queue.
+They get no ticks, but handle messages and vote, and their requests time out. Only groups with new events are checked,
+so the cost of a tick does not grow with the queue.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from pyraft.host.replica.driver import Driver
 
 
 class ElectionQueue:
-    """First come the groups that somebody waits for; among equals, those in which this node campaigns first."""
+    """Orders leaderless groups: those with waiting callers first, then those where this node is first to campaign."""
 
     def __init__(self) -> None:
         self._first: dict[int, Driver] = {}
         self._later: dict[int, Driver] = {}
         self._touched: dict[int, Driver] = {}
-        """Those that may have a leader by now, or callers."""
+        """Queued groups with new events, which may now have a leader or callers."""
         self._awaited_first: dict[int, Driver] = {}
-        """Those of `_first` that had callers at the last look."""
+        """The groups in `_first` that had waiting callers at the last check."""
         self._awaited_later: dict[int, Driver] = {}
 
     def __len__(self) -> int:
@@ -31,7 +31,7 @@ class ElectionQueue:
         return number in self._first or number in self._later
 
     def add(self, group: Driver, is_first: bool) -> None:
-        """Queue a group. `is_first`: this node is the first to campaign in it."""
+        """Queue a group. `is_first` says whether this node is first in line to campaign in it."""
         (self._first if is_first else self._later)[group.group] = group
         self._touched[group.group] = group
 
@@ -45,14 +45,14 @@ class ElectionQueue:
         return number in self._first
 
     def note_events(self, groups: Iterable[object]) -> None:
-        """Take note that something has happened to these groups, queued or not."""
+        """Mark the queued groups among `groups` as having new events."""
         if self._first or self._later:
             for group in groups:
                 if isinstance(group, Driver) and group.group in self:
                     self._touched[group.group] = group
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed for the requests and reads that wait."""
+        """Advance the timeouts of the queued groups' pending requests and reads by `ticks`."""
         for awaited in (self._awaited_first, self._awaited_later):
             for number, group in list(awaited.items()):
                 if group.requests.has_callers:
@@ -61,7 +61,7 @@ class ElectionQueue:
                     del awaited[number]
 
     def take_led(self) -> list[Driver]:
-        """Look at the groups to which something has happened; take out those that have got a leader."""
+        """Check the groups with new events. Dequeue and return those that now have a leader."""
         touched, self._touched, led = self._touched, {}, []
         for number, group in touched.items():
             if group.leader:

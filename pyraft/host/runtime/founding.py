@@ -1,4 +1,4 @@
-"""Founding: which nodes begin a group together, as each of them finds out for itself."""
+"""Decides, on each node independently, whether it bootstraps a group and with which initial members."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from pyraft.host.replica.driver import Driver
 def founders_here(
     name: str, founders: Collection[int], record: GroupRecord | None, nodes: NodeTable
 ) -> Collection[int] | None:
-    """Return the founders of a group whose log is empty; None if this node is not among them.
+    """Return the initial members of a group whose log is empty, or None if this node is not one of them.
 
-    If there is a `record` already, this node founds the group only if it began to: the process ended in between. Raises
-    GroupError if this node cannot found it yet.
+    If a `record` of the group exists, this node bootstraps it only to finish an interrupted bootstrap. Raises
+    GroupError if this node cannot bootstrap it yet.
     """
     cluster = nodes.identity.cluster_id
     if record is not None and record.founding == founding_number(cluster, name, [nodes.me.id]):
-        return [nodes.me.id]  # also by `found_alone`, which its caller does not repeat
+        return [nodes.me.id]  # also resumes `found_alone`, which is not called again
     if nodes.me.id not in founders:
         return None
-    if not cluster:  # the others would found another group
+    if not cluster:  # without the cluster id, its founding id would differ from the others'
         raise GroupError(f"group {name}: no member has admitted this node to the cluster yet")
     if record is not None and record.founding != founding_number(cluster, name, founders):
         return None
-    for id in filter(nodes.is_removed, founders):  # from other groups
+    for id in filter(nodes.is_removed, founders):  # they were removed from other groups
         nodes.add(id)
     known = {node.id for node in nodes if node.address} | {nodes.me.id}
     if unknown := sorted({*founders} - known):
@@ -40,8 +40,9 @@ def founders_here(
 
 
 async def found_alone(nodes: NodeTable, groups: Mapping[int, Driver], log: LogWriter) -> bool:
-    """Make a joiner that nobody has let in the only founder of a cluster, and of its open `groups`. Return False if a
-    member was quicker, or the disk has failed.
+    """Bootstrap a cluster and its open `groups` with this node, which no member has admitted, as the only member.
+
+    Returns False if a member admitted it first, or if the disk failed.
     """
     me = nodes.me
 
@@ -56,7 +57,7 @@ async def found_alone(nodes: NodeTable, groups: Mapping[int, Driver], log: LogWr
 
     if nodes.identity.cluster_id:
         return False
-    # With the directory, so that a node that founds again under its old id does not found the same cluster.
+    # Include the directory id, so that a node that bootstraps again under its old id creates a different cluster.
     founded = cluster_id(f"{nodes.identity.cluster}\n{me.directory}", {me.id: me.address})
     try:
         await nodes.enter(founded, write)

@@ -1,7 +1,7 @@
-"""GroupTable: the groups of a host, from the call that opens one until its shutdown has ended.
+"""The table of a host's groups, each from the call that opens it until its shutdown has finished.
 
-A name has at most one entry, and the entry stays as long as a task or a thread works for the group. So two drivers
-never share a log, and nobody loads a state that is still being saved or deleted, whichever caller was cancelled.
+A name has at most one entry, which stays while any task or thread works for the group. So two drivers never share a
+log, and a state is never loaded while it is being saved or deleted, even if a caller was cancelled.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ _BUSY = (Phase.LOADING, Phase.CLOSING)
 
 @dataclass(slots=True)
 class Entry(Generic[H]):
-    """One group. `handle`: what the application gets for it; None until it is loaded."""
+    """A group's entry in the table. `handle` is the object that the application gets; None until it is loaded."""
 
     number: int
     name: str
     life: Lifecycle
     handle: H | None = None
     repair: Repair | None = None
-    """Set while it waits for another member's state."""
+    """Set while the group waits for another member's state to replace its lost state."""
 
     def begin_repair(self) -> Repair:
-        """Take note that the state is lost here."""
+        """Record that this node has lost the group's state, and return the new Repair."""
         self.repair = Repair()
         return self.repair
 
@@ -46,9 +46,9 @@ class GroupTable(Generic[H]):
     """The groups of one host, by number."""
 
     def __init__(self, make_scope: Callable[[], Scope], leaving: Callable[[int], None]) -> None:
-        """`leaving` is called with the number of a group that has stopped, just before it leaves `running`."""
+        """Set up the table. `leaving` is called with a stopped group's number just before it leaves `running`."""
         self.running: dict[int, Driver] = {}
-        """The groups that get messages and ticks: those that replay or serve. Only the table changes it."""
+        """The groups that get messages and ticks, because they are replaying or serving. Only this class changes it."""
         self._entries: dict[int, Entry[H]] = {}
         self._make_scope = make_scope
         self._leaving = leaving
@@ -60,7 +60,7 @@ class GroupTable(Generic[H]):
         return self._entries[number]
 
     def handles(self) -> dict[str, H]:
-        """Return the open groups by name. One that has failed is open until it is closed."""
+        """Return the open groups by name. A failed group counts as open until it is closed."""
         return {one.name: one.handle for one in self if one.handle is not None and one.life.phase not in _BUSY}
 
     def find(self, name: str) -> Entry[H] | None:
@@ -72,13 +72,13 @@ class GroupTable(Generic[H]):
         return entry
 
     def find_to_close(self, name: str) -> Entry[H] | None:
-        """As `find`; but a group that waits for a repair is returned, because that may never end."""
+        """Like `find`, but also return a group that waits for a repair, since that may never finish."""
         check_type("name", name, str, "the name of a group")
         entry = self._entries.get(group_number(name))
         return entry if entry is not None and entry.repair is not None and not entry.life.reason else self.find(name)
 
     def note_removal(self, number: int, sender: int) -> None:
-        """Take the word of node `sender` that this node was removed from a group."""
+        """Handle node `sender`'s notice that this node was removed from the group `number`."""
         if (driver := self.running.get(number)) is not None:
             if sender in driver.members.ids:
                 driver.membership.note_removal()
@@ -86,7 +86,7 @@ class GroupTable(Generic[H]):
             entry.repair.note_removal(sender)
 
     def add(self, name: str) -> Entry[H]:
-        """Make an entry in the phase LOADING. Raises GroupError if the name has one."""
+        """Create an entry in the phase LOADING. Raises GroupError if `name` already has an entry."""
         if (known := self.find(name)) is not None:
             failed = "; it has failed, so close it first" if known.life.phase is Phase.FAILED else ""
             raise GroupError(f"group {name} is open already{failed}") from known.life.cause
@@ -96,15 +96,16 @@ class GroupTable(Generic[H]):
         return entry
 
     def run(self, entry: Entry[H], driver: Driver, handle: H) -> None:
-        """Give a group that is loaded its messages and ticks, until it stops."""
+        """Start delivering messages and ticks to a loaded group, until it stops."""
         entry.handle, entry.repair = handle, None
         if not entry.life.reason:
             self.running[entry.number] = driver
             entry.life.on_stop(partial(self._stop, entry.number))
 
     async def wait_closed(self) -> None:
-        """Wait until all groups, which are closing, are closed. Then raise the first error of any, except a GroupError:
-        that answers somebody's `destroy_group`.
+        """Wait until all groups have finished closing, then raise the first error, if any.
+
+        A GroupError is not raised here, because it belongs to a caller of `destroy_group`.
         """
         ended = await asyncio.gather(*(entry.life.wait_closed() for entry in self), return_exceptions=True)
         if errors := [one for one in ended if isinstance(one, BaseException) and not isinstance(one, GroupError)]:

@@ -1,7 +1,7 @@
-"""HostLevels: what each node announces of its whole process, and not of one group.
+"""The values that each node announces for its whole process, rather than for one group.
 
-These are announcements (`pyraft.host.base.announcements`) for the group HOST, which does not exist. So a drain takes
-one note, however many groups there are.
+They are announcements (`pyraft.host.base.announcements`) for the pseudo-group HOST. So a drain takes one message,
+however many groups there are.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _OWN_RELEASE: Final = int("".join(part.zfill(3) for part in re.findall(r"\d+", _
 
 
 class HostLevels:
-    """The nodes that announce each level, this one among them."""
+    """Announces this node's process-wide flags, and tracks which nodes are draining or have a slow disk."""
 
     def __init__(self, node: int, announcements: Announcements) -> None:
         self.draining: frozenset[int] = frozenset()
@@ -26,20 +26,20 @@ class HostLevels:
         self._announcements = announcements
 
     def announce(self, name: str, holds: bool) -> None:
-        """Announce a level of this node, or withdraw it."""
+        """Announce the flag `name` for this node, or withdraw it if `holds` is false."""
         self._own = {key: level for key, level in {**self._own, name: int(holds)}.items() if level}
         if self._own != self._announcements.of(HOST, self._node):
             self._announcements.announce(HOST, self._own)
 
     def release_of(self, id: int) -> str:
-        """As `Host.release_of`."""
+        """Return the pyraft version that node `id` has announced, or an empty string if it is unknown."""
         levels = self._announcements.of(HOST, id)
         if number := levels.get(RELEASE):
             return f"{number // 1_000_000}.{number // 1000 % 1000}.{number % 1000}"
-        return "0.3" if levels else ""  # the only release that announces other levels and not this one
+        return "0.3" if levels else ""  # only 0.3 announces other values but not its release
 
     def note_change(self) -> None:
-        """Take note that some node announces something else."""
+        """Recompute `draining` and `with_slow_disk` after a node's announcement has changed."""
         levels = self._announcements.of_all(HOST)
         self.draining = frozenset(id for id, one in levels.items() if DRAINING in one)
         self.with_slow_disk = frozenset(id for id, one in levels.items() if SLOW_DISK in one)

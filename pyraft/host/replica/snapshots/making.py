@@ -1,15 +1,15 @@
-"""Snapshots: when one is made, what the log names, and how much of the log may go then.
+"""Takes a group's snapshots when they are due, records them in the log, and compacts the log.
 
-    captured ─> files, in a thread ─> named by the log ─> the log is shortened ─> older ones are removed
+    capture ─> write files in a thread ─> record in the log ─> compact the log ─> remove older snapshots
 
-A durable state machine keeps its state itself: then the log names the host's part alone, once the state machine has
-synced its own, and `state_files` makes files of the whole state when a follower needs them.
+A durable state machine stores its own state. After it has synced, the log records only the host's part, and
+`state_files` writes the full state to files when a follower needs it.
 
-`pyraft.host.snapshots.policy` has the rules. The log grows in proportion to the last snapshot only where a long log
-costs no memory, and where a snapshot is a copy of the state.
+`pyraft.host.snapshots.policy` has the rules. The log may grow in proportion to the last snapshot only if a long log
+costs no memory and the snapshot is a copy of the state.
 
-When disk space is low (`pyraft.host.snapshots.space`), one is made early. That is only an attempt: if it turns out
-larger than the log that it would free, it is given up, and the next regular one comes when it would have come.
+When disk space is low (`pyraft.host.snapshots.space`), a snapshot is attempted early. It is abandoned if it grows
+larger than the log it would free, and the regular schedule is then unchanged.
 """
 
 from __future__ import annotations
@@ -45,26 +45,27 @@ _WRITING: Final = "writing a snapshot"
 _REMOVING: Final = "removing snapshots"
 _PAGE_ENTRIES: Final = 2048
 _PAGE_BYTES: Final = 256 << 10
-"""So much of the log is counted without a pause. The disk may have it."""
+"""Maximum entries and bytes to count before yielding to the event loop, since they may be read from disk."""
 _UNUSED_TICKS: Final = 2
-"""A snapshot that has arrived is installed in the next turn, unless a job holds that up. After so many ticks without a
-job it was ignored or lost on its way to the core, and the space that is reserved for its copy is released."""
+"""Ticks after which the space reserved for installing a received snapshot is released. It is normally installed in the
+next turn, so after this many ticks without a blocking job, the core has ignored it or never got it.
+"""
 _PAUSE_TICKS: Final = 50
-"""Ticks between two tries if the disk does not take a snapshot."""
+"""Ticks before a retry after a snapshot could not be written."""
 _MOST_PAUSE_TICKS: Final = 6000
-"""If the state machine refuses, the pause doubles up to this: each try holds up its requests."""
+"""Maximum back-off in ticks when the state machine refuses to make a snapshot. Each attempt delays its requests."""
 
 
 class Log(Protocol):
     """The log of a group, for writing (`pyraft.host.log.writer`)."""
 
     async def write(self, record: Record) -> None:
-        """Return once it is durable; raise, for ever, if it may not be."""
+        """Write `record` durably. If that fails, this and every later call raises."""
         ...
 
 
 def _sync(machine: DurableStateMachine) -> None:
-    """Make the state durable. An OSError would mean that there is no snapshot this time, and another attempt later."""
+    """Sync the state to disk. An OSError becomes RuntimeError, so that it is not mistaken for a retryable failure."""
     try:
         machine.sync()
     except OSError as error:
@@ -72,7 +73,7 @@ def _sync(machine: DurableStateMachine) -> None:
 
 
 class Snapshots:
-    """Makes the snapshots of one group, one at a time, and takes those of its leader."""
+    """Takes the snapshots of one group, one at a time, and installs those from its leader."""
 
     def __init__(
         self,
@@ -86,17 +87,18 @@ class Snapshots:
         needed_from: Callable[[], int],
         wake: Callable[[], None] = lambda: None,
     ) -> None:
-        """Take from `needed_from` the lowest index that a follower still has to be sent. Call `wake` when one is due by
-        time: the group may rest then.
+        """Set up snapshots. `needed_from()` returns the lowest index that a follower still needs.
+
+        `wake` is called when a timer makes a snapshot due, since the group may be quiesced then.
         """
         self.wanted = False
-        """Somebody needs one that is newer than the last, however little has happened since."""
+        """True if a new snapshot was requested, however little has been applied since the last."""
         self.made = Flag()
-        """Set whenever one is ready, or was installed; for waiting, clear it first."""
+        """Set whenever a snapshot is finished or installed. Clear it before waiting."""
         self.is_being_named = False
-        """The core has one that the log does not name yet."""
+        """True while the core has a new snapshot that the log has not recorded yet."""
         self.refusals = 0
-        """How many the state machine has refused to make."""
+        """Number of snapshots that the state machine has refused to make."""
         self._failure = ""
         self._back_off_ticks = 0
         self._group = group
@@ -113,7 +115,7 @@ class Snapshots:
         self._bytes = 0
         self._apply_seconds = 0.0
         self._captured_counts = (0, 0, 0.0)
-        """These three at the last capture."""
+        """`_entries`, `_bytes` and `_apply_seconds` at the last capture."""
         self._policy = SnapshotPolicy(
             snapshot_entries=options.snapshot_entries,
             snapshot_bytes=options.snapshot_bytes,
@@ -124,34 +126,36 @@ class Snapshots:
         self._is_in_proportion = isinstance(storage, TailStorage) and self._state.durable is None
         self._wake = wake
         self._timer: asyncio.TimerHandle | None = None
-        """Runs from the first request that the last one lacks (`GroupOptions.snapshot_seconds`)."""
+        """Timer for `GroupOptions.snapshot_seconds`, started by the first request after the last snapshot."""
         self._pause_ticks = 0
-        """Ticks until the next try, after the disk did not take one."""
+        """Ticks until the next attempt after a failed snapshot."""
         self._task: asyncio.Task[int] | None = None
         self._unwritten: Captured | None = None
-        """What `_task` has not handed to a thread yet; it may be cancelled before it does."""
+        """A capture that `_task` has not passed to a thread yet. `close` releases it if the task is cancelled first."""
         self._unused_ticks = 0
-        """Ticks for which a snapshot that has arrived was not asked for by the core."""
+        """Ticks for which a received snapshot has gone unused by the core."""
         self.files = StateFiles(
             group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
         )
         named = storage.snapshot()
         self._last_size = 0
-        """The bytes of the last one, if the log grows in proportion to them."""
+        """Size in bytes of the last snapshot if the log may grow in proportion to it; otherwise 0."""
         self._expected_size = 0
-        """The bytes of the last one, or those that an early one has exceeded since."""
+        """Expected bytes of the next snapshot: the last one's size, or the limit that an early snapshot exceeded."""
         self._early_bytes = 0
-        """The most that the early one may take which is due or being made; 0 if there is none."""
+        """Size limit of the early (low disk space) snapshot that is due or running; 0 if there is none."""
         self._note_size(named)
         self._names_copy = self._state.durable is not None and not named.is_empty() and self.files.has_files(named)
-        """The last one is a whole copy of a durable state, from a leader or a backup. The next one frees its space."""
+        """True if the last snapshot is a full copy of a durable state, from a leader or a backup. The next frees its
+        space.
+        """
         self._uncounted = range(storage.snapshot().metadata.index + 1, self._state.index + 1)
-        """Entries since the last one that a durable state machine had applied before this start."""
+        """Indexes after the last snapshot that a durable state machine applied before this start, yet to be counted."""
         if self._uncounted and self._state.durable is not None:
             self._scope.spawn(self._count_earlier())
 
     async def _count_earlier(self) -> None:
-        """Count the entries that are not applied again, page by page."""
+        """Count, page by page, the entries applied before this start, which are not replayed."""
         while (left := self._uncounted) and not (self.is_installing or self.is_due()):
             entries = self._storage.entries(left.start, min(left.stop, left.start + _PAGE_ENTRIES), _PAGE_BYTES)
             for entry in entries:
@@ -162,17 +166,17 @@ class Snapshots:
 
     @property
     def problem(self) -> str:
-        """Why the last one was not made, or what the state machine says against it; empty if all is well."""
+        """Why the last snapshot failed, or the state machine's complaint about it; empty if there is no problem."""
         return self._state.snapshot_problem or self._failure
 
     @property
     def is_making(self) -> bool:
-        """Files are written here, and the log does not name them yet."""
+        """True while this node is writing snapshot files."""
         return (self._task is not None and not self._task.done()) or self.files.is_making
 
     @property
     def is_installing(self) -> bool:
-        """One of the leader is here, and has not become the state yet."""
+        """True while a snapshot from the leader is queued or being installed."""
         return self._owner.access.is_installing
 
     @property
@@ -182,15 +186,15 @@ class Snapshots:
         return not (self.is_making or self.is_installing or len(self.files.begun) or is_waiting or self.is_due())
 
     def note_applied(self, entry: Entry) -> None:
-        """Count an entry that was applied since the last one."""
+        """Count an applied entry towards the next snapshot."""
         self._entries += 1
         self._bytes += entry.encoded_size()
         seconds = self._options.snapshot_seconds or (KEPT_SECONDS if self._names_copy else 0)
-        if seconds and self._timer is None and entry.data:  # a new leader's entry has none
+        if seconds and self._timer is None and entry.data:  # ignore a new leader's empty entry
             self._timer = asyncio.get_running_loop().call_later(seconds, self._note_time)
 
     def note_apply_seconds(self, seconds: float) -> None:
-        """Count the time that the state machine took for entries since the last one."""
+        """Add to the time spent applying entries since the last snapshot."""
         self._apply_seconds += seconds
 
     def _note_time(self) -> None:
@@ -199,7 +203,7 @@ class Snapshots:
             self._wake()
 
     def is_due(self) -> bool:
-        """Return True if it is time for another."""
+        """Return True if a new snapshot is due and can start."""
         return (self.wanted or self._early_bytes > 0 or self._is_log_long()) and self._can_begin()
 
     def _can_begin(self) -> bool:
@@ -208,21 +212,21 @@ class Snapshots:
         return self._state.index > self._storage.snapshot().metadata.index
 
     def _is_log_long(self) -> bool:
-        """Return True if the entries since the last one call for another."""
+        """Return True if the log has grown enough since the last snapshot to need a new one."""
         return self._policy.is_log_long(self._entries, self._bytes, self._last_size, self._apply_seconds)
 
     def _note_size(self, snapshot: Snapshot) -> None:
-        """Expect the next one to be as large as `snapshot`. That of a durable state machine holds no state."""
+        """Use the size of `snapshot` as the estimate for the next. It counts as 0 for a durable state machine."""
         size = 0
         if self._state.durable is None:
-            with suppress(ValueError):  # It is empty, or has no files.
+            with suppress(ValueError):  # The snapshot is empty or has no files.
                 size = Reference.decode(snapshot.data).size
         self._last_size = size if self._is_in_proportion else 0
         self._expected_size = size
         self._store.space.note_size(self._group, size)
 
     def _plan_early(self) -> None:
-        """Let one become due if space is low, and it would save some."""
+        """Make an early snapshot due if disk space is low and the snapshot would free some."""
         if self._early_bytes or self._uncounted or not self._can_begin():
             return
         lag = self._state.index + 1 - self._needed_from()
@@ -235,7 +239,7 @@ class Snapshots:
         self._store.space.end_early(self._group)
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed."""
+        """Advance the timers by `ticks`, plan an early snapshot, and release unused reserved space."""
         self._pause_ticks = max(0, self._pause_ticks - ticks)
         self.files.begun.on_ticks(ticks)
         if is_worth_making(self._expected_size, self._bytes):
@@ -248,7 +252,7 @@ class Snapshots:
             self._unused_ticks = 0
 
     def begin(self, ended: Callable[[], None]) -> None:
-        """Make one of the state as it is now; `ended` is called when there is more to do: `end`."""
+        """Start a snapshot of the current state. `ended` is called when it is time to call `end`."""
         if self.wanted or self._is_log_long() or not self._early_bytes:
             self._restart()
         if self._state.durable is None and self._owner.captures_in_job:
@@ -264,7 +268,9 @@ class Snapshots:
         self._task.add_done_callback(lambda _: ended())
 
     def _begin_capture(self) -> int:
-        """Count from the state that is captured now, and return its term. Applying goes on before `_make` begins."""
+        """Mark the counters at the moment of capture, since applying resumes before `_make`. Return the state's
+        term.
+        """
         if not self._early_bytes:
             self._restart()
         self._captured_counts = (self._entries, self._bytes, self._apply_seconds)
@@ -283,9 +289,9 @@ class Snapshots:
         return await self._make(captured)
 
     def _note_failure(self, index: int, error: OSError) -> None:
-        """Try again later."""
+        """Record a failed snapshot, and schedule a retry."""
         self.wanted = True
-        if str(error) == self._state.snapshot_problem:  # it has said so itself
+        if str(error) == self._state.snapshot_problem:  # the state machine has already reported it
             self.refusals += 1
             self._pause_ticks = self._back_off_ticks = min(2 * self._back_off_ticks or _PAUSE_TICKS, _MOST_PAUSE_TICKS)
             return
@@ -293,12 +299,12 @@ class Snapshots:
         self._failure, self._pause_ticks = str(error), _PAUSE_TICKS
 
     def end_back_off(self) -> None:
-        """Let the state machine try again at once: its state may have been corrected."""
+        """Let the state machine retry a refused snapshot at once, since its state may have been corrected."""
         if self._back_off_ticks:
             self._pause_ticks = 0
 
     def end(self) -> int:
-        """Return the index of the one that was being made, if it is ready; 0 otherwise. Raises what went wrong."""
+        """Return the index of the snapshot that has just finished, or 0 if none has. Raises the task's exception."""
         if self._task is None or not self._task.done():
             return 0
         task, self._task = self._task, None
@@ -329,12 +335,12 @@ class Snapshots:
         self._apply_seconds = 0.0
 
     async def _make(self, captured: Captured) -> int:
-        """Return its index, or 0 if one of the leader came first, or the disk did not take it."""
+        """Write and record the snapshot. Return its index, or 0 if it failed or the leader's snapshot superseded it."""
         index = captured.index
         storage = self._storage
         most_bytes = self._early_bytes
         entries, size, seconds = self._captured_counts
-        if captured.machine is None and not await self._owner.save():  # all that the log may lose
+        if captured.machine is None and not await self._owner.save():  # save all that compaction may drop
             return 0
         try:
             snapshot = await self._write(captured, most_bytes)
@@ -354,16 +360,16 @@ class Snapshots:
         if self._is_overtaken(index):
             return 0
         self._note_size(snapshot)
-        if most_bytes:  # The counts went on, in case it was given up.
+        if most_bytes:  # An early snapshot did not reset the counters, in case it was abandoned.
             self._entries -= entries
             self._bytes -= size
             self._apply_seconds -= seconds
-        # Its files are durable. The core has it before entries go: a log may read them from the disk, and a follower
-        # that needs one which is gone has to be sent something.
+        # The files are durable. Give the core the snapshot before compacting: a log may read entries from disk, and a
+        # follower that needs a deleted entry must be sent a snapshot instead.
         storage.create_snapshot(index, snapshot.metadata.conf_state, snapshot.data)
         self.files.note_snapshot()
         self.is_being_named = True
-        # From here on the disk's order is fixed: what the leader sends is written after this.
+        # This fixes the order on disk: whatever the leader sends later is written after this record.
         await self._log.write(Write(self._group, snapshot=snapshot, compact_to=compact_to))
         self.is_being_named = False
         if storage.snapshot().metadata.index > index:
@@ -375,7 +381,7 @@ class Snapshots:
         return index
 
     async def _write(self, captured: Captured, most_bytes: int) -> Snapshot:
-        """Write the files in a thread. What was captured is let go when the thread is through, whoever still waits."""
+        """Write the files in a thread. The capture is released when the thread ends, even if the caller is gone."""
 
         def work() -> Snapshot:
             if captured.machine is None and self._state.durable is not None:
@@ -389,7 +395,7 @@ class Snapshots:
         error.add_note(f"raised while group {self._store.name_of(self._group)} made a snapshot, by way of `capture`")
 
     def _is_open(self) -> bool:
-        """Return False once the group has stopped. Threads ask between two blocks, and give up."""
+        """Return False once the group has stopped. Writer threads check this between blocks, and abort."""
         return not self._life.reason
 
     async def sweep(self) -> None:
@@ -402,11 +408,11 @@ class Snapshots:
             logger.warning("group %s: old snapshots cannot be removed: %s", self._store.name_of(self._group), error)
 
     def _is_overtaken(self, index: int) -> bool:
-        """Tell whether a snapshot at `index` is of no use any more: one of the leader has come."""
+        """Return True if a snapshot from the leader has made a local snapshot at `index` obsolete."""
         return self.is_installing or self._storage.snapshot().metadata.index >= index
 
     async def _compact_to(self, index: int) -> int:
-        """Return up to where the log may go once there is a snapshot at `index`; 0 if nothing may."""
+        """Return the index up to which the log can be compacted after a snapshot at `index`; 0 for no compaction."""
         for compact_to in self._policy.search_compaction(self._storage, index, self._needed_from()):
             if compact_to:
                 return compact_to
@@ -415,7 +421,7 @@ class Snapshots:
                 break
         return 0
 
-    # -- snapshots of the leader
+    # -- snapshots from the leader
 
     def check(self, snapshot: Snapshot) -> None:
         """Raise ValueError unless `snapshot` refers to files."""
@@ -423,8 +429,9 @@ class Snapshots:
             raise ValueError("expected a snapshot with the state machine's files, got one without")
 
     def restore(self, snapshot: Snapshot) -> SavedState:
-        """Put the state machine into the state of a snapshot that the log names; return the rest of the state. Runs in
-        a thread, as a job of the MachineOwner. Raises SnapshotDamagedError, ValueError.
+        """Load a snapshot that the log records into the state machine, and return the host's part of the state.
+
+        Runs in a thread, as a MachineOwner job. Raises SnapshotDamagedError or ValueError.
         """
         try:
             with self._store.open(self._group, snapshot) as reader:
@@ -433,7 +440,7 @@ class Snapshots:
             self._store.end_copy(self._group)
 
     def note_installed(self) -> None:
-        """Count from a snapshot of the leader, which has become the state."""
+        """Reset the counters after a snapshot from the leader was installed."""
         self.made.set()
         self._failure = ""
         self._restart()

@@ -1,7 +1,7 @@
-"""StateFiles: the whole state of a group as files, for a follower, for a member that repairs itself, or for a backup.
+"""Provides a group's complete state as files, for a follower, for a member that repairs itself, or for a backup.
 
-A follower gets the snapshot that the log names, if that has the state machine's files. Otherwise they are made on
-demand, and kept for whoever asks next.
+A follower gets the snapshot that the log records, if that includes the state machine's files. Otherwise the files are
+written on demand, and cached for the next request.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _WRITING: Final = "writing a snapshot"
 _READING: Final = "reading a snapshot"
 _REMOVING: Final = "removing snapshots"
 KEPT_SECONDS: Final = 60.0
-"""A copy of the whole state is kept for so long after it was last asked for."""
+"""How long an on-demand copy of the state is kept after its last use."""
 
 
 class StateFiles:
-    """The files of one group that others read."""
+    """The snapshot files of one group that followers and backups read."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class StateFiles:
         life: Lifecycle,
         may_clear: Callable[[], bool],
     ) -> None:
-        """`may_clear` says no while a snapshot is made or installed: it could be equal to the files that would go."""
+        """Set up. `may_clear()` is False while a snapshot is made or installed, as it may equal the files to remove."""
         self.begun = BegunSnapshots()
         self._group = group
         self._owner = owner
@@ -54,26 +54,29 @@ class StateFiles:
         self._may_clear = may_clear
         self._is_damaged = False
         self._files: SnapshotReader | None = None
-        """The last one that was made for followers, of a durable state machine."""
+        """The cached on-demand copy of the state, mainly for followers of a durable state machine; None if there is
+        none.
+        """
         self._making_files: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.is_clearing = False
-        """One that was made for followers is being removed. None is begun meanwhile: it could be equal."""
+        """True while an on-demand copy is being removed. No snapshot starts meanwhile, since it could be identical."""
 
     @property
     def is_making(self) -> bool:
-        """True while files are written."""
+        """True while an on-demand copy is being written."""
         return self._making_files is not None and not self._making_files.done()
 
     def has_files(self, snapshot: Snapshot) -> bool:
-        """Return True if the state machine's files belong to `snapshot`, and can be read."""
+        """Return True if `snapshot` includes the state machine's files and is not known to be damaged."""
         if self._is_damaged or is_inline(snapshot):
             return False
         return Reference.decode(snapshot.data).has_machine
 
     async def open_for(self, to: int, snapshot: Snapshot) -> SnapshotReader:
-        """Return what follower `to` shall get for `snapshot`: that, or the one that it has in part, or, if it has
-        no files, the state as it is now. Raises OSError, SnapshotDamagedError.
+        """Open the snapshot to send to follower `to`. Raises OSError or SnapshotDamagedError.
+
+        That is the one it has partly received, or else `snapshot`, or a copy of the state if `snapshot` has no files.
         """
         reader = self.begun.find(to, self._storage.first_index())
         if reader is None:
@@ -85,26 +88,26 @@ class StateFiles:
         return reader
 
     def note_damage(self) -> None:
-        """Take note that the last snapshot cannot be read: followers get another."""
+        """Record that the last snapshot is unreadable, so that followers get a fresh copy of the state."""
         self._is_damaged = True
         self.close()
 
     def note_snapshot(self) -> None:
-        """Take note that there is a new snapshot, which is not damaged."""
+        """Record that a new, undamaged snapshot exists."""
         self._is_damaged = False
 
     def note_compacted(self) -> None:
-        """Let go of files from which the log does not go on any more."""
+        """Release the cached copy if the compacted log no longer connects to it."""
         if self._files is not None and self._files.manifest.metadata.index < self._storage.first_index() - 1:
             self._drop_files()
 
     def close(self) -> None:
-        """Let go of all files."""
+        """Release all open snapshot files."""
         self.begun.clear()
         self._drop_files()
 
     async def open_files(self, index: int = 0) -> SnapshotReader:
-        """Return the whole state in files, as of `index` or later; 0: as it is now. Close it after use.
+        """Open a full copy of the state at `index` or later; 0 means the current index. Close the reader after use.
 
         Raises OSError, SnapshotDamagedError.
         """
@@ -114,7 +117,7 @@ class StateFiles:
             making = self._making_files
             if making is None or making.done():
                 making = self._making_files = self._scope.start(self._make_files())
-            await asyncio.wait([making])  # others may wait for it too, and want a newer one
+            await asyncio.wait([making])  # the task is shared, and its copy may be too old for us
             self._check_open()
             making.result()
         self._keep()
@@ -130,27 +133,27 @@ class StateFiles:
             return
         if self.is_making or len(self.begun) or not self._may_clear():
             self._keep()
-        else:  # whoever asks meanwhile waits for it
+        else:  # `open_files` waits for this task
             self._making_files = self._scope.start(self._clear_unless_read(self._files))
 
     async def _clear_unless_read(self, files: SnapshotReader) -> None:
         await self._clear_files()
-        with suppress(SnapshotDamagedError, OSError):  # they are gone
+        with suppress(SnapshotDamagedError, OSError):  # the files were removed
             self._files = await self._open(files.snapshot())
             self._keep()
 
     async def _make_files(self) -> None:
-        await self._clear_files()  # first: the disk may have no space for both
+        await self._clear_files()  # first, since the disk may lack space for both copies
         captured = await self._owner.capture(lambda: self._storage.term(self._state.index))
 
-        def work() -> SnapshotReader:  # in one go: the log may name a newer one, and a sweep would remove this
+        def work() -> SnapshotReader:  # open at once, or a sweep for a newer snapshot could remove it
             return self._store.open(self._group, captured.write(self._store, self._group, self._is_open))
 
         self._files = await self._scope.open(_WRITING, work, is_long=True, ended=captured.close)
         self._keep()
 
     async def _clear_files(self) -> None:
-        """Remove the files that were made last for others, unless somebody reads them."""
+        """Remove the last on-demand copy from disk, unless it is being read."""
         older = self._files
         self._drop_files()
         if older is not None and self._may_clear():
