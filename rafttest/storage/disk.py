@@ -266,7 +266,6 @@ class Disk:
         return self.files.get(self.numbers.get(inode, -1))
 
     def create(self, number: int, text: str, path: str, inode: int, *, is_directory: bool) -> None:
-        """Make an empty file or directory."""
         file = self.numbers[inode] = next(self.fresh)
         if is_directory:
             self.directories.add(file)
@@ -309,7 +308,6 @@ class Disk:
         self.name_changes = tuple(rest)
 
     def sync_everything(self) -> None:
-        """Make all file contents and directory entries durable."""
         for file in self.files.values():
             file.sync()
         self.certain_names, self.name_changes = dict(self.names), ()

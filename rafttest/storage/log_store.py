@@ -82,7 +82,6 @@ class _LogStoreMachine(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        """Open a store on a new directory."""
         self.home = scratch()
         self.store = self._open()
         self.expected = StoreState(self.store.identity.cluster_id)

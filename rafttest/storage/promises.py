@@ -181,7 +181,6 @@ def asks_for_sync(record: Record) -> bool:
 
 
 def part_of(record: Record) -> Part:
-    """Return the part that `record` changes."""
     if isinstance(record, Write | GroupRecord):
         return record.group
     return "cluster" if isinstance(record, Admission) else "nodes"

@@ -60,7 +60,6 @@ class _StorageMachine(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        """Make an empty storage."""
         self.storage = self.new()
         self.expected = GroupState(GroupRecord(1, "group", 1))
         self.given: list[tuple[list[Entry], list[Entry]]] = []

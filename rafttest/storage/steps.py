@@ -44,7 +44,6 @@ def refused_batches(state: StoreState) -> st.SearchStrategy[Step]:
 
 
 def refused_batch(state: StoreState, draw: Draw) -> Step:
-    """Return a batch whose last record breaks an invariant."""
     batch = next_batch(state, draw)
     wrong = list(refused_records(state.with_batch(batch)))
     reason, record = wrong[draw(len(wrong))]

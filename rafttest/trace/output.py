@@ -31,7 +31,6 @@ class Output:
         self._parts: list[str] = []
 
     def is_quiet(self) -> bool:
-        """Return True if all output is suppressed."""
         return self.level is Level.NONE
 
     def write(self, text: str) -> None:

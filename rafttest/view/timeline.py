@@ -212,7 +212,6 @@ class Recorder:
             self.add(Kind.ANSWER, moment, node, text)
 
     def undo(self) -> None:
-        """Remove the last event."""
         del self.timeline.events[-1]
 
     def known(self, node: int) -> NodeState | None:

@@ -414,7 +414,6 @@ class VirtualLoop(_Loop):
             job.done.set_result(result)
 
     def tasks_of(self, process: Process) -> list[asyncio.Task[Any]]:
-        """Return the tasks of a process that have not ended."""
         return [task for task in self._tasks if task._process is process and not task.done()]
 
     def threads_of(self, process: Process) -> list[str]:

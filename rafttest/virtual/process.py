@@ -68,7 +68,6 @@ class Process:
         return self.is_alive
 
     def when_dead(self, call: Callable[[], None]) -> None:
-        """Register `call` to run when the process dies."""
         self._endings.append(call)
 
     def die(self) -> None:

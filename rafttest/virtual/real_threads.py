@@ -33,7 +33,6 @@ class RealThreads(Generic[T]):
         self._places: dict[threading.Thread, int] = {}
 
     def start(self, work: Callable[[], object]) -> None:
-        """Do `work` in a new thread."""
         thread = threading.Thread(target=work, daemon=True)
         vars(thread)["loop"] = self._loop
         thread.start()

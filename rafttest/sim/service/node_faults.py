@@ -22,8 +22,8 @@ _DOOM_SECONDS: Final = 1.0
 
 
 class NodeFaults(FaultLoop, Generic[N]):
-    """Injects faults into nodes and restarts dead ones, in `tasks`. A node is busy while a fault stops, starts or calls
-    it.
+    """The fault loop for nodes, with its tasks in the group `tasks`. A node is busy while a fault stops, starts or
+    calls it.
     """
 
     def __init__(
@@ -90,7 +90,6 @@ class NodeFaults(FaultLoop, Generic[N]):
             self.release(node)
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Sleep until `condition()` is true."""
         while not condition():
             await self._poll()
 

@@ -33,7 +33,9 @@ class Arithmetic(Protocol):
         """Return the highest index acknowledged by a majority of both `incoming` and `outgoing`."""
         ...
 
-    def vote_result(self, voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult: ...
+    def vote_result(self, voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
+        """Return the result of an election among `voters`."""
+        ...
 
     def joint_vote_result(
         self, incoming: tuple[int, ...], outgoing: tuple[int, ...], votes: dict[int, bool]
