@@ -1,7 +1,7 @@
-"""The applications `raftexample` and `shardkv`, as they are installed.
+"""The installed example applications `raftexample` and `shardkv`.
 
-Their source is in the checkout's `examples/`, and setup.py copies it here. In a checkout or an editable install they
-are found where they are.
+Their source is in the repository's `examples/`, and setup.py copies it here. In a checkout or an editable install, they
+are imported directly from `examples/`.
 """
 
 from pathlib import Path

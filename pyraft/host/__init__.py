@@ -76,7 +76,7 @@ from pyraft.moved import keep_old_paths
 from pyraft.user_input import escape_logs
 
 keep_old_paths()
-escape_logs(__name__)  # names of groups, addresses and what peers say reach the log in many places
+escape_logs(__name__)  # many log messages contain group names, addresses or text from peers
 
 __all__ = [
     "AsyncStateMachine",

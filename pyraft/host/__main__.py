@@ -1,5 +1,7 @@
-"""The commands of `pyraft`: show or change the data directory of a stopped node (`pyraft.host.recovery`); check a
-backup, or start a new cluster from it (`pyraft.host.backup`).
+"""The offline subcommands of `pyraft`.
+
+They show or change the data directory of a stopped node (`pyraft.host.recovery`), and verify a backup or start a new
+cluster from it (`pyraft.host.backup`).
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ _PROGRESS_SECONDS = 2.0
 
 
 def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
-    """Return what reads the command line. Each of `more` is called with the subparsers, and adds commands."""
+    """Build the argument parser. Each function in `more` is called with the subparsers, to add its commands."""
     about = "Operate running nodes; show" if more else "Show"
     parser = argparse.ArgumentParser(
         prog="pyraft",
@@ -138,7 +140,7 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
 
 
 def main(arguments: list[str] | None = None, more: Iterable[Callable[..., None]] = ()) -> int:
-    """Do what the command line asks for; return the exit code."""
+    """Run the command given on the command line, and return the exit code."""
     options = parser(more).parse_args(arguments)
     try:
         code: int = options.run(options)
@@ -219,7 +221,7 @@ def _readmit(options: Namespace) -> int:
 
 
 def _verify(options: Namespace) -> int:
-    # A loop over all files of a set comes to its list too.
+    # Given a backup set's list of contents, as in a shell loop over its files, verify the whole set.
     path = options.backup.parent if is_list(options.backup) else options.backup
     if not path.is_dir():
         _say(f"{path} is whole: {_describe(verify(path))}")
@@ -251,7 +253,7 @@ def _restore(options: Namespace) -> int:
 
 
 def _progress() -> Callable[[int, int], None]:
-    """Return what says now and then how much is done."""
+    """Return a callback that periodically prints the percentage done to standard error."""
     said_at = time.monotonic()
 
     def say(done: int, total: int) -> None:
@@ -283,12 +285,12 @@ def _id(text: str) -> int:
 
 
 def _node(text: str) -> int | str:
-    """Read the id of a node, or the address of a replica. Raises ValueError."""
+    """Parse a node id, or the HOST:PORT of a member that is listed without an id. Raises ValueError."""
     return normalize_address(typed_text(text)) if ":" in text else _id(text)
 
 
 def _founders(texts: list[str]) -> dict[int, str] | list[str]:
-    """Read a list in which all addresses have ids, or none has. Raises ValueError."""
+    """Parse the initial members, as either all ID=HOST:PORT or all HOST:PORT. Raises ValueError."""
     items = [item for text in texts for item in typed_list(text)]
     if items and not any("=" in item for item in items):
         return items

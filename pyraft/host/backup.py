@@ -1,15 +1,15 @@
-"""Backup: a group's state in a file, and a new cluster that begins with it.
+"""Back up a group's state to a file (an archive), and bootstrap a new cluster from it.
 
     Group.backup()     a running node   ─> archive
     save               a running node   ─> archive in a file
-    verify             archive          ─> what is in it, or what is wrong with it
-    restore            archive          ─> the data directory of a founder of a new cluster
+    verify             archive          ─> a description of its content, or an error
+    restore            archive          ─> the data directory of an initial member of a new cluster
 
-`save_all`, `verify_all` and `restore_all` do the same with a set: a directory with an archive for each group.
+`save_all`, `verify_all` and `restore_all` do the same for a backup set: a directory with one archive per group.
 
-Every founder is restored from the same archive with the same list. They begin with equal logs: one snapshot, whose
-members they are. The new cluster has an id of its own, so nodes of the old one and of the new refuse each other.
-Of replicas with a list without ids, only the first is restored: it founds the cluster alone, and the others join it.
+Every initial member is restored from the same archive with the same member list. All start with the same log: one
+snapshot that lists them as its members. The new cluster has its own id, so old and new nodes refuse each other. If the
+list has no ids, only the first address is restored. That node bootstraps the cluster alone, and the others join it.
 
 Source: etcdctl snapshot restore.
 """
@@ -63,7 +63,7 @@ _Progress = Callable[[int, int], None]
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A group's state in an archive. `size`: bytes."""
+    """A description of one group's backup archive. `size` is the size of the state in bytes."""
 
     cluster: str
     group: str
@@ -71,12 +71,13 @@ class Backup:
     term: int
     size: int
     voters: tuple[int, ...]
-    """Those of the old cluster."""
+    """The group's voters in the cluster that was backed up."""
 
 
 async def save(group: Group, path: StrPath, *, max_age: float = 0.0) -> None:
-    """Write `group.backup(max_age=max_age)` to a file. The file gets its name when it is complete and synced, so a
-    failure leaves an earlier backup of that name as it was. Raises as `Group.backup`.
+    """Write `group.backup(max_age=max_age)` to a file. Raises the same errors as `Group.backup`.
+
+    The file is renamed into place only once it is complete and synced, so a failure leaves an earlier backup intact.
     """
     await _save(group.backup(max_age=max_age), as_path(path), lambda _: None)
 
@@ -84,9 +85,10 @@ async def save(group: Group, path: StrPath, *, max_age: float = 0.0) -> None:
 async def save_all(
     host: Host, directory: StrPath, *, max_age: float = 0.0, progress: _Progress = lambda done, total: None
 ) -> None:
-    """Write a set with each group that is open on `host`, and that has not removed it. The groups are captured one
-    after the other. `progress` is told how many of them are done. A failure leaves an earlier set in the directory as
-    it was. Raises as `save`; ValueError if there is no such group.
+    """Write a backup set with every group that is open on `host`, except those that have removed this node.
+
+    The groups are captured one after the other, with a call of `progress(done, total)` after each. A failure leaves an
+    earlier set in the directory intact. Raises the same errors as `save`, and ValueError if there is no such group.
     """
     groups = {name: group for name, group in host.groups.items() if not group.is_removed}
     if not groups:
@@ -99,8 +101,9 @@ async def save_all(
 
 
 async def save_archive(pieces: AsyncGenerator[bytes, None], path: StrPath) -> Backup:
-    """As `save`, for an archive that comes from elsewhere. It is verified before it gets its name; return what is in
-    it. Raises ArchiveError, OSError.
+    """Write an archive from a stream of chunks to `path`, and return its description.
+
+    The file is verified and synced before it is renamed into place. Raises ArchiveError or OSError.
     """
     return await _save(pieces, as_path(path), verify)
 
@@ -111,7 +114,7 @@ async def _save(pieces: AsyncGenerator[bytes, None], path: Path, check: Callable
         with open(descriptor, "wb") as file:
             await _write(pieces, file)
         checked = await asyncio.to_thread(check, Path(unfinished))
-        await asyncio.to_thread(sync_directory, Path(unfinished))  # which does the same for a file
+        await asyncio.to_thread(sync_directory, Path(unfinished))  # `sync_directory` fsyncs a regular file too
         Path(unfinished).replace(path)
     finally:
         Path(unfinished).unlink(missing_ok=True)
@@ -126,7 +129,7 @@ async def _write(pieces: AsyncGenerator[bytes, None], file: BinaryIO) -> None:
 
 
 def verify(path: StrPath) -> Backup:
-    """Read and check all of an archive; return what is in it. Raises ArchiveError, OSError."""
+    """Read and check a whole archive, and return its description. Raises ArchiveError or OSError."""
     if is_list(path := as_path(path)):
         raise ArchiveError("it is no archive, but the list of a set: give its directory, or one of its files *.backup")
     with path.open("rb") as file:
@@ -139,8 +142,10 @@ def verify(path: StrPath) -> Backup:
 def verify_all(
     directory: StrPath, *, unlisted: bool = False, progress: _Progress = lambda done, total: None
 ) -> list[Backup]:
-    """Read and check all of a set; return what is in it. `unlisted`: accept one without a list of contents, of which
-    nothing shows that it is complete. `progress` is told how many files are read. Raises ArchiveError, OSError.
+    """Read and check a whole backup set, and return a description of each archive. Raises ArchiveError or OSError.
+
+    `unlisted` accepts a set without a list of contents, whose completeness cannot be checked. `progress(done, total)`
+    is called after each file.
     """
     return list(_verify_set(as_path(directory, "directory"), unlisted, progress).values())
 
@@ -165,16 +170,17 @@ def restore(
     founders: Mapping[int, str] | Sequence[str],
     log: str = "",
 ) -> Backup:
-    """Make `directory` that of `node`, a founder of a new cluster that begins with the state in an archive.
+    """Create the data directory for `node`, an initial member of a new cluster that starts from an archive.
 
-    `founders`: the addresses of all of them, by id. `log`: its kind, as in `HostOptions.log`; if empty, the first start
-    chooses it. Then start each as a founder, with its directory and the same list. If it is interrupted, no node starts
-    on the directory: call it again.
+    `founders` maps the id of every initial member to its address. `log` is the log backend, as in `HostOptions.log`; if
+    it is empty, the first start chooses it. Afterwards, start each node as an initial member, with its directory and
+    the same list. If the call is interrupted, no node can start on the directory, so call it again.
 
-    For replicas of one template, `founders` is their list without ids, and `node` is the address that comes first in
-    sorted order. That replica draws an id and is the only member; start the others with empty directories.
+    For identically configured replicas, `founders` is a list of addresses without ids, and `node` is the address that
+    sorts first. That replica gets a random id and is the only member. Start the others with empty directories.
 
-    Raises ArchiveError, OSError; ValueError for founders that cannot be; DataDirectoryError if the directory is in use.
+    Raises ArchiveError or OSError, ValueError for invalid `founders`, and DataDirectoryError if the directory is in
+    use.
     """
     path, directory = as_path(path), as_path(directory, "directory")
     options = _options_of(cluster, node, founders, log)
@@ -202,11 +208,11 @@ def restore_all(
     unlisted: bool = False,
     progress: _Progress = lambda done, total: None,
 ) -> list[Backup]:
-    """As `restore`, with all groups of the set in `source`; return those that this node has got. All of the set is
-    checked before anything is written.
+    """Like `restore`, but for all groups of the backup set in `source`. Return the groups restored on this node.
 
-    All founders vote in each group. `keep_voters`: each group has its old voters instead, which must be founders.
-    `unlisted`: as in `verify_all`. `progress` is told how many steps are done: each file is checked, then restored.
+    The whole set is verified before anything is written. By default, all initial members vote in every group. With
+    `keep_voters`, each group keeps its old voters, which must be among `founders`. `unlisted` is as in `verify_all`.
+    `progress(done, total)` counts two steps per file: verifying and restoring.
     """
     source, directory = as_path(source, "source"), as_path(directory, "directory")
     options = _options_of(cluster, node, founders, log)
@@ -231,7 +237,7 @@ def restore_all(
 
 
 def _options_of(cluster: str, node: int | str, founders: Mapping[int, str] | Sequence[str], log: str) -> HostOptions:
-    """Raise ValueError for what no node could start with."""
+    """Build the HostOptions of the restored node. Raises ValueError if no node could start with them."""
     if not isinstance(founders, Mapping):
         address = _founding_replica(node, founders)
         # A new id gives a new cluster id too, so that replicas from an earlier restore of this file are refused.
@@ -246,7 +252,9 @@ def _options_of(cluster: str, node: int | str, founders: Mapping[int, str] | Seq
 
 
 def _founding_replica(node: int | str, listed: Sequence[str]) -> str:
-    """Return the address of the one replica that is restored. Raises ValueError unless that is `node`."""
+    """Return the first address in sorted order, the only replica that is restored. Raises ValueError unless it is
+    `node`.
+    """
     if isinstance(listed, str):
         raise TypeError(f"founders is {listed!r:.60}; expected a dict of addresses by id, or a list of them")
     addresses = sorted(map(normalize_address, listed))
@@ -264,7 +272,10 @@ def _founding_replica(node: int | str, listed: Sequence[str]) -> str:
 
 
 def _finish(new: NewDirectory, options: HostOptions, groups: Mapping[str, Snapshot], digests: Iterable[bytes]) -> None:
-    """Write the log. The cluster's id follows from `digests`, so founders with other data refuse each other."""
+    """Write the new directory's log.
+
+    The cluster id depends on `digests`, so that initial members restored from different data refuse each other.
+    """
     cluster, addresses = options.cluster, options.founders
     founded = blake2b(cluster_id(cluster, addresses).encode() + b"".join(digests), digest_size=16).hexdigest()
     kind = find_kind(choose_kind(None, options.log))
@@ -273,7 +284,7 @@ def _finish(new: NewDirectory, options: HostOptions, groups: Mapping[str, Snapsh
 
 
 def _with_members(manifest: Manifest, addresses: Mapping[int, str]) -> Manifest:
-    """Return the manifest of the same state, with the founders of the new cluster as its members."""
+    """Return a copy of `manifest` whose members are the new cluster's initial members."""
     conf_state = ConfState(voters=sorted(addresses))
     members = Members(conf_state, addresses, version=manifest.members.version + 1)
     metadata = SnapshotMetadata(conf_state, manifest.metadata.index, manifest.metadata.term)

@@ -1,17 +1,19 @@
-"""Client: a program's way to a group elsewhere, with many requests at a time over one connection.
+"""Client sends requests to a remote group, many at a time over one connection.
 
     async with Client(["10.0.0.1:8101", "10.0.0.2:8101", "10.0.0.3:8101"]) as client:
         await asyncio.gather(*(client.propose(b"+1") for _ in range(1000)))
         value = await client.read()
 
-It finds the leader and stays with it. When that is lost it asks the next one, for everything that was not answered: all
-proposals belong to a session of the client, so each is applied once. `pyraft.host.clients` is the other side.
+The client finds the leader and stays connected to it. If the leader is lost, it resends all unanswered requests to the
+next one. Proposals belong to the client's session, so each is applied only once. `pyraft.host.clients` is the server
+side.
 
-    propose, read ─> unsent ─> under way, no more than the window ─> answers
-                       └──────── again, after a lost connection or a refusal
+    propose, read ─> unsent ─> in flight, up to the window ─> answers
+                       └──────── retried after a lost connection or a refusal
 
-After a refusal it keeps fewer requests in flight. It leaves a node that serves no request for 10 s, or answers no hello
-or ping for 2 s; both plus 1 s for each 64 KiB in flight. The next node gets twice as long, up to 16 times.
+After a refusal, the client keeps fewer requests in flight. It switches nodes if no request is served for 10 s, or no
+hello or ping is answered for 2 s. Both timeouts grow by 1 s for each 64 KiB in flight, and double for each further
+node, up to 16 times.
 
 Source: thesis §6.3.
 """
@@ -60,28 +62,44 @@ from pyraft.pem_files import why_not_trusted
 from pyraft.user_input import typed_list, typed_text
 
 _ATTEMPT_SECONDS: Final = 10.0
-"""After so long without an answer another node is asked; a node gives up after 5 (`GroupOptions.request_seconds`)."""
+"""Seconds without an answer before another node is tried. A node gives up after 5 s
+(`GroupOptions.request_seconds`).
+"""
 _LAST_ATTEMPT_SECONDS: Final = 160.0
-"""Each time that this happens the next node gets twice as long, up to this: the group may only be slow."""
+"""The upper limit of the per-node timeout, in seconds. It doubles after each timeout, since the group may just be
+slow.
+"""
 _SILENT_SHARE: Final = 0.2
-"""A node is left after this share of that time if it does not even answer a hello or a ping, which wait for no disk and
-no quorum. The others have elected a leader by then."""
+"""The fraction of the per-node timeout within which a node must answer a hello or a ping.
+
+Those need neither disk nor quorum, and by that time the other nodes will have elected a new leader.
+"""
 _PING_SWEEPS: Final = 5
 _QUICK_SECONDS: Final = 1.0
-"""A node that refuses a request sooner is busy, and asked again; one that takes longer, and has answered nothing
-meanwhile, may have lost its quorum."""
+"""The threshold, in seconds, that separates fast refusals from slow ones.
+
+A node that refuses sooner is busy, and is asked again. One that takes longer, and has served nothing meanwhile, may
+have lost its quorum.
+"""
 _SWEEP_SECONDS: Final = 0.1
 _EXPECTS_TLS: Final = "expect TLS, so that this client needs a credential or a certificate"
 _LAST_DELAY_SECONDS: Final = 0.3
-"""The longest pause after all nodes were asked in vain. It grows with the time that the group is away."""
+"""The longest back-off, in seconds, after all nodes have been tried. The back-off grows while the group is
+unavailable.
+"""
 _REGISTRATION: Final = 0
-"""The number under which the client asks for its session; requests begin with 1."""
+"""The request number reserved for registering a session. Other requests start at 1."""
 _FIRST_WAIT: Final = 1 << 63
-"""Waits have numbers of their own: the group keeps replies only for a range of numbers."""
+"""The first request number for long polls. They are numbered apart, as the group keeps replies only for a limited
+range.
+"""
 
 
 class _Request:
-    """One request. `session`: that in which it was sent last; `is_doubtful`: an earlier attempt may have an effect."""
+    """A pending request.
+
+    `session` is the session in which it was last sent. `is_doubtful` means that an earlier attempt may be applied.
+    """
 
     __slots__ = ("data", "deadline", "done", "is_doubtful", "kind", "number", "sent_at", "session")
 
@@ -148,7 +166,7 @@ class Client:
         for address in addresses:
             split_address(address)
         self.problem = "no node was asked yet"
-        """The reason why requests wait, for people."""
+        """A human-readable reason why requests are waiting."""
         self._is_group_unknown = False
         self._addresses = deque(addresses)
         self._group = group
@@ -160,29 +178,29 @@ class Client:
         self._nodes: dict[int, str] = {}
         """Addresses of nodes that have answered, by id."""
         self._target = ""
-        """The address of the leader, as a node has named it; empty if none has."""
+        """The leader's address from the last redirect, or empty if there is none."""
         self._tried: set[str] = set()
-        """Addresses that were asked in vain since the last pause, or the last answer."""
+        """The addresses tried without success since the last back-off or served request."""
         self._open_ones: dict[Connection, None] = {}
         self._connection: Connection | None = None
         self._window = Welcome(0, 1, 1, 0)
         self._room = 1
-        """Requests that may be under way: fewer than the window after the node has refused some."""
+        """The current limit on requests in flight. It drops below the node's window after refusals."""
         self._answered_at = self._served_at = float("-inf")
-        """When the last frame of answers came, and the last one that had a reply."""
+        """The loop times of the last frame of answers, and of the last one that served a request."""
         self._attempt_seconds = _ATTEMPT_SECONDS
         self._heard_at = 0.0
         self._silent_sweeps = 0
-        """Sweeps since `_heard_at` with requests under way. The clock would also count a stall of this process."""
+        """The number of sweeps with requests in flight since `_heard_at`. Unlike a clock, it ignores our own stalls."""
         self._session = 0
         self._next = _REGISTRATION + 1
         self._waiting: dict[int, _Request] = {}
-        """All that are not answered, by number, ascending."""
+        """All unanswered requests by number, in ascending order."""
         self._unsent: deque[_Request] = deque()
         self._under_way: dict[int, _Request] = {}
-        """Those that the node has, in the order in which they were sent."""
+        """The requests in flight to the current node, by number, in the order in which they were sent."""
         self._waits: dict[int, asyncio.Future[bytes | None]] = {}
-        """Those of `wait`, by number. They belong to the connection, and end with it."""
+        """The futures of pending long polls (`wait`), by number. They end when the connection does."""
         self._unsent_waits: deque[Numbered] = deque()
         self._next_wait = _FIRST_WAIT
         self._bytes = 0
@@ -192,8 +210,10 @@ class Client:
         self._work = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._is_last_run = False
-        """The task before was cancelled, as at the end of `asyncio.run`. Nobody would cancel this one, so it ends
-        when all is answered."""
+        """True if the previous task was cancelled, as at the end of `asyncio.run`.
+
+        Nothing would cancel the current task, so it exits by itself once all requests are answered.
+        """
         self._sweeper: asyncio.TimerHandle | None = None
         self._again: asyncio.TimerHandle | None = None
         self._is_closed = False
@@ -278,12 +298,12 @@ class Client:
         self._unsent_waits.clear()
 
     def _check_request(self, data: bytes) -> asyncio.AbstractEventLoop:
-        """Raise unless a request can be made; return the running loop."""
+        """Check that the client is usable and that `data` is bytes. Return the running loop."""
         if self._is_closed:
             raise NotServedError("the client is closed", may_still_happen=False)
         if not isinstance(data, bytes):
             raise TypeError(f"expected a request of bytes, got {type(data).__name__}")
-        forks.check(self)  # a child would use the numbers of its parent's session
+        forks.check(self)  # a forked child would reuse the request numbers of its parent's session
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
             self._move_to(loop)
@@ -303,17 +323,20 @@ class Client:
         return request.done
 
     def _keep_running(self, loop: asyncio.AbstractEventLoop) -> None:
-        if self._task is None or self._task.done():  # somebody may have cancelled all tasks
+        if self._task is None or self._task.done():  # the application may have cancelled all tasks
             self._is_last_run = self._task is not None and self._task.cancelled()
             self._task = loop.create_task(self._run())
             self._task.add_done_callback(report_crash)
 
     def _move_to(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Forget what belongs to an earlier loop; the session goes on. Raises RuntimeError if that loop is open."""
+        """Bind the client to `loop`, dropping the old loop's state but keeping the session.
+
+        Raises RuntimeError if the old loop is still open.
+        """
         if self._loop is not None and not self._loop.is_closed():
             raise RuntimeError("this Client belongs to another event loop, which is still open; make one for each loop")
         if self._task is not None and not self._task.done():
-            with suppress(RuntimeError):  # its loop takes no callbacks
+            with suppress(RuntimeError):  # the task's closed loop rejects callbacks
                 self._task.get_coro().close()  # type: ignore[union-attr, unused-ignore]
         forks.own(self)
         self._loop = loop
@@ -353,19 +376,19 @@ class Client:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
-            self._task = None  # It keeps its CancelledError, whose traceback refers to this client.
+            self._task = None  # Break a cycle: the task holds a CancelledError whose traceback refers to us.
         for connection in list(self._open_ones):
             await connection.wait_ended()
 
     def _give_up(self, request: _Request, reason: str, kind: type[NotServedError] = NotServedError) -> None:
-        """Fail `request`, and say what is known of it."""
+        """Fail `request` with an error whose `may_still_happen` says whether it may have been applied."""
         del self._waiting[request.number]
         may_happen = request.is_doubtful or (request.kind is Ask.PROPOSE and request.number in self._under_way)
         if not request.done.done():
             request.done.set_exception(kind(reason, may_still_happen=may_happen))
 
     def _sweep(self) -> None:
-        """Give up what has waited too long, and a node that has had a request for too long."""
+        """Periodically fail the requests that are past their deadline, and check that the node is still responsive."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         late = []
@@ -383,7 +406,7 @@ class Client:
         self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting or self._waits else None
 
     def _watch_node(self, connection: Connection, now: float) -> None:
-        """Ask a node that has requests for a sign of life. Leave one that gives none, or serves nothing for long."""
+        """Ping a silent node that has our requests. Disconnect if it stays silent, or serves nothing for too long."""
         self._silent_sweeps = self._silent_sweeps + 1 if connection.heard == self._heard_at else 0
         self._heard_at = connection.heard
         if self._silent_sweeps == _PING_SWEEPS:
@@ -403,10 +426,10 @@ class Client:
     def _back_off(self) -> None:
         self._attempt_seconds = min(2 * self._attempt_seconds, _LAST_ATTEMPT_SECONDS)
 
-    # -- to the node
+    # -- sending requests
 
     def _ask_to_flush(self) -> None:
-        """Send what can be sent, with all else of this turn of the loop."""
+        """Schedule a flush, so that all requests of this event loop iteration are sent together."""
         if self._connection is not None and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._flush)
@@ -423,7 +446,7 @@ class Client:
             self._connection.write(encode_requests(0, 0, self._next_waits()))
 
     def _next_waits(self) -> list[Numbered]:
-        """Take as many waits as go into one frame."""
+        """Dequeue as many unsent long polls as fit in one frame."""
         batch: list[Numbered] = []
         size = 0
         while self._unsent_waits and len(batch) < FRAME_REQUESTS and size < BATCH_BYTES:
@@ -432,14 +455,14 @@ class Client:
         return batch
 
     def _low(self) -> int:
-        """Return the least number that somebody waits for. The group forgets what is below."""
+        """Return the lowest request number that is still awaited. The group may discard the replies below it."""
         for number, request in self._waiting.items():
             if not request.done.done():
                 return number
         return self._next
 
     def _next_batch(self, low: int, now: float) -> list[Numbered]:
-        """Take requests that may leave, as many as go into one frame. `low`: the least number that is waited for."""
+        """Dequeue as many sendable requests as fit in one frame. `low` is the lowest number that is still awaited."""
         batch: list[Numbered] = []
         size = 0
         while self._unsent and len(batch) < FRAME_REQUESTS and size < BATCH_BYTES:
@@ -461,7 +484,9 @@ class Client:
         return batch
 
     def _refuse(self, request: _Request) -> bool:
-        """Fail a request that cannot be sent; return True if it was one."""
+        """Fail `request` and return True if it cannot be sent: it is too large, or may be applied in an expired
+        session.
+        """
         if len(request.data) > self._window.request_bytes:
             text = f"a request of {len(request.data)} bytes; the limit is {self._window.request_bytes}"
             self._fail_invalid(request, ValueError(text))
@@ -472,7 +497,7 @@ class Client:
         return True
 
     def _may_leave(self, request: _Request, low: int) -> bool:
-        """Return True if the node takes another request now, and the group would keep its reply."""
+        """Return True if the window has room for `request`, and the group would keep its reply."""
         if self._under_way and (
             len(self._under_way) >= self._room or self._bytes + len(request.data) > self._window.bytes
         ):
@@ -485,7 +510,7 @@ class Client:
         return request.number - low < MAX_REPLIES
 
     def _register(self) -> None:
-        """Ask for a session, unless the node was asked."""
+        """Request a session from the node, unless such a request is already in flight."""
         if _REGISTRATION not in self._under_way and self._connection is not None:
             loop = asyncio.get_running_loop()
             request = _Request(_REGISTRATION, Ask.REGISTER, b"", 0.0, loop.create_future())
@@ -493,10 +518,10 @@ class Client:
             self._under_way[_REGISTRATION] = request
             self._connection.write(encode_requests(0, 0, [Numbered(_REGISTRATION, Ask.REGISTER, b"")]))
 
-    # -- from the node
+    # -- receiving answers
 
     def _take(self, kind: int, body: bytes) -> int:
-        """Take a frame."""
+        """Handle one frame from the node. Return the number of answers in it, or 1 for any other frame."""
         try:
             if kind == Kind.REFUSED:
                 raise PeerRefusedError(*decode_refusal(body))
@@ -515,7 +540,7 @@ class Client:
         return len(answers)
 
     def _note_answers(self, count: int) -> None:
-        """Let more requests be under way again, and end the back-off if the node answers in time."""
+        """Raise the in-flight limit by `count` answers, and reset the per-node timeout if the node answers promptly."""
         self._answered_at = asyncio.get_running_loop().time()
         self._room = min(self._room + count, self._window.requests)
         oldest = next(iter(self._under_way.values()), None)
@@ -523,7 +548,7 @@ class Client:
             self._attempt_seconds = _ATTEMPT_SECONDS
 
     def _settle(self, number: int, code: int, data: bytes) -> None:
-        """Take the answer to one request. Raises FrameError."""
+        """Handle the answer to request `number`. Raises FrameError if it is unexpected or malformed."""
         if (wait := self._waits.pop(number, None)) is not None:
             if not wait.done():
                 wait.set_result(data if code == Code.DONE else None)
@@ -546,7 +571,7 @@ class Client:
             self._tried.clear()
 
     def _settle_refused(self, request: _Request, code: int, data: bytes) -> None:
-        """Take an answer that is no reply. Raises FrameError."""
+        """Handle a refusal or redirect, by retrying or failing the request. Raises FrameError."""
         text = data.decode(errors="replace")
         if code == Code.NOT_LEADER:
             self._follow(*decode_leader(data))
@@ -569,8 +594,9 @@ class Client:
             self._try_later()
 
     def _is_useless(self, refused: _Request) -> bool:
-        """Return True if another node may do better than the one that has not served a request. To leave one that is
-        only busy would send everything again that it has taken.
+        """Return True if, after refusing a request, this node should be abandoned for another.
+
+        A node that is merely busy is kept, because switching would resend everything that it has accepted.
         """
         if self._answered_at - refused.sent_at >= _QUICK_SECONDS:
             return self._served_at <= refused.sent_at
@@ -578,7 +604,10 @@ class Client:
         return self._delay >= _LAST_DELAY_SECONDS and oldest.sent_at >= refused.sent_at
 
     def _fail_invalid(self, request: _Request, error: Exception) -> None:
-        """Fail a request that this node refuses. Another node, or this one at another time, may have taken it."""
+        """Fail a request that this node rejects as invalid.
+
+        If an earlier attempt may have been applied, a ValueError becomes NotServedError, which says so.
+        """
         if request.is_doubtful and isinstance(error, ValueError):
             text = f"an earlier attempt may have been applied; this one was refused: {error}"
             self._fail(request, NotServedError(text, may_still_happen=True))
@@ -590,10 +619,10 @@ class Client:
         if not request.done.done():
             request.done.set_exception(error)
 
-    # -- another attempt
+    # -- retrying
 
     def _follow(self, leader: int, address: str) -> None:
-        """Go to the leader, if it is known where that is."""
+        """Handle a redirect: disconnect, and try the leader next if its address is known."""
         if self._connection is None or self._connection.has_ended:
             return
         with suppress(ValueError):
@@ -603,17 +632,17 @@ class Client:
         self._leave(f"node {leader} leads" if leader else "no node leads")
 
     def _leave(self, reason: str) -> None:
-        """Go to another node with all that is not answered."""
+        """Drop the connection, so that the unanswered requests are retried on another node."""
         if self._connection is not None:
             self._connection.end(ConnectionResetError(reason))
 
     def _try_later(self) -> None:
-        """Send what was refused again, after a while."""
+        """Schedule a retry of the refused requests, after the back-off delay."""
         if self._again is None:
             self._again = asyncio.get_running_loop().call_later(self._grow_delay(), self._send_again)
 
     def _send_again(self) -> None:
-        """Send all that is not answered, and not under way, in order."""
+        """Requeue, in order, every unanswered request that is not in flight."""
         if self._again is not None:
             self._again.cancel()
             self._again = None
@@ -626,13 +655,13 @@ class Client:
         self._ask_to_flush()
 
     def _grow_delay(self) -> float:
-        """Return the time until the next attempt: none at first, longer as long as none succeeds."""
+        """Return the back-off before the next attempt, and increase it. It starts at 0 and grows until one succeeds."""
         delay = self._delay
         self._delay = min(_LAST_DELAY_SECONDS, 2 * delay + 0.05 * self._random())
         return delay
 
     async def _run(self) -> None:
-        """Stay connected as long as there is something to ask, with one node after the other."""
+        """Keep a connection while requests are pending, trying the nodes in turn."""
         while True:
             if not self._waiting:
                 if self._is_last_run:
@@ -644,7 +673,7 @@ class Client:
                 self._tried.clear()
                 await asyncio.sleep(self._grow_delay())
                 continue
-            self._tried.add(address)  # until it answers
+            self._tried.add(address)  # cleared when a request is served
             try:
                 error = await self._attempt(address)
                 self.problem = f"{address}: {describe(error)}"
@@ -657,7 +686,7 @@ class Client:
                 self._send_again()
 
     def _choose_address(self) -> str:
-        """Return the address to ask next, that of the leader if a node has named it; empty if all were tried."""
+        """Return the next address to try, preferring the leader from a redirect. Empty if all have been tried."""
         target, self._target = self._target, ""
         if target and target not in self._tried:
             return target
@@ -669,19 +698,23 @@ class Client:
         return ""
 
     async def _connect(self, connection: Connection, host: str, port: int) -> None:
-        """Raises OSError, also for a port that may be another client's, whose certificate the authority signed."""
+        """Open the connection, and check that the server's certificate is for `host` or for a node.
+
+        Raises OSError on failure. The check matters because the CA also signs the certificates of other clients.
+        """
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(lambda: connection, host, port, ssl=self._context)
         if not self._node_name:
             return
-        if transport.is_closing():  # its certificate is gone with it
+        if transport.is_closing():  # a closed transport has no certificate to check
             raise ConnectionResetError("hung up")
         if reason := why_not_trusted(transport.get_extra_info("peercert"), host, self._node_name):
             raise OSError(f"{reason}; if nodes are not named {self._node_name}, set TlsFiles.node_name")
 
     async def _attempt(self, address: str) -> Exception:
         """Connect to a node and use it until the connection has ended; return the reason."""
-        self._nodes = {id: known for id, known in self._nodes.items() if known != address}  # another may be there now
+        # a different node may have this address now
+        self._nodes = {id: known for id, known in self._nodes.items() if known != address}
         connection = Connection(self._limits, LONGEST_ANSWERS, self._open_ones)
         patience = min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)
         try:
@@ -701,7 +734,7 @@ class Client:
             self._connection = connection
             self._flush()
             return await connection.wait_ended()
-        except (OSError, FrameError, UnicodeError) as error:  # the last is that of a name that cannot be looked up
+        except (OSError, FrameError, UnicodeError) as error:  # UnicodeError comes from a malformed host name
             if isinstance(error, TimeoutError):
                 self._back_off()
                 if patience == self._limits.handshake_seconds:

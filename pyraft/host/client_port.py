@@ -1,4 +1,4 @@
-"""ClientPort: what the clients of one port share, which is its limits and the time for their queries."""
+"""ClientPort holds what all clients of one port share: its limits, and the time budget for their queries."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.options import ClientLimits
 
-logger = logging.getLogger("pyraft.host.connected_client")  # the name that programs configure
+logger = logging.getLogger("pyraft.host.connected_client")  # keep this logger name: programs configure it
 
 _READING_SECONDS: Final = 0.05
 _REST_SECONDS: Final = 0.005
-"""When queries have taken `_READING_SECONDS` in one turn of the loop, the groups get this time for their own work."""
+"""Seconds to pause after queries have used `_READING_SECONDS` in one go, so that the groups can do their own work."""
 
 
 class ClientPort:
@@ -29,21 +29,21 @@ class ClientPort:
         self._usage = PortUsage()
         self.log = QuietLog(logger)
         self._readers: dict[ConnectedClient, None] = {}
-        """Those with reads to answer, in the order in which they are served."""
+        """The clients with reads to answer, in round-robin order."""
         self._is_reading_due = False
 
     @property
     def bytes(self) -> int:
-        """Bytes of all requests under way."""
+        """The total bytes of all requests in flight."""
         return self._usage.bytes
 
     @property
     def clients(self) -> dict[ConnectedClient, None]:
-        """Those that are connected, and have said which group they want."""
+        """The connected clients that have named their group."""
         return self._usage.clients
 
     def serve_reads(self, client: ConnectedClient) -> None:
-        """Have the reads of `client` answered, in turn with those of the others."""
+        """Schedule the reads of `client` to be answered, round-robin with those of other clients."""
         self._readers[client] = None
         if not self._is_reading_due:
             self._is_reading_due = True
@@ -51,7 +51,8 @@ class ClientPort:
 
     def _read(self) -> None:
         loop = asyncio.get_running_loop()
-        clock = time.monotonic if type(loop).__module__.startswith("uvloop") else loop.time  # uvloop's stands still
+        # uvloop's time does not advance during a callback
+        clock = time.monotonic if type(loop).__module__.startswith("uvloop") else loop.time
         end = clock() + _READING_SECONDS
         try:
             while self._readers and clock() < end:
@@ -69,6 +70,6 @@ class ClientPort:
         return len(self.clients)
 
     def refuse(self, connection: Connection, code: Refusal, text: str) -> None:
-        """Say why a client is not served, and hang up."""
+        """Log and send the reason for refusing a client, then close its connection."""
         self.log.warn(0, f"a client was refused: {text}")
         connection.finish(encode_refusal(code, text))

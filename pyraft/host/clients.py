@@ -1,6 +1,6 @@
-"""Clients: a port where programs elsewhere use groups, each with many requests over one connection.
+"""The client port, through which remote programs use groups, with many requests over each connection.
 
-`pyraft.host.connected_client` serves each of them, `pyraft.host.client` is the other side.
+`pyraft.host.connected_client` serves each connection, and `pyraft.host.client` is the client side.
 docs/contributing/wire.md has the format.
 """
 
@@ -38,13 +38,15 @@ from pyraft.host.options import ClientLimits, GroupOptions
 _GOODBYE_SECONDS: Final = 1.0
 _LONGEST_QUERY: Final = 64 << 10
 _LONGEST_REDIRECTED: Final = GroupOptions().max_request_bytes
-"""The longest request of a client that is redirected, unless a group here takes longer ones."""
+"""The request size limit in bytes for a client that is being redirected, unless a local group allows more."""
 
 
 @dataclass(frozen=True, slots=True)
 class CheckByCaller:
-    """A `check` for a group with requests that only nodes may make. `nodes` checks the requests of callers with a
-    node's certificate, `others` the rest. Without TLS, or with an empty `node_name`, anybody may be a node.
+    """A `check` function that depends on the caller, for a group with requests that only nodes may make.
+
+    `nodes` checks requests from callers with a node's certificate, and `others` checks the rest. Without TLS, or with
+    an empty `node_name`, every caller is treated as a node.
     """
 
     nodes: Check
@@ -114,12 +116,12 @@ class ClientServer(ClientPort):
     """
 
     def __init__(self, limits: ClientLimits, system: System | None = None) -> None:
-        """Make a port without groups; `start` opens it. `system`: as for `Host.open`."""
+        """Create a port without groups, which `start` opens. `system` is as in `Host.open`."""
         super().__init__(limits)
         self.groups: dict[str, Served] = {}
         """The groups that are served, by name."""
         self.address = ""
-        """The address at which it listens: host:port."""
+        """The `host:port` on which the server listens, or empty before `start`."""
         self._local: dict[str, Query] = {}
         self._where: Callable[[str], str | None] = lambda _: None
         self._local_clients: set[Connection] = set()
@@ -209,7 +211,7 @@ class ClientServer(ClientPort):
         return [one.group for one in list(self.groups.values())]
 
     async def _serve(self, connection: Connection, _: str) -> None:
-        """Read which group a client wants, and serve it from then on."""
+        """Read a new client's hello, which names its group, and start serving it or refuse it."""
         try:
             async with asyncio.timeout(self.limits.network.handshake_seconds):
                 kind, body = await connection.read()
@@ -234,10 +236,13 @@ class ClientServer(ClientPort):
             elif not connection.has_ended:
                 serve(connection)
                 return
-        await connection.wait_ended()  # until then a refused one counts among the strangers
+        await connection.wait_ended()  # until it closes, a refused connection counts as unauthenticated
 
     def _find(self, name: str) -> Callable[[Connection], object]:
-        """Return what serves a client of `name`; without a name, the only one. Raises FrameError, PeerRefusedError."""
+        """Return the function that serves a client of group `name`. An empty name selects the only group.
+
+        Raises FrameError or PeerRefusedError.
+        """
         if not name and len(self.groups) == 1:
             name = next(iter(self.groups))
         if name in self.groups:
@@ -281,7 +286,7 @@ class ClientServer(ClientPort):
                 raise TypeError(f"expected at most {MAX_ANSWER_BYTES} bytes as an answer, got {answer!r:.60}")
         except ValueError as error:
             return encode_refused(error)
-        except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
+        except (Exception, asyncio.CancelledError) as error:  # a client's input must not crash the node
             self.log.warn(0, f"a query of a client has failed: {error!r}")
             return Code.REFUSED, b"the query has failed; the node's log says why"
         return Code.DONE, answer
@@ -309,7 +314,7 @@ class ClientServer(ClientPort):
         if self._open_port is not None:
             self._open_port.close()
         await self._acceptor.close()
-        await asyncio.sleep(0)  # what was answered in this turn leaves
+        await asyncio.sleep(0)  # let the answers of this loop iteration be sent
         connections = list(self._connections)
         for connection in connections:
             connection.close()
@@ -330,7 +335,7 @@ def _without_upgrades(prefix: bytes, check: Check | None) -> Check:
 
 
 def _check_no_upgrade(prefix: bytes, check: Check | None, data: bytes) -> None:
-    """Check a client's request. One that raises the version would stop every member that lacks it."""
+    """Run `check`, and refuse a client's version upgrade, which would stop every member that lacks the version."""
     if check is not None:
         check(data)
     if data.startswith(prefix):

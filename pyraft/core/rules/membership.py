@@ -1,9 +1,9 @@
-"""Membership: which change may be proposed, what one leads to, and what this node does about its new configuration.
+"""Membership changes: which may be proposed, what configuration results, and how a node switches to it.
 
-A change takes effect when it is applied, not when it is appended as in the thesis. That is safe because at most one
-is ever unapplied (`refuse_reason`), nobody campaigns over an unapplied one (`election.hup`), and a new leader
-proposes none before it has applied what it found in its log (`transitions.become_leader`).
-docs/contributing/decisions/0003-membership-when-applied.md argues it.
+A change takes effect when it is applied, not when it is appended as in the thesis. That is safe for three reasons: at
+most one change is ever unapplied (`refuse_reason`), no node campaigns with a committed change unapplied
+(`election.hup`), and a new leader proposes none before it has applied its existing log (`transitions.become_leader`).
+docs/contributing/decisions/0003-membership-when-applied.md has the argument.
 
 Source: thesis §4.1, §4.3; etcd raft.go applyConfChange, switchToConfig, stepLeader MsgProp.
 """
@@ -24,8 +24,10 @@ from raftpb.enums import TRANSITION_JOINT_EXPLICIT
 
 
 def refuse_reason(r: Raft, change: ConfChangeV2) -> str | None:
-    """Return the reason why a leader will not append `change` now; None if it will. An impossible change would fail on
-    every node when it is applied, and at each restart again; nothing else can change the configuration before that.
+    """Return why the leader must not append `change` now, or None if it may.
+
+    An impossible change is refused here, because it would fail on every node when applied, and again at each restart.
+    The check stays valid, since nothing else can change the configuration before then.
     """
     if r.pending_conf_index > r.log.applied:
         return f"a membership change at index {r.pending_conf_index} may be unapplied (applied to {r.log.applied})"
@@ -42,7 +44,7 @@ def refuse_reason(r: Raft, change: ConfChangeV2) -> str | None:
 
 
 def next_config(r: Raft, change: ConfChangeV2) -> tuple[Configuration, dict[int, Progress]]:
-    """Compute the configuration after `change`; this node is not touched.
+    """Compute the configuration and progress map that result from `change`, without modifying the node.
 
     Raises ConfChangeError if the change is impossible.
     """
@@ -68,7 +70,10 @@ def config_after(r: Raft, config: Configuration, change: ConfChangeV2) -> Config
 
 
 def switch_to(r: Raft, config: Configuration, progress: dict[int, Progress]) -> None:
-    """Make `config` this node's configuration, and on a leader act on what follows from it at once."""
+    """Install `config` as this node's configuration.
+
+    A leader also steps down, commits, releases reads or aborts a transfer, as the new configuration requires.
+    """
     if r.tracer is not None:
         r.tracer.apply_conf_change(r, config)
     r.tracker.install(config, progress)
@@ -84,7 +89,7 @@ def switch_to(r: Raft, config: Configuration, progress: dict[int, Progress]) -> 
         elif r.recheck_reads:
             reads.release_confirmed(r)
         return
-    # The quorum may have shrunk: look again at what waits for it.
+    # The quorum may have shrunk, so recheck the entries and reads that wait for it.
     if replication.maybe_commit(r):
         if r.recheck_reads:
             reads.release_postponed(r)

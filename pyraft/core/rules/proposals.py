@@ -1,4 +1,4 @@
-"""Proposals: what a leader takes into its log.
+"""How a leader accepts proposals into its log.
 
 Source: thesis §3.5, §4.1; etcd raft.go stepLeader MsgProp.
 """
@@ -17,10 +17,10 @@ from raftpb.message import Entry
 
 
 def propose(r: Raft, entries: list[Entry]) -> DropReason | None:
-    """Append all of `entries`, which become the log's own, on the leader; or none of them and say why.
+    """Append all of `entries` to the leader's log, or append none and return why. The log takes ownership of them.
 
-    A membership change that may not follow now becomes an empty entry, so that its proposer's place in the log is
-    kept, and is reported with its reason in the next Ready.
+    A membership change that is not allowed now is replaced by an empty entry, which keeps its position in the log. The
+    next Ready reports the refusal and its reason.
     """
     if not r.is_voter and not r.is_learner:
         return DropReason.NOT_MEMBER
@@ -36,7 +36,7 @@ def propose(r: Raft, entries: list[Entry]) -> DropReason | None:
             break
     if not replication.append_entries(r, entries):
         if refused is not None:
-            r.pending_conf_index = pending_before  # what did not enter the log holds up nothing, least of all a leave
+            r.pending_conf_index = pending_before  # a dropped change must not block later ones, such as a leave
         return DropReason.UNCOMMITTED_LIMIT
     if refused is not None:
         r.refused_conf_changes.extend(refused)
@@ -45,16 +45,16 @@ def propose(r: Raft, entries: list[Entry]) -> DropReason | None:
 
 
 def leave_joint(r: Raft) -> None:
-    """Propose, on the leader, to leave a joint configuration that is to be left by itself, once it is applied and no
-    membership change is on its way. The proposal is dropped during a transfer, never for its size: it has no payload.
-    It is made again later.
+    """Propose to leave an auto-leave joint configuration, if no membership change is still unapplied.
+
+    The proposal has no payload, so the size limit never drops it. A leadership transfer does, and it is retried later.
     """
     if r.log.applied >= r.pending_conf_index:
         propose(r, [Entry(ENTRY_CONF_CHANGE_V2)])
 
 
 def _check_conf_changes(r: Raft, entries: list[Entry], refused: list[RefusedConfChange]) -> list[Entry]:
-    """The entries, with an empty one in place of each membership change that is refused."""
+    """Return `entries` with each refused membership change replaced by an empty entry and added to `refused`."""
     checked: list[Entry] = []
     index: u64 = r.log.last_index()
     for entry in entries:
@@ -76,8 +76,8 @@ def _check_conf_changes(r: Raft, entries: list[Entry], refused: list[RefusedConf
 
 
 def conf_change_of(entry: Entry) -> ConfChangeV2:
-    """The membership change that an entry holds.
+    """Decode the membership change in `entry` as a ConfChangeV2.
 
-    Raises DecodeError if its data is none.
+    Raises DecodeError if the entry's data is not a valid change.
     """
     return decode_change(entry).as_v2()

@@ -1,11 +1,11 @@
-"""Raft: the record that the modules of the core work on.
+"""Raft: the state object on which all rule modules operate.
 
-Everything that the machine remembers is a field here, and everything that it wants to tell the application waits here
-until `RawNode.ready` collects it. The modules are functions over this record; nothing is hidden in them.
+All of a node's state is in its fields, including the output that waits for `RawNode.ready`. The other modules are
+functions over this object, and keep no state of their own.
 
-Messages leave in two streams. `msgs_after_append` holds the answers that promise something about this node's disk
-(MsgAppResp, MsgVoteResp, MsgPreVoteResp, granting or not, also to itself): they wait until that is durable.
-`msgs` may leave at once.
+There are two queues of outgoing messages. `msgs_after_append` holds the responses that depend on this node's disk
+(MsgAppResp, MsgVoteResp and MsgPreVoteResp, including rejections and those to itself). They are sent only once the
+pending writes are durable. The messages in `msgs` may be sent at once.
 
 Source: etcd raft.go raft, send; thesis §10.2.1.
 """
@@ -44,7 +44,7 @@ class Raft:
     """One node's state. Written only by the modules of `pyraft.core`, read by `RawNode`."""
 
     def __init__(self, config: Config) -> None:
-        # Set once.
+        # Options from the Config, which never change.
         self.id: u64 = config.id
         self.election_timeout: u64 = config.election_tick
         self.heartbeat_timeout: u64 = config.heartbeat_tick
@@ -74,7 +74,7 @@ class Raft:
         self.logger = config.logger
         self.tracer = None if config.trace_logger is None else StateTracer(config.trace_logger)
 
-        # Durable: what HardState holds, beside the log's commit index.
+        # Persistent state: together with the log's commit index, this forms the HardState.
         self.term: u64 = 0
         """The highest term seen."""
         self.vote: u64 = NONE_ID
@@ -82,53 +82,57 @@ class Raft:
         self.stored = HardState()
         """The hard state that the Storage had at the start."""
 
-        # The log and the others.
+        # The log and the cluster's members.
         self.log = RaftLog(
             reader_of(config.storage),
             config.max_committed_size_per_ready or config.max_size_per_msg,
         )
         self.tracker = ProgressTracker(config.max_inflight_msgs, config.inflight_bytes())
         self.is_learner = False
-        """This node is a learner of the applied configuration."""
+        """True if this node is a learner in the applied configuration."""
         self.is_voter = False
-        """This node is a voter of either half of the applied configuration."""
+        """True if this node is a voter in either half of the applied configuration."""
 
         self.applied_config: Configuration | None = None
-        """While a received snapshot waits for the disk: the configuration of what the application has applied. The
-        tracker then has the snapshot's."""
+        """The configuration as of the last applied entry, while a received snapshot is not durable yet. Otherwise None.
+
+        During that time the tracker already has the snapshot's configuration.
+        """
 
         self.changes_applied: u64 = 0
-        """Calls of `apply_conf_change` for the batches that are being applied."""
+        """The number of `apply_conf_change` calls for the batches being applied, used to detect forgotten calls."""
 
-        # What this node is.
+        # Role and leader.
         self.role: Role = FOLLOWER
         self.leader: u64 = NONE_ID
-        """The leader of `term`, as far as known."""
+        """The id of the leader of `term`, or 0 if it is unknown."""
 
         # Clocks, in ticks.
         self.ticks: u64 = 0
-        """Since this node was built."""
+        """Ticks since this node was created."""
         self.election_elapsed: u64 = 0
-        """Since word from the leader or a vote given; on a leader, since the last CheckQuorum round."""
+        """Ticks since the leader's last message or a granted vote. On a leader, since the last CheckQuorum round."""
         self.heartbeat_elapsed: u64 = 0
-        """Since this leader's last heartbeat."""
+        """Ticks since this leader's last heartbeat."""
         self.randomized_election_timeout: u64 = self.election_timeout
-        """Drawn from [n, 2n) at each change of role or term."""
+        """Ticks until a campaign, chosen at random from [n, 2n) on each role or term change. n is
+        `election_timeout`.
+        """
 
         # Leases.
         self.promise = LeasePromise(
             self.election_timeout,
             (self.lease_based or config.promise_lease) and config.lease_survives_restart,
         )
-        """This node's promise to a leader."""
+        """This node's promise not to vote while a leader may hold a lease."""
         self.lease = LeaderLease(
             self.election_timeout, self.lease_based, config.bounded_lease, config.lease_ends_with_transfer
         )
-        """This leader's lease."""
+        """The lease under which this node, as leader, may answer reads without a quorum."""
 
         # Leadership.
         self.lead_transferee: u64 = NONE_ID
-        """To whom leadership is being handed; 0: to nobody."""
+        """The target of the leadership transfer in progress, or 0 if there is none."""
         self.pending_conf_index: u64 = 0
         """A membership change may be proposed only once this index is applied."""
         self.quota = UncommittedQuota(_or_unlimited(config.max_uncommitted_entries_size))
@@ -141,11 +145,11 @@ class Raft:
 
         # A follower that may have lost its log.
         self.misses_entries = False
-        """The leader has announced a commit index beyond this log, and the two logs have not met since."""
+        """True if the leader announced a commit index beyond this log, and no append or snapshot has matched since."""
         self.has_refused = False
-        """An append was refused since the leader's last heartbeat, while `misses_entries`."""
+        """True if an append was rejected since the last heartbeat, while `misses_entries` was set."""
 
-        # Waiting for Ready.
+        # Output that waits for the next Ready.
         self.msgs: list[Message] = []
         self.msgs_after_append: list[Message] = []
         self.read_states: list[ReadState] = []
@@ -155,10 +159,10 @@ class Raft:
         self.anomalies = Anomalies()
 
     def send(self, m: Message) -> None:
-        """Address a message and put it into the stream that it belongs to.
+        """Fill in the message's sender and term, and add it to `msgs` or `msgs_after_append`.
 
-        Requests and answers of an election carry their own term, proposals and reads none, everything else the
-        current one.
+        Vote requests and responses keep the term that they have, and proposals and reads have none. All other messages
+        get the current term.
         """
         if m.from_ == NONE_ID:
             m.from_ = self.id
@@ -180,7 +184,9 @@ class Raft:
         return self.is_voter and self.log.unstable.snapshot is None
 
     def has_committed_in_term(self) -> bool:
-        """True once an entry of the current term is committed, from when on the commit index is known to be current."""
+        """Return True once an entry of the current term is committed. Only then is the commit index known to be
+        current.
+        """
         return self.log.matches(self.term, self.log.committed)
 
 

@@ -1,7 +1,7 @@
-"""Reads: answering "which index must be applied before this read is current".
+"""Linearizable reads (ReadIndex): find the index that must be applied before a read may be served.
 
-The leader notes its commit index and proves that it still leads, by a heartbeat round or by its lease; a follower
-passes the question on. Before the first commit of its term a leader does not know what is committed, so questions wait.
+The leader records its commit index and confirms its leadership, by a heartbeat round or by its lease. A follower
+forwards the request. Until its first commit in a term, a leader does not know the true commit index, so requests wait.
 
 Source: thesis §6.4; etcd raft.go sendMsgReadIndexResponse, releasePendingReadIndexMessages, responseToReadIndexReq.
 """
@@ -21,13 +21,13 @@ from raftpb.enums import MSG_READ_INDEX, MSG_READ_INDEX_RESP
 from raftpb.message import Entry, Message
 
 _MOST_FORWARDED: Final = 65536
-"""Reads that may wait for the leader although there is no limit: nobody may ever answer them."""
+"""A cap on forwarded reads that applies even without `max_pending_reads`, since they may never be answered."""
 _FURTHEST_AHEAD: Final = 2**32
-"""An answer this far beyond the log is no answer: no follower lags that much."""
+"""A read index more than this far beyond the local log is ignored as invalid, since no follower lags that much."""
 
 
 def ask_leader(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
-    """Take a read on the leader, from itself or passed on by `from_`."""
+    """Handle a ReadIndex request on the leader. `from_` is this node, or the follower that forwarded it."""
     if len(r.reads) + len(r.postponed_reads) >= r.max_pending_reads:
         return ReadDropReason.TOO_MANY
     read = PendingRead(from_, context, r.log.committed)
@@ -41,11 +41,11 @@ def ask_leader(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
 
 
 def forward_read(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
-    """Send a read on to the leader. There is no answer on the wire for one that the leader cannot take."""
+    """Forward a ReadIndex request to the leader. If the leader drops it, no response comes back."""
     if r.leader == NONE_ID:
         return ReadDropReason.NO_LEADER
     if from_ == r.id:
-        # Insertion order and a bound: the oldest makes room, and its answer, if one ever comes, is ignored.
+        # At the limit, evict the oldest forwarded read. A late response to it is ignored.
         most: u64 = r.max_pending_reads
         if most > _MOST_FORWARDED:
             most = _MOST_FORWARDED
@@ -59,8 +59,10 @@ def forward_read(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
 
 
 def pop_forwarded_read(r: Raft, context: bytes) -> bool:
-    """A read that this node passed on has come back to it, for somebody took it for the leader; False if it is not
-    waiting any more: a copy of one that has been answered, or one of an earlier life of this node.
+    """Remove one pending forwarded read with `context`, when its response or the request itself comes back.
+
+    A request comes back if another node believes that this node leads. Return False if no such read is pending: the
+    message is a duplicate, or is from before a restart.
     """
     asked = r.forwarded_reads.get(context, 0)
     if asked == 0:
@@ -73,7 +75,7 @@ def pop_forwarded_read(r: Raft, context: bytes) -> bool:
 
 
 def handle_answer(r: Raft, m: Message) -> None:
-    """Take the read index that the leader gives for a forwarded read."""
+    """Handle the leader's MsgReadIndexResp for a read that this node forwarded."""
     if len(m.entries) != 1 or (r.leader != NONE_ID and m.from_ != r.leader):
         r.anomalies.ignored_read_answers += 1
         return
@@ -87,13 +89,13 @@ def handle_answer(r: Raft, m: Message) -> None:
 def handle_confirmation(r: Raft, from_: u64, position: u64) -> None:
     """Note that `from_` has confirmed reads up to `position`, and answer those that a quorum has confirmed."""
     if position <= r.reads.confirmed and r.recheck_reads:
-        return  # without the knob, reads may be waiting that a quorum has confirmed already
+        return  # without `recheck_reads`, already confirmed reads may still be queued
     r.reads.acknowledge(from_, position)
     release_confirmed(r)
 
 
 def release_confirmed(r: Raft) -> None:
-    """Answer the reads that a quorum of the present configuration has confirmed, and renew the lease by its answers."""
+    """Answer the reads that a quorum of the current configuration has confirmed, and renew the lease likewise."""
     config = r.tracker.config
     confirmed = joint_committed_index(config.voters, config.voters_outgoing, r.reads.acked)
     r.lease.confirm(confirmed)
@@ -102,7 +104,7 @@ def release_confirmed(r: Raft) -> None:
 
 
 def release_postponed(r: Raft) -> None:
-    """Take up the reads that waited for the first commit of the term, in order."""
+    """Process, in order, the reads that waited for the first commit of the term."""
     if not r.postponed_reads:
         return
     waiting = r.postponed_reads
@@ -120,7 +122,7 @@ def _confirm_or_answer(r: Raft, read: PendingRead) -> None:
     position = r.reads.add(read)
     r.reads.acknowledge(r.id, position)
     if r.recheck_reads and len(r.tracker.config.voters) == 1:
-        release_confirmed(r)  # in a joint configuration of one voter nobody else may ever answer
+        release_confirmed(r)  # a joint configuration may have no other voter to respond
     replication.broadcast_heartbeat(r)
 
 

@@ -19,10 +19,10 @@ from raftpb.message import NO_ENTRIES, Entry, Message, Snapshot
 
 
 def append_entries(r: Raft, entries: list[Entry]) -> bool:
-    """Stamp `entries`, which are nobody else's, with the term and their indices and append them to the leader's log.
+    """Assign the term and indices to `entries`, which must not be shared, and append them to the leader's log.
 
-    False, and nothing happens, if too much is uncommitted already. The leader counts its own copy like a follower's:
-    when a message to itself comes back from the disk.
+    Return False, and do nothing, if the limit on uncommitted bytes is reached. The leader counts its own copy like a
+    follower's, through a MsgAppResp to itself that is delivered once the entries are durable.
     """
     if not r.quota.admit(payload_size(entries)):
         return False
@@ -46,10 +46,11 @@ def broadcast_append(r: Raft) -> None:
 
 
 def maybe_send_append(r: Raft, progress: Progress, send_if_empty: bool) -> bool:
-    """Send a follower the entries from its `next` on, or a snapshot if those are gone; False if nothing was sent.
+    """Send a follower its entries from `next` on, or a snapshot if they were compacted. Return False if nothing was
+    sent.
 
-    A full window pauses the follower until its next heartbeat answer, which lets one empty append through when
-    `send_if_empty`: the answer to that is what reopens a window whose messages were all lost.
+    A full in-flight window pauses the follower until its next heartbeat response. With `send_if_empty`, one empty
+    append is then sent, whose response reopens a window whose messages were all lost.
     """
     if progress.is_paused():
         return False
@@ -80,10 +81,10 @@ def maybe_send_append(r: Raft, progress: Progress, send_if_empty: bool) -> bool:
 
 
 def _extend_append(r: Raft, progress: Progress, entries: list[Entry]) -> bool:
-    """Add `entries` to the last message to a follower if that has not left yet, ends just before them, and is the one
-    that the newest slot of the window describes: an append made in Probe is in no window.
+    """Try to add `entries` to the last unsent MsgApp for a follower (raft-rs's batch_append). Return True on success.
 
-    Kept within `max_size_per_msg` by an estimate from above, so that nothing is measured twice. raft-rs's batch_append.
+    That message must end just before `entries`, and be the newest in the in-flight window. An append made in Probe is
+    not in the window. `max_size_per_msg` is checked with an upper bound, so that no entry is measured twice.
     """
     position: u64 = len(r.msgs) - 1
     while position >= 0 and r.msgs[position].to != progress.id:
@@ -137,16 +138,16 @@ def _maybe_send_snapshot(r: Raft, progress: Progress) -> bool:
 
 
 def lists_member(snapshot: Snapshot, id: u64) -> bool:
-    """True if the node `id` is a member in `snapshot`. Any other node ignores that snapshot."""
+    """Return True if node `id` is a member in `snapshot`. A node ignores a snapshot that does not list it."""
     conf_state = snapshot.metadata.conf_state
     return id in conf_state.voters or id in conf_state.learners or id in conf_state.voters_outgoing
 
 
 def broadcast_heartbeat(r: Raft) -> None:
-    """Tell every follower that this leader is alive, and which number is the latest if any waits to be confirmed.
+    """Send every follower a heartbeat, with the latest read sequence number if any number is unconfirmed.
 
-    With leases, a round takes a number and renews the lease once a quorum has answered it. A lone voter needs no lease,
-    and nobody may be there to answer.
+    With leases, the round takes a number of its own, and renews the lease once a quorum has answered it. A single voter
+    skips this: it needs no lease, and there may be no other node to respond.
     """
     if r.lease_based and not r.tracker.is_singleton() and r.lease.needs_round(r.ticks):
         number = r.reads.next_number()
@@ -164,16 +165,17 @@ def broadcast_heartbeat(r: Raft) -> None:
 
 
 def announces_commit(r: Raft) -> bool:
-    """True if a new commit index is to be sent at once; see `Config.skip_bcast_commit`. A membership change is never
-    kept waiting: a group may need it to go on.
+    """Return True if a new commit index must be sent at once (`Config.skip_bcast_commit`).
+
+    It always is while a membership change is unapplied, because the group may need that change to make progress.
     """
     return not r.skip_bcast_commit or r.pending_conf_index > r.log.applied
 
 
 def maybe_commit(r: Raft) -> bool:
-    """Commit what a quorum has, if it is of this term; True if the commit index moved.
+    """Commit the highest index that a quorum has, if it is from this term. Return True if the commit index advanced.
 
-    Entries of earlier terms are never committed by counting, only along with one of this term. Thesis §3.6.2.
+    Entries of earlier terms are never committed by counting replicas, only along with one of this term. Thesis §3.6.2.
     """
     moves = False
     if r.tracker.quorum_reaches(r.log.committed + 1):
@@ -190,11 +192,11 @@ def maybe_commit(r: Raft) -> bool:
 
 
 def handle_append(r: Raft, m: Message) -> None:
-    """Append what the leader sent if the entry before it is here, and answer where this log stands.
+    """Handle a MsgApp: append its entries if the preceding entry matches, and respond with the result.
 
-    The answer names the last entry that this message vouches for, not the last of the log: what lies beyond may be the
-    remains of another leader. A node that may have lost its log refuses once a heartbeat: a leader that sends again at
-    once would otherwise keep both busy for ever.
+    The response acknowledges only up to this message's last entry, since later entries in the log may be left over from
+    another leader. A node that may have lost its log rejects at most once per heartbeat. Otherwise a leader that
+    retries at once would keep both nodes in an endless loop.
     """
     log = r.log
     if m.index < log.committed:
@@ -221,10 +223,10 @@ def handle_append(r: Raft, m: Message) -> None:
 
 
 def _contradicts_committed(r: Raft, m: Message) -> bool:
-    """True if an append holds another entry than this log at or below the commit index, or follows another one.
+    """Return True if the append's entries, or the entry before them, conflict with this node's committed entries.
 
-    No leader of this group can send that: the two logs have different histories. It is not answered, since the leader
-    would take the answer for a copy of its entries. What was compacted cannot be compared.
+    No leader of this group can send that, so the logs have different histories. Such an append gets no response, since
+    the leader would take it as an acknowledgement. Compacted entries cannot be compared.
     """
     log = r.log
     index: u64 = m.index
@@ -250,10 +252,10 @@ def _contradicts_committed(r: Raft, m: Message) -> bool:
 
 
 def handle_heartbeat(r: Raft, m: Message) -> None:
-    """Note that the leader is alive and what it knows to be committed here.
+    """Handle a MsgHeartbeat: advance the commit index, and respond.
 
-    A commit index beyond the log means that entries which this node acknowledged are gone. It moves nothing: the tail
-    that is here may be an old and different one.
+    A commit index beyond the log means that this node has lost entries that it acknowledged. The commit index is then
+    left unchanged, because the remaining tail may be stale and differ from the leader's.
     """
     last_index: u64 = r.log.last_index()
     r.has_refused = False

@@ -1,6 +1,6 @@
-"""Roles: who reacts to what. Three tables, side by side; the work is in the modules below.
+"""Dispatch each message according to the node's role: leader, candidate or follower. Other modules do the work.
 
-A message that a role has no line for is ignored: it is late, or meant for what this node was before.
+A message that the current role has no case for is ignored: it is late, or was meant for an earlier role.
 
 Source: etcd raft.go stepLeader, stepCandidate, stepFollower.
 """
@@ -27,7 +27,7 @@ from raftpb.enums import (
 )
 from raftpb.message import Entry, Message
 
-# -- answers and orders, which carry a term
+# -- messages that carry a term
 
 
 def step_leader(r: Raft, m: Message) -> None:
@@ -59,7 +59,7 @@ def step_candidate(r: Raft, m: Message) -> None:
     elif t is MSG_TIMEOUT_NOW:
         r.anomalies.ignored_timeout_now += 1
     elif r.role is PRE_CANDIDATE:
-        # A grant names the term asked about; one that names another answers an earlier request.
+        # A granted pre-vote carries the requested term. With any other term, it answers an earlier request.
         if t is MSG_PRE_VOTE_RESP and (m.reject or m.term == r.term + 1 or not r.strict_pre_votes):
             election.handle_vote(r, m)
     elif t is MSG_VOTE_RESP:
@@ -95,11 +95,14 @@ def _follow(r: Raft, m: Message) -> None:
         snapshot.handle_snapshot(r, m)
 
 
-# -- requests, which carry none
+# -- requests, which carry no term
 
 
 def propose(r: Raft, from_: u64, entries: list[Entry]) -> DropReason | None:
-    """Take a proposal, of this node or passed on by `from_`; why it was dropped, or None. `entries` are given away."""
+    """Append or forward a proposal that originated at node `from_`. Return why it was dropped, or None.
+
+    The caller gives up ownership of `entries`.
+    """
     if r.role is LEADER:
         return proposals.propose(r, entries)
     if r.role is not FOLLOWER:
@@ -113,7 +116,7 @@ def propose(r: Raft, from_: u64, entries: list[Entry]) -> DropReason | None:
 
 
 def read_index(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
-    """Take a read, of this node or passed on by `from_`; why it was dropped, or None."""
+    """Handle or forward a ReadIndex request that originated at node `from_`. Return why it was dropped, or None."""
     if r.role is LEADER:
         return reads.ask_leader(r, from_, context)
     if r.role is not FOLLOWER:
@@ -122,7 +125,7 @@ def read_index(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
 
 
 def read_index_passed_on(r: Raft, from_: u64, context: bytes) -> None:
-    """Take a read that another node has passed on; it may be one of this node's own that has come back."""
+    """Handle a ReadIndex request forwarded by another node. It may be this node's own request, coming back."""
     if from_ == r.id and not reads.pop_forwarded_read(r, context):
         r.anomalies.dropped_reads += 1
         return
@@ -135,7 +138,7 @@ def read_index_passed_on(r: Raft, from_: u64, context: bytes) -> None:
 
 
 def transfer_leader(r: Raft, target: u64) -> TransferRefusal | None:
-    """Take a request of this node's application to hand leadership to `target`; why nothing was started, or None."""
+    """Start or forward the application's request to transfer leadership to `target`. Return why not, or None."""
     if r.role is LEADER:
         return transfer.start(r, target)
     if r.role is not FOLLOWER:
@@ -144,7 +147,7 @@ def transfer_leader(r: Raft, target: u64) -> TransferRefusal | None:
 
 
 def forget_leader(r: Raft) -> None:
-    """On a follower, act as if no leader were known; its next message makes it known again."""
+    """Make a follower forget its leader, until the leader's next message arrives."""
     if r.role is FOLLOWER and r.leader != NONE_ID:
         r.logger.info("%x: forgets leader %x of term %d", r.id, r.leader, r.term)
         r.leader = NONE_ID

@@ -1,4 +1,4 @@
-"""Snapshot: a follower takes over the leader's state in place of a log that it can no longer be sent.
+"""How a follower installs the leader's snapshot, when the entries that it needs have been compacted.
 
 Source: thesis §5.3; etcd raft.go handleSnapshot, restore.
 """
@@ -14,7 +14,7 @@ from raftpb.message import Message, Snapshot
 
 
 def handle_snapshot(r: Raft, m: Message) -> None:
-    """Install a snapshot if it brings anything, and answer up to where this log now agrees with the leader's."""
+    """Handle a MsgSnap: install the snapshot if it is needed, and acknowledge the index up to which the logs match."""
     snapshot = m.snapshot
     installed = snapshot is not None and _install(r, snapshot)
     index: u64 = r.log.last_index() if installed else r.log.committed
@@ -22,7 +22,9 @@ def handle_snapshot(r: Raft, m: Message) -> None:
 
 
 def _install(r: Raft, snapshot: Snapshot) -> bool:
-    """Replace log and configuration; False if there was no need to, or this node is none of its members."""
+    """Replace the log and configuration with `snapshot`. Return False if it is not needed or does not list this
+    node.
+    """
     metadata = snapshot.metadata
     if metadata.index <= r.log.committed:
         r.logger.info("%x: ignores a snapshot at %d, committed is %d", r.id, metadata.index, r.log.committed)
@@ -32,7 +34,7 @@ def _install(r: Raft, snapshot: Snapshot) -> bool:
         r.logger.warning("%x: ignores a snapshot at %d that does not list this node", r.id, metadata.index)
         return False
     if r.log.matches(metadata.term, metadata.index):
-        # The log holds all of it: only the commit index is news.
+        # The log already has every entry in the snapshot, so only advance the commit index.
         r.misses_entries = False
         r.log.commit_to(metadata.index)
         return False

@@ -1,6 +1,6 @@
-"""Start: from a Config and what its Storage holds to a follower that can take its first message.
+"""Startup: build a follower from a Config and the content of its Storage.
 
-A Storage that contradicts itself is refused here, before it can contradict the others.
+An inconsistent Storage is rejected here, before it can affect other nodes.
 
 Source: etcd raft.go newRaft, loadState; docs/storage.md on restarting.
 """
@@ -21,13 +21,13 @@ from raftpb.errors import with_cause
 from raftpb.message import ConfState, HardState
 
 _CHECKED_ENTRIES: Final = 1024
-"""Number of entries at the end of the log that are checked at the start; all would take long for a long log."""
+"""The number of entries at the end of the log that are checked at startup. Checking a whole long log would be slow."""
 
 
 def new_raft(config: Config) -> Raft:
-    """A follower that continues from what the Storage holds.
+    """Build a follower that resumes from the content of the Storage.
 
-    Raises StorageError if that contradicts itself, ConfigError if `Config.applied` does not fit it.
+    Raises StorageError if that content is inconsistent, and ConfigError if `Config.applied` does not match it.
     """
     r = Raft(config)
     _check_log(r)
@@ -92,7 +92,10 @@ def _check_hard_state(r: Raft, state: HardState) -> None:
 
 
 def _check_snapshot(r: Raft) -> u64:
-    """The index of the snapshot: what the application starts from. While one is being made, it is taken to exist."""
+    """Check the stored snapshot against the log, and return its index, from which the application starts.
+
+    If the snapshot is still being made, assume that it covers the compacted entries.
+    """
     snapshot = r.log.reader.snapshot_or_none()
     if snapshot is None:
         return r.log.reader.first_index() - 1
@@ -115,19 +118,18 @@ def _restore_configuration(r: Raft, conf_state: ConfState) -> None:
 
 
 def _commit_changes(r: Raft) -> None:
-    """Take all entries up to the last membership change but one for committed, even if the hard state does not say so:
-    a commit index may be lost with the power.
+    """Commit the log up to its second-to-last membership change, since a power failure can lose the commit index.
 
-    A leader appends a change only after it has applied the one before; the changes that found a group come together. A
-    node that does not know this would begin in a configuration that others have left long ago, and could win an
-    election there.
+    This is safe because a leader appends a change only after applying the previous one. The exception is the bootstrap
+    changes, which are written together. Without this step, the node could start in a long-outdated configuration and
+    win an election there.
     """
     log = r.log
     index: u64 = log.committed + 1
     last: u64 = log.last_index()
     before: u64 = 0
     change: u64 = 0
-    founded: u64 = 0  # `bootstrap` wrote the changes up to here, and perhaps more that a crash has cut off
+    founded: u64 = 0  # the last change written by `bootstrap`; a crash may have cut off later ones
     while index <= last:
         entries = log.slice(index, last + 1, log.max_applying_size)
         if not entries:
@@ -145,11 +147,11 @@ def _commit_changes(r: Raft) -> None:
 
 
 def _raise_term(r: Raft) -> None:
-    """Keep this node from ever leading a term below that of its last entry, after which nobody could append.
+    """Raise the term so that this node never leads a term below its last entry's, in which no append could follow.
 
-    The hard state may lag behind the log: it was not written yet when the node crashed, or somebody began a cluster
-    from a snapshot alone. One below is enough, since a candidate enters the next term. The first Ready has the new
-    term, so that it is durable before an append of that term is acknowledged.
+    The hard state can lag behind the log after a crash, or in a cluster that was started from a snapshot alone. One
+    term below the last entry's is enough, since a candidate increments its term. The first Ready has the new term, so
+    it is durable before an append of that term is acknowledged.
     """
     least: u64 = r.log.last_term() - 1
     if r.term < least:
@@ -158,8 +160,10 @@ def _raise_term(r: Raft) -> None:
 
 
 def _restore_applied(r: Raft, applied: u64, covered: u64) -> None:
-    """Begin after `applied`, or where the application does not say, after its snapshot: the log may reach further back,
-    but the configuration is that of the snapshot, and changes before it must not be made again.
+    """Set the applied index to `applied`, or to the snapshot's index `covered` if `applied` is 0.
+
+    The log may reach further back, but the configuration comes from the snapshot, so earlier changes must not be
+    applied again.
     """
     log = r.log
     if applied == 0:
@@ -173,7 +177,7 @@ def _restore_applied(r: Raft, applied: u64, covered: u64) -> None:
         applied = covered
         log.commit_to(covered)
     if log.committed < applied <= log.last_index():
-        log.commit_to(applied)  # the application has kept it, and the commit index was lost with the power
+        log.commit_to(applied)  # the application stored it, but a power failure lost the commit index
     if not log.applied <= applied <= log.committed:
         raise ConfigError(
             "applied",
@@ -189,10 +193,11 @@ def _restore_applied(r: Raft, applied: u64, covered: u64) -> None:
 
 
 def _check_snapshot_was_restored(r: Raft, given: ConfState, stored: ConfState, covered: u64) -> None:
-    """`applied=0` says that the application has restored the snapshot. One that gives other members than the
-    snapshot's may mean that it has applied nothing: it died between storing its first snapshot and restoring it.
+    """Check that `Config.conf_state` is plausible with `applied=0`, which claims that the snapshot was restored.
 
-    The start is refused if these members cannot be right. Others may be later ones, or those of a recovery tool.
+    If its members differ from the snapshot's, the application may have crashed between storing its first snapshot and
+    restoring it. Raise ConfigError if these members are impossible. Otherwise only warn, since they may come from a
+    later change or a recovery tool.
     """
     given_ids = _ids_of(given)
     stored_ids = _ids_of(stored)
@@ -227,8 +232,9 @@ def _has_change_after(r: Raft, covered: u64) -> bool:
 
 
 def _check_no_change_is_skipped(r: Raft, covered: u64) -> None:
-    """Refuse to start in the configuration of the snapshot if the members may have changed since: a change that was
-    applied does not come by again, and this node would go on in a configuration of the past.
+    """Raise ConfigError if a membership change may lie between the snapshot and the applied index.
+
+    Applied changes are not delivered again, so the node would keep the snapshot's outdated configuration.
     """
     log = r.log
     index: u64 = covered + 1

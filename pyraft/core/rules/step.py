@@ -1,11 +1,11 @@
-"""Step: where messages and time enter. Read this module first.
+"""The entry points for messages and ticks. Read this module first.
 
-    message ─> step ─ term gate ─> votes | leader | candidate | follower
+    message ─> step ─ term check ─> votes | leader | candidate | follower
     clock   ─> tick ─> campaign | heartbeat, quorum check
 
-Every message first meets the term gate: news of a higher term makes this node a follower of it, an older term is
-answered or ignored, and only what speaks of the present term reaches the roles. What carries no term (proposals, reads)
-enters through `roles` directly.
+Every message's term is checked first. A higher term makes this node a follower in that term. A message with a lower
+term is answered or ignored, and never reaches the role handlers. Messages without a term (proposals, reads) go directly
+to `roles`.
 
 Source: thesis §3.3, §6.2, §9.6; etcd raft.go Step, tickElection, tickHeartbeat.
 """
@@ -29,7 +29,7 @@ from raftpb.message import Message
 
 
 def step(r: Raft, m: Message) -> None:
-    """Take a message that carries a term."""
+    """Process a message that carries a term: check the term, then dispatch by role."""
     if r.tracer is not None:
         r.tracer.receive(r, m)
     t = m.type
@@ -61,7 +61,7 @@ def _step_vote_request(r: Raft, m: Message) -> None:
 
 
 def _passes_term_gate(r: Raft, m: Message) -> bool:
-    """Enter a higher term, or answer a lower one; False if nothing more is to be done about `m`."""
+    """Handle a message's higher or lower term. Return False if the message is stale and needs no further handling."""
     if m.term > r.term:
         _enter_higher_term(r, m)
     elif m.term < r.term:
@@ -71,7 +71,7 @@ def _passes_term_gate(r: Raft, m: Message) -> bool:
 
 
 def _enter_higher_term(r: Raft, m: Message) -> None:
-    """Follow the sender into its term, unless the message only asks or answers what would be in that term."""
+    """Become a follower in the message's higher term, unless it is a pre-vote request or a granted pre-vote."""
     t = m.type
     if t is MSG_PRE_VOTE or (t is MSG_PRE_VOTE_RESP and not m.reject):
         return
@@ -80,10 +80,11 @@ def _enter_higher_term(r: Raft, m: Message) -> None:
 
 
 def _answer_lower_term(r: Raft, m: Message) -> None:
-    """Tell the sender about this term where it could not learn of it otherwise.
+    """Respond to a message from an earlier term, if its sender could not learn the current term otherwise.
 
-    With a lease or pre-votes, nobody's term is raised by a node that cannot win: a deposed leader would go on speaking
-    to a follower that ignores it, and a pre-candidate of an old term would never be answered.
+    With check-quorum or pre-vote, a node that cannot win does not raise other nodes' terms. So without a response, an
+    outdated leader would keep sending to a follower that ignores it, and a pre-candidate from an old term would never
+    get an answer.
     """
     if m.type is MSG_APP or m.type is MSG_HEARTBEAT:
         if r.check_quorum or r.pre_vote:

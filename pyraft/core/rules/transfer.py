@@ -1,7 +1,8 @@
-"""Transfer: handing leadership to a chosen voter.
+"""Leadership transfer to a chosen voter.
 
-The leader brings the target up to date, then invites it to campaign at once; its votes ignore leases. Meanwhile nothing
-is proposed. Given up after an election timeout, on any change of role, and when the target stops being a voter.
+The leader brings the target up to date, then tells it to campaign at once (MsgTimeoutNow). That election ignores
+leases. Meanwhile proposals are dropped. The transfer is aborted after an election timeout, on any change of role, and
+when the target stops being a voter.
 
 Source: thesis §3.10; etcd raft.go stepLeader MsgTransferLeader, sendTimeoutNow, abortLeaderTransfer.
 """
@@ -17,8 +18,9 @@ from raftpb.message import Message
 
 
 def start(r: Raft, target: u64) -> TransferRefusal | None:
-    """Begin to hand over to `target`, on the leader. A transfer to somebody else that is under way is given up, also
-    when the new target is this leader itself.
+    """Start transferring leadership to `target`, or return why not.
+
+    A transfer in progress to another node is aborted, even if `target` is this leader itself.
     """
     progress = r.tracker.find(target)
     if progress is None:
@@ -41,7 +43,7 @@ def start(r: Raft, target: u64) -> TransferRefusal | None:
 
 
 def forward_request(r: Raft, target: u64) -> TransferRefusal | None:
-    """Ask the leader, from a follower; what becomes of it cannot be known here."""
+    """Forward a follower's transfer request to the leader. The follower does not learn the outcome."""
     if r.leader == NONE_ID:
         return TransferRefusal.NO_LEADER
     r.send(Message(MSG_TRANSFER_LEADER, r.leader, target))
@@ -49,10 +51,10 @@ def forward_request(r: Raft, target: u64) -> TransferRefusal | None:
 
 
 def finish(r: Raft, progress: Progress) -> None:
-    """Invite the target to campaign once it has the whole log.
+    """Send MsgTimeoutNow to the transfer's target if it has the whole log.
 
-    An invitation may get lost, or arrive before the target has applied a membership change. So it is repeated at each
-    acknowledgement, and with `Config.retry_transfer` at the target's heartbeat answers.
+    The message may be lost, or arrive before the target has applied a membership change. So it is repeated on each
+    acknowledgement and, with `Config.retry_transfer`, on the target's heartbeat responses.
     """
     if progress.match == r.log.last_index():
         _send_timeout_now(r, progress.id)

@@ -1,7 +1,7 @@
-"""Transitions: how a node becomes follower, pre-candidate, candidate and leader, and what each forgets.
+"""Role transitions: becoming follower, pre-candidate, candidate or leader, and the state that each resets.
 
     follower -> pre-candidate -> candidate -> leader
-        ^------------+---------------+-----------'      on news of a higher term, or of the leader of this one
+        ^------------+---------------+-----------'      on seeing a higher term, or the current term's leader
 
 Source: thesis §3.3, §3.4, §9.6; etcd raft.go reset, becomeFollower, becomePreCandidate, becomeCandidate, becomeLeader.
 """
@@ -18,9 +18,9 @@ from raftpb.message import Entry
 
 
 def reset(r: Raft, term: u64) -> None:
-    """Enter `term`, which may be the present one, knowing nothing of the others.
+    """Enter `term`, which may be the current term, and reset the timers and all knowledge about other nodes.
 
-    The vote stays unless the term changes: stepping down must not let a node vote twice.
+    The vote is kept unless the term changes, so that stepping down cannot let a node vote twice.
     """
     if r.term != term:
         r.term = term
@@ -43,7 +43,7 @@ def reset(r: Raft, term: u64) -> None:
 
 
 def _abort_reads(r: Raft) -> None:
-    """Forget the reads that wait for confirmation, and tell those who asked here."""
+    """Drop the reads that wait for confirmation, and report this node's own reads as aborted."""
     abandoned = list(r.reads.pending)
     if abandoned or r.reads.confirmed != 0:
         r.reads = ReadQueue()
@@ -56,7 +56,7 @@ def _abort_reads(r: Raft) -> None:
 
 
 def become_follower(r: Raft, term: u64, leader: u64) -> None:
-    """Follow `leader` (0: whoever it will be) in `term`."""
+    """Become a follower of `leader` in `term`. A `leader` of 0 means that it is not known yet."""
     reset(r, term)
     r.leader = leader
     r.role = FOLLOWER
@@ -66,7 +66,7 @@ def become_follower(r: Raft, term: u64, leader: u64) -> None:
 
 
 def become_pre_candidate(r: Raft) -> None:
-    """Ask whether an election could be won; term, vote and clocks stay as they are. Thesis §9.6."""
+    """Become a pre-candidate, keeping the term, the vote and the timers. Thesis §9.6."""
     if r.role is LEADER:
         raise InvariantError("a leader cannot become pre-candidate")
     r.tracker.reset_votes()
@@ -76,7 +76,7 @@ def become_pre_candidate(r: Raft) -> None:
 
 
 def become_candidate(r: Raft) -> None:
-    """Enter the next term and vote for oneself."""
+    """Become a candidate: increment the term, and vote for this node."""
     if r.role is LEADER:
         raise InvariantError("a leader cannot become candidate")
     reset(r, r.term + 1)
@@ -88,9 +88,10 @@ def become_candidate(r: Raft) -> None:
 
 
 def become_leader(r: Raft) -> None:
-    """Lead the present term, beginning with an empty entry whose commit brings everything before it along.
+    """Become the leader of the current term, and append an empty entry whose commit also commits all earlier ones.
 
-    No membership change until what came before is applied: it may hold one. Thesis §3.6.2, §6.4 (step 1).
+    Membership changes are refused until the existing log is applied, since it may contain one. Thesis §3.6.2, §6.4
+    (step 1).
     """
     if r.role is FOLLOWER:
         raise InvariantError("a follower cannot become leader without an election")

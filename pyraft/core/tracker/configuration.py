@@ -1,11 +1,11 @@
-"""The members, as of the last membership change that was applied.
+"""The cluster's members, as of the last applied membership change.
 
     voters=(1 2 3)&&(1 2 4) learners=(5) learners_next=(4)
             incoming outgoing
 
-Outside a joint configuration there are only the incoming voters and the learners. Laws (kept by
-`pyraft.core.confchange`): no learner is a voter of either half; `learners_next` are outgoing voters that become
-learners when the joint configuration is left, and not incoming ones; neither they nor `auto_leave` occur outside a
+Outside a joint configuration there are only the incoming voters and the learners. `pyraft.core.confchange` maintains
+these invariants: no learner is a voter in either half. `learners_next` holds only outgoing voters that are not
+incoming, which become learners when the joint configuration ends. `learners_next` and `auto_leave` are set only in a
 joint configuration.
 
 Source: thesis §4.2.1, §4.3; etcd tracker/tracker.go Config.
@@ -24,10 +24,10 @@ from raftpb.message import ConfState
 @final
 @mypyc_attr(acyclic=True)
 class Configuration:
-    """A set of members, never changed once made; each tuple ascends and names nobody twice.
+    """An immutable set of members. Each tuple of ids is sorted and has no duplicates.
 
-    `voters`: the incoming half, all voters unless joint. `voters_outgoing`: empty unless joint. `auto_leave`: the
-    leader leaves the joint configuration by itself.
+    `voters` is the incoming half of a joint configuration, and otherwise all voters. `voters_outgoing` is empty unless
+    the configuration is joint. With `auto_leave`, the leader ends the joint configuration automatically.
     """
 
     __slots__ = ("auto_leave", "learners", "learners_next", "voters", "voters_outgoing")
@@ -48,29 +48,29 @@ class Configuration:
         self.auto_leave = auto_leave
 
     def is_joint(self) -> bool:
-        """True while two sets of voters decide together."""
+        """Return True if this is a joint configuration, in which both the old and the new voters must agree."""
         return len(self.voters_outgoing) != 0
 
     def is_voter(self, id: int) -> bool:
-        """True for a voter of either half."""
+        """Return True if `id` is a voter in the incoming or the outgoing half."""
         return id in self.voters or id in self.voters_outgoing
 
     def voter_ids(self) -> tuple[int, ...]:
-        """The voters of both halves, ascending."""
+        """Return the sorted ids of all voters, incoming and outgoing."""
         if not self.voters_outgoing:
             return self.voters
         return _ascending(self.voters + self.voters_outgoing)
 
     def members(self) -> tuple[int, ...]:
-        """Everybody who takes part in any way, ascending."""
+        """Return the sorted ids of all voters and learners."""
         return _ascending(self.voters + self.voters_outgoing + self.learners + self.learners_next)
 
     def conf_state(self) -> ConfState:
-        """The same in the form that snapshots and storages keep."""
+        """Return this configuration as a ConfState, the form that snapshots and storages keep."""
         return ConfState(self.voters, self.learners, self.voters_outgoing, self.learners_next, self.auto_leave)
 
     def __str__(self) -> str:
-        """The reference's spelling, ids in hexadecimal: `voters=(1 2)&&(1 2 3) learners=(4) autoleave`."""
+        """Format as etcd/raft does, with hexadecimal ids: `voters=(1 2)&&(1 2 3) learners=(4) autoleave`."""
         parts = [f"voters={_hex_ids(self.voters)}"]
         if self.voters_outgoing:
             parts[0] += f"&&{_hex_ids(self.voters_outgoing)}"

@@ -1,8 +1,8 @@
-"""The window of messages on their way to one follower.
+"""The sliding window of messages in flight to one follower.
 
-A queue of (index of the last entry, payload bytes), one for each MsgApp that carried entries and is not acknowledged
-yet. Invariants: indexes ascend; `count() <= capacity`; `size_bytes()` is the sum over the queue. The byte limit is
-soft: the window is full once it is reached, so one message may overshoot it and no message is too large to be sent.
+It is a queue of (index of the last entry, payload bytes), with one item for each unacknowledged MsgApp that carried
+entries. Invariants: indexes ascend; `count() <= capacity`; `size_bytes()` is the sum over the queue. The byte limit is
+soft: the window is full once the limit is reached, so one message may overshoot it and no message is too large to send.
 
     slots   [ 17 | 21 |  .  |  .  |  .  | 9 | 12 | 15 ]     a ring of 8, which holds 9 12 15 17 21
                                           ^ start
@@ -24,7 +24,7 @@ from pyraft.core.types import NO_LIMIT, u64
 @final
 @mypyc_attr(acyclic=True)
 class _Slot:
-    """One message in the ring; reused for later ones, since creating an object costs more than filling one."""
+    """A ring buffer slot for one in-flight message. Slots are reused, since that is cheaper than allocating."""
 
     __slots__ = ("index", "size_bytes")
 
@@ -36,9 +36,9 @@ class _Slot:
 @final
 @mypyc_attr(acyclic=True)
 class Inflights:
-    """The window itself: at most `capacity` messages, and none more once `max_bytes` are under way.
+    """One follower's in-flight window. It is full at `capacity` messages or `max_bytes` payload bytes.
 
-    `entries`, oldest first, is what the window holds to begin with.
+    `entries` is the initial content, oldest first.
     """
 
     __slots__ = ("_count", "_size_bytes", "_slots", "_start", "capacity", "max_bytes")
@@ -55,19 +55,19 @@ class Inflights:
             self.add(index, size_bytes)
 
     def count(self) -> u64:
-        """Messages under way."""
+        """Return the number of messages in flight."""
         return self._count
 
     def size_bytes(self) -> u64:
-        """Payload bytes under way."""
+        """Return the total payload bytes in flight."""
         return self._size_bytes
 
     def is_full(self) -> bool:
-        """True if nothing may be added before something is freed."""
+        """Return True if the window has reached its limit of messages or bytes."""
         return self._count >= self.capacity or self._size_bytes >= self.max_bytes
 
     def add(self, index: u64, size_bytes: u64) -> None:
-        """Note that a message went out whose last entry is `index` and whose entries carry `size_bytes` of data.
+        """Record a sent message whose last entry is `index` and whose payload is `size_bytes`.
 
         Raises InvariantError if the window is full.
         """
@@ -89,17 +89,17 @@ class Inflights:
         self._size_bytes += size_bytes
 
     def newest_index(self) -> u64:
-        """Index of the last entry of the message added last; 0 if nothing is under way."""
+        """Return the last entry index of the newest message, or 0 if the window is empty."""
         return 0 if self._count == 0 else self._newest().index
 
     def newest_bytes(self) -> u64:
-        """Payload bytes of the message added last; 0 if nothing is under way."""
+        """Return the payload bytes of the newest message, or 0 if the window is empty."""
         return 0 if self._count == 0 else self._newest().size_bytes
 
     def extend_newest(self, index: u64, size_bytes: u64) -> None:
-        """Let the message added last, which has not left yet, end with `index` and carry `size_bytes` more.
+        """Extend the newest message, which is still unsent, to end at `index` and carry `size_bytes` more payload.
 
-        Raises InvariantError if nothing is under way.
+        Raises InvariantError if the window is empty.
         """
         if self._count == 0:
             raise InvariantError(f"entry {index} would extend a message that is not in the window")
@@ -113,7 +113,7 @@ class Inflights:
         return self._slots[(self._start + self._count - 1) % ring]
 
     def free_le(self, index: u64) -> None:
-        """Forget the messages that an acknowledgement of `index` covers."""
+        """Free the messages whose last entry is at or below the acknowledged `index`."""
         slots = self._slots
         ring: u64 = len(slots)
         while self._count != 0:
@@ -127,12 +127,12 @@ class Inflights:
                 self._start = 0
 
     def reset(self) -> None:
-        """Forget everything; the ring keeps its size."""
+        """Empty the window, keeping the allocated slots."""
         self._count = 0
         self._size_bytes = 0
 
     def entries(self) -> list[tuple[int, int]]:
-        """The messages under way, oldest first, each as (index of its last entry, payload bytes)."""
+        """Return the in-flight messages as (index of the last entry, payload bytes), oldest first."""
         ring: u64 = len(self._slots)
         held: list[tuple[int, int]] = []
         at = self._start
@@ -145,13 +145,13 @@ class Inflights:
         return held
 
     def clone(self) -> Inflights:
-        """An equal window of its own."""
+        """Return an independent copy."""
         return Inflights(self.capacity, self.max_bytes, self.entries())
 
     def _grow(self) -> None:
-        """Double the full ring, up to the capacity, and let it start at 0 again.
+        """Double the size of the full ring buffer, up to `capacity`, and move its start to slot 0.
 
-        By doubling, because a window may be allowed to be huge and yet hold a handful of messages for all its life.
+        The buffer grows on demand, because a window with a huge capacity may never hold more than a few messages.
         """
         size: u64 = len(self._slots)
         wanted: u64 = 1 if size == 0 else size * 2

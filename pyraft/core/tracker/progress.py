@@ -1,15 +1,16 @@
-"""Progress: a leader's view of one follower: what it has, what is under way to it, and how fast more may be sent.
+"""Progress is a leader's view of one follower: what it has, what is in flight, and how fast more may be sent.
 
     log of the leader   1 ... match | match+1 ... next-1 | next ...
-                        known there   under way            to be sent
+                        replicated    in flight            to be sent
 
-Three states. Probe: where the logs part is unknown, so one MsgApp at a time, and a pause after one with
-entries. Replicate: the logs
-agree up to `match`; messages follow each other without waiting, as many as the window of `inflights` allows, and `next`
-runs ahead. Snapshot: the follower needs entries that the leader no longer has; nothing is sent until it answers.
+A follower is in one of three states:
 
-Invariants: match < next; `match` falls only by `restart`; `inflights` is empty but in Replicate; in Snapshot nothing is
-under way but the snapshot.
+- Probe: the point where the logs diverge is unknown, so the leader pauses after each MsgApp with entries.
+- Replicate: the logs match up to `match`. Messages are pipelined as far as `inflights` allows, and `next` runs ahead.
+- Snapshot: the follower needs entries that the leader has compacted. Nothing is sent until it responds.
+
+Invariants: match < next; only `restart` lowers `match`; `inflights` is empty except in Replicate; in Snapshot, only the
+snapshot is in flight.
 
 Source: thesis §10.2.1; etcd tracker/progress.go, tracker/state.go.
 """
@@ -42,19 +43,22 @@ SNAPSHOT: Final = ProgressState.StateSnapshot
 @final
 @mypyc_attr(acyclic=True)
 class Progress:
-    """One follower; the leader keeps one for itself too.
+    """The replication state of one follower, like etcd's Progress. The leader also keeps one for itself.
 
-    `match`: the highest index known to be durable there. `next`: the index of the first entry to send.
-    `sent_commit`: the highest commit index that the follower knows of, or will once what is under way arrives; the
-    core writes it with every MsgApp and heartbeat. `pending_snapshot`: index of the snapshot under way, 0 if none.
-    `recent_active`: it answered since quorum was last checked. `flow_paused`: nothing is sent in Probe and Replicate
-    until an answer or a heartbeat response. `is_learner`: follows the configuration; a voter that a joint configuration
-    is about to demote is still none. Etcd's Progress.
+    - `match`: the highest index known to be durable on the follower.
+    - `next`: the index of the next entry to send.
+    - `sent_commit`: the highest commit index that the follower knows, or will know once the messages in flight arrive.
+      It is updated with every MsgApp and heartbeat.
+    - `pending_snapshot`: the index of the snapshot in flight, or 0.
+    - `recent_active`: the follower has responded since the last quorum check.
+    - `flow_paused`: in Probe and Replicate, nothing is sent until an append or heartbeat response arrives.
+    - `is_learner`: mirrors the configuration. It is still False for a voter that a joint configuration will demote.
 
-    Four more fields serve `Config.back_off_retries`, and are neither compared nor printed. `stalled_answers`: the
-    answers that called for a retry during the tick `stalled_tick`, since `match` last rose. `foreign_snapshot`: the
-    index of the last snapshot sent, if it does not list this follower, or else 0. `warned_snapshot`: the last such
-    index that was logged.
+    The remaining fields serve `Config.back_off_retries`, and are neither compared nor printed:
+
+    - `stalled_answers`: the responses that called for a retry during tick `stalled_tick`, since `match` last rose.
+    - `foreign_snapshot`: the index of the last snapshot sent if it does not list this follower, or else 0.
+    - `warned_snapshot`: the last such index for which a warning was logged.
     """
 
     __slots__ = (
@@ -108,7 +112,7 @@ class Progress:
         self.warned_snapshot = warned_snapshot
 
     def restart(self, next: u64) -> None:
-        """Forget what is known of the follower, in a new role or term; send from `next` (etcd raft.go reset)."""
+        """Reset the follower's progress for a new role or term, and probe from `next` (etcd raft.go reset)."""
         self._enter(PROBE)
         self.match = 0
         self.next = next
@@ -117,7 +121,7 @@ class Progress:
         self.stalled_answers = 0
 
     def become_probe(self) -> None:
-        """Look for the place where the logs part, after the snapshot under way if there is one."""
+        """Switch to Probe, starting after `match`, or after the pending snapshot if that is further."""
         after = self.match
         if self.state is SNAPSHOT and self.pending_snapshot > after:
             after = self.pending_snapshot
@@ -126,12 +130,14 @@ class Progress:
         self._regress_sent_commit()
 
     def become_replicate(self) -> None:
-        """Send without waiting: the follower's log agrees up to `match`."""
+        """Switch to Replicate, which pipelines the entries after `match`."""
         self._enter(REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: u64) -> None:
-        """Wait for a snapshot up to `index`; it brings the follower the commit index `index` as well."""
+        """Switch to Snapshot, for a snapshot at `index`. The snapshot also tells the follower that `index` is
+        committed.
+        """
         self._enter(SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -154,19 +160,23 @@ class Progress:
             raise InvariantError(f"entries were sent to {self.id}, which waits for a snapshot")
 
     def extend_sent(self, count: u64, size_bytes: u64) -> None:
-        """Note that, in Replicate, the newest message under way took on `count` more entries of `size_bytes` in all."""
+        """Record that `count` entries with `size_bytes` of payload were added to the newest message, in Replicate."""
         self.next += count
         self.inflights.extend_newest(self.next - 1, size_bytes)
         self.flow_paused = self.inflights.is_full()
 
     def can_bump_commit(self, index: u64) -> bool:
-        """True if the commit index `index` could move the follower's own: it does not know it yet, and it has, or is
-        being sent, entries above the one that it knows.
+        """Return True if sending the commit index `index` could advance the follower's commit index.
+
+        That requires that `index` is new to the follower, and that it has, or is being sent, entries beyond
+        `sent_commit`.
         """
         return index > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: u64) -> bool:
-        """Take an acknowledgement of everything up to `index`; False, and nothing changes, if it is not news."""
+        """Record an acknowledgement of the log up to `index`. Return False, and do nothing, if it is not above
+        `match`.
+        """
         if index <= self.match:
             return False
         self.match = index
@@ -177,9 +187,9 @@ class Progress:
         return True
 
     def admit_retry(self, tick: u64) -> bool:
-        """Count an answer without progress; True for the 1st, 2nd, 4th, 8th... one during `tick`.
+        """Count a response without progress. Return True for the 1st, 2nd, 4th, 8th... such response during `tick`.
 
-        A limit of one retry a tick would stop a program that never ticks.
+        A fixed limit of one retry per tick would stall a program that never ticks.
         """
         if tick != self.stalled_tick:
             self.stalled_tick = tick
@@ -188,11 +198,11 @@ class Progress:
         return self.stalled_answers & (self.stalled_answers - 1) == 0
 
     def maybe_decrease(self, rejected: u64, hint: u64) -> bool:
-        """Take a refusal of entries after `rejected`; `hint` is where the follower's log may agree.
+        """Lower `next` after the follower rejected an append at index `rejected`. `hint` is where the logs may match.
 
-        False, and nothing changes, if the refusal answers an older message than the last. In Replicate every index
-        above `match` may still be refused, and sending restarts after `match`. Otherwise only the one message under way
-        can be, and the search goes on after the hint, always backwards and never below `match`.
+        Return False, and do nothing, if the rejection is stale. In Replicate, any rejection above `match` counts, and
+        sending restarts after `match`. Otherwise only a rejection of the one message in flight counts, and probing
+        continues after the hint, always backwards and never below `match`.
         """
         if self.state is REPLICATE:
             if rejected <= self.match:
@@ -208,11 +218,11 @@ class Progress:
         return True
 
     def is_paused(self) -> bool:
-        """True if nothing may be sent for now."""
+        """Return True if sending entries to this follower is paused."""
         return self.flow_paused or self.state is SNAPSHOT
 
     def clone(self) -> Progress:
-        """An equal Progress of its own, window included."""
+        """Return an independent copy, including the in-flight window."""
         return Progress(
             self.id,
             self.match,
@@ -237,12 +247,12 @@ class Progress:
         self.inflights.reset()
 
     def _regress_sent_commit(self) -> None:
-        """Forget the commit index sent with messages at or above `next`, since these are sent again."""
+        """Cap `sent_commit` at `next - 1`, because the messages from `next` on will be sent again."""
         if self.sent_commit >= self.next:
             self.sent_commit = self.next - 1
 
     def __str__(self) -> str:
-        """The reference's spelling: `StateReplicate match=11 next=15 paused inflight=3[full]`."""
+        """Format as etcd/raft does: `StateReplicate match=11 next=15 paused inflight=3[full]`."""
         parts = [f"{self.state} match={self.match} next={self.next}"]
         if self.is_learner:
             parts.append("learner")

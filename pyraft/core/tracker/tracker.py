@@ -1,11 +1,10 @@
-"""All followers together: what a quorum of them has, who is alive, how an election stands.
+"""Track all members together: the index that a quorum has, which members are active, and the votes of an election.
 
-The configuration and the Progress of every member, replaced together by `install` and never apart. The lists beside
-them hold the same Progress objects in the order of their ids: whatever visits followers does so in that order, and no
-order of a dict or set gets into a message.
+`install` always replaces the configuration and every member's Progress together. The same Progress objects are also
+kept in lists sorted by id. All iteration uses those lists, so that messages never depend on the order of a dict or set.
 
 Invariants: the ids in `progress` are exactly the members of `config`; `is_learner` is set on exactly its `learners`.
-Counting here gives what `pyraft.core.quorum` says, without allocating in groups of the usual size.
+The quorum calculations match `pyraft.core.quorum`, but do not allocate in groups of the usual size.
 
 Source: thesis §3.5.3, §4.3; etcd tracker/tracker.go.
 """
@@ -29,7 +28,7 @@ _FEW: Final = 7
 @final
 @dataclass(slots=True)
 class TrackerState:
-    """The part of a `ProgressTracker` that is no knob; `votes`: who answered, and whether it granted its vote."""
+    """The mutable state of a `ProgressTracker`, without its options. `votes` has (node id, granted) pairs."""
 
     config: Configuration
     progress: tuple[Progress, ...]
@@ -38,12 +37,15 @@ class TrackerState:
 
 @final
 class ProgressTracker:
-    """The followers of this node, should it lead; every node keeps them, since any may become the leader.
+    """Tracks the configuration, each member's Progress and the votes. Every node has one, since any may become leader.
 
-    `max_inflight`, `max_inflight_bytes`: limits of each follower's window, in messages and payload bytes. `config`:
-    who takes part. `progress`: id -> Progress, for every member. `peers`: all of them; `incoming`, `outgoing`: the
-    voters of each half, `outgoing` empty unless joint. All of these ascend by id. `votes`: who answered in this
-    election, and whether it granted its vote.
+    - `max_inflight`, `max_inflight_bytes`: the limits of each follower's window, in messages and payload bytes.
+    - `config`: the current configuration.
+    - `progress`, `peers`: every member's Progress, as a dict by id and as a list.
+    - `incoming`, `outgoing`: the Progress of the voters in each half. `outgoing` is empty unless joint.
+    - `votes`: whether each node that responded in this election granted its vote.
+
+    `progress` and the lists are sorted by id.
     """
 
     def __init__(self, max_inflight: u64, max_inflight_bytes: u64) -> None:
@@ -62,9 +64,9 @@ class ProgressTracker:
         return TrackerState(self.config, tuple([one.clone() for one in self.peers]), tuple(self.votes.items()))
 
     def install(self, config: Configuration, progress: Mapping[int, Progress]) -> None:
-        """Take over a configuration and the Progress of each of its members, as `pyraft.core.confchange` makes them.
+        """Install a configuration and its members' Progress, as returned by `pyraft.core.confchange`.
 
-        `progress` ascends by id. Votes stay: an answer counts as soon as, and as long as, its sender is a voter.
+        `progress` must be sorted by id. Recorded votes are kept, and each counts whenever its sender is a voter.
         """
         self.config = config
         self.progress = dict(progress)
@@ -74,10 +76,10 @@ class ProgressTracker:
         self._voter_ids = config.voter_ids()
 
     def find(self, id: u64) -> Progress | None:
-        """The Progress of a member; None for anybody else."""
+        """Return the Progress of member `id`, or None if it is not a member."""
         place: u64 = id - 1
         if 0 <= place < len(self.peers) and self.peers[place].id == id:
-            return self.peers[place]  # the members are 1, 2, 3 and so on, as in many groups: half the time
+            return self.peers[place]  # fast path for the common ids 1, 2, 3...: takes half the time
         if len(self.peers) > _FEW:
             return self.progress.get(id)
         for peer in self.peers:
@@ -90,15 +92,17 @@ class ProgressTracker:
         return Inflights(self.max_inflight, self.max_inflight_bytes)
 
     def is_singleton(self) -> bool:
-        """True if one voter decides alone."""
+        """Return True if there is exactly one voter and the configuration is not joint."""
         return len(self.incoming) == 1 and not self.outgoing
 
     def voter_ids(self) -> tuple[int, ...]:
-        """The voters of both halves, ascending."""
+        """Return the sorted ids of all voters, incoming and outgoing."""
         return self._voter_ids
 
     def committed_index(self) -> u64:
-        """The highest index that majorities of both halves have; NO_LIMIT if there are no voters."""
+        """Return the highest index that a quorum has acknowledged (in both halves, if joint). NO_LIMIT without
+        voters.
+        """
         index = _majority_match(self.incoming)
         if self.outgoing:
             other = _majority_match(self.outgoing)
@@ -107,21 +111,19 @@ class ProgressTracker:
         return index
 
     def quorum_reaches(self, index: u64) -> bool:
-        """True if majorities of both halves have `index`: whether `committed_index` would be at least that, but quicker
-        where the answer is no, as it mostly is.
-        """
+        """Return whether `committed_index() >= index`. This is faster in the usual case, where the answer is no."""
         return _majority_reaches(self.incoming, index) and _majority_reaches(self.outgoing, index)
 
     def quorum_active(self) -> bool:
-        """True if majorities of both halves answered lately."""
+        """Return True if a quorum (in both halves, if joint) has responded since the last quorum check."""
         return _majority_active(self.incoming) and _majority_active(self.outgoing)
 
     def reset_votes(self) -> None:
-        """Begin an election."""
+        """Clear the recorded votes, for a new election."""
         self.votes = {}
 
     def record_vote(self, id: u64, granted: bool) -> None:
-        """Take an answer in this election; only the first of each node counts."""
+        """Record whether node `id` granted its vote. Only its first response in an election counts."""
         self.votes.setdefault(id, granted)
 
     def tally_votes(self) -> VoteResult:
@@ -129,7 +131,7 @@ class ProgressTracker:
         return joint_vote_result(self.config.voters, self.config.voters_outgoing, self.votes)
 
     def count_votes(self) -> tuple[int, int]:
-        """Count the voters that granted and that rejected: for people; in a joint configuration it decides nothing."""
+        """Return the numbers of granted and rejected votes, for logging. They do not decide a joint election."""
         granted = 0
         rejected = 0
         for voter in self._voter_ids:
@@ -144,7 +146,7 @@ class ProgressTracker:
 
 
 def _majority_match(voters: list[Progress]) -> u64:
-    """The highest `match` that a majority reaches: the reference's committed index of one half."""
+    """Return the highest `match` that a majority of `voters` has reached, like etcd/raft's committed index."""
     count: u64 = len(voters)
     if count == 0:
         return NO_LIMIT
