@@ -15,7 +15,7 @@ Times are ticks of a node's own clock; n is `Config.election_tick`, the same on 
                 ticks. Meanwhile the leader answers reads at once.
 
 Invariants:
-    P1  While a leader's lease runs, a quorum of its configuration is bound by promises that started after the lease.
+    P1  While a leader's lease runs, a quorum of its configuration is bound by promises that started later than it did.
     P2  No node wins a later term without a member of that quorum, except through a transfer by this leader.
     P3  So no node leads a later term while a leader may still answer reads by lease.
 
