@@ -1,14 +1,13 @@
-"""LostLeaders: elections that do not wait for a timeout, because the leader's process has ended.
+"""Starts elections without waiting for the timeout when the leader's process has ended.
 
-When a process ends, its connections break, and nobody listens at its address until another process does. Followers see
-this at once. So they forget the leader, which lets them vote, and campaign one after the other, in the order of their
-rank (`pyraft.host.runtime.ranking`). That order differs from group to group, so the groups spread over the survivors.
-Those that say that they are behind come last.
-If the leader still runs, a mistake does no harm: the others have heard its heartbeats, and refuse the pre-vote.
+When a process ends, its connections break and its address refuses new ones until it restarts. Followers see this at
+once. They forget the leader, which lets them vote, and campaign one after another in rank order
+(`pyraft.host.runtime.ranking`), with lagging members last. The order differs between groups, so leadership spreads over
+the survivors. If the leader is in fact alive, the others have heard its heartbeats and reject the pre-vote.
 
-A machine that has no power, or is cut off, refuses no connection. Then followers wait for the election timeout. One
-with a better voter to wait for sends its pre-votes one more timeout later. It grants votes all the same: a node that
-alone has the whole log must be able to win, and nobody may be kept from winning.
+A machine that is powered off or partitioned refuses no connections, so followers wait for the election timeout. A
+follower that knows of a higher-ranked voter delays its pre-votes by one more timeout. It still grants votes, so that
+any node can win, including the only one with the complete log.
 
 Source: etcd raft MsgForgetLeader.
 """
@@ -25,29 +24,30 @@ from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.ranking import Ranking
 
 _TURN_TICKS: Final = 3
-"""Ticks for which one member campaigns before the next does. It asks at each of them: the others may notice later that
-the leader has gone, and ignore it until then."""
+"""Ticks for which one member campaigns before the next takes over. It asks on every tick, because the others ignore it
+until they too notice that the leader is gone.
+"""
 
 
 @dataclass(slots=True)
 class _Vacancy:
-    """A group without a leader in `term`, and the ticks that it has got since."""
+    """A group that lost its leader in `term`. `age` is the number of ticks since then."""
 
     term: int
     age: int = 0
 
 
 class LostLeaders:
-    """Decides when the groups of one host campaign, where that is not the core's timeout."""
+    """Decides when a host's groups campaign earlier or later than the core's election timeout."""
 
     def __init__(self, groups: Mapping[int, Driver], presence: Presence, ranking: Ranking) -> None:
-        """Look for open groups in `groups`, by number."""
+        """Track the open `groups`, given by number."""
         self._groups = groups
         self._presence = presence
         self._ranking = ranking
         self._vacancies: dict[int, _Vacancy] = {}
         self._delays: dict[int, int] = {}
-        """By group, the ticks until it sends the pre-votes that were held back."""
+        """By group, the ticks until its delayed pre-votes are sent."""
 
     def forget(self, number: int) -> None:
         """Forget a group that is about to be closed here."""
@@ -55,7 +55,9 @@ class LostLeaders:
         self._delays.pop(number, None)
 
     def note_ended(self, id: int) -> None:
-        """Go on without the process of node `id` in all groups that it led, unless followers promise not to vote."""
+        """Start elections in the groups that node `id` led, since its process has ended. Skip groups that use
+        leases.
+        """
         for number, group in self._groups.items():
             if group.leader == id and not group.elections.has_leases:
                 group.elections.forget_leader()
@@ -80,7 +82,7 @@ class LostLeaders:
         return next(iter(self._candidates(group)), 0)
 
     def after_tick(self, number: int, group: Driver) -> None:
-        """Campaign if it is this node's turn, or if it has waited long enough for a better voter."""
+        """Campaign if it is this node's turn, or if it has waited long enough for a higher-ranked voter."""
         if self.is_vacant(number, group) and not _is_starting(group):
             vacancy, candidates = self._vacancies[number], self._candidates(group)
             if candidates and candidates[vacancy.age // _TURN_TICKS % len(candidates)] == group.id:
@@ -97,7 +99,7 @@ class LostLeaders:
                 _campaign(group)
 
     def holds_back(self, number: int) -> bool:
-        """Return True if a pre-vote of a group is not to be sent now, because a better voter may campaign."""
+        """Return True if the group's pre-votes should be delayed, because a higher-ranked voter may campaign."""
         group = self._groups.get(number)
         if group is None or group.elections.was_told_to_campaign:
             return False
@@ -108,7 +110,7 @@ class LostLeaders:
         return True
 
     def _candidates(self, group: Driver) -> list[int]:
-        """Return the voters that may be there, the best one first."""
+        """Return the voters that may be reachable, in campaign order."""
         order, is_absent = sorted(self._ranking.order(group), key=group.replica.is_behind), self._presence.is_absent
         return [
             id
@@ -127,12 +129,12 @@ def _is_sole_voter_without_leader(group: Driver) -> bool:
 
 
 def _is_starting(group: Driver) -> bool:
-    """Return True if a group that has had no leader yet still applies its founding, or its log: the core refuses."""
+    """Return True if the group has had no leader and is still applying its log, so the core would not campaign."""
     status = group.basic_status()
     return not group.elections.last_leader and status.applied < status.commit
 
 
 def _campaign(group: Driver) -> None:
-    """Campaign, unless this node is no voter, or must not elect itself."""
+    """Campaign, unless this node is not a voter, is suspended or was removed."""
     if group.id in group.members.voters and not (group.life.suspended or group.life.is_removed):
         group.elections.campaign()

@@ -1,4 +1,4 @@
-"""HostNetwork: the `Network` of a host's groups. It owns which nodes the transport connects to on their behalf."""
+"""The `Network` implementation for a host's groups. It decides which nodes the transport stays connected to."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftpb import Message
 
 
 class HostNetwork:
-    """`pyraft.host.replica.network` describes the methods. `request_bytes`: the longest that this node takes."""
+    """Implements `pyraft.host.replica.network.Network`. `request_bytes` is this node's maximum request size."""
 
     def __init__(
         self,
@@ -33,15 +33,15 @@ class HostNetwork:
         self._request_bytes = request_bytes
 
     def send(self, group: int, message: Message, delay: float = 0.0) -> None:
-        """See `Network`."""
+        """Send a message, tagged with the group's founding id."""
         self._transport.send(group, self._routing.founding_of(group), message, delay)
 
     def waits_for_better_voter(self, group: int) -> bool:
-        """See `Network`."""
+        """Return True if the group's pre-votes should be delayed."""
         return self._lost_leaders.holds_back(group)
 
     def set_peer(self, group: int, id: int, address: str) -> None:
-        """See `Network`."""
+        """Record a member's address, and stay connected to it."""
         if id == self._node:
             return
         if address:
@@ -49,22 +49,22 @@ class HostNetwork:
         self.peers.add(group, id)
 
     def forget_peer(self, group: int, id: int) -> None:
-        """See `Network`."""
+        """Record that node `id` has left `group`."""
         if id != self._node:
             self.peers.remove(group, id)
 
     def wake_group(self, group: int) -> None:
-        """See `Network`."""
+        """Wake a quiesced group."""
         self._routing.rest.wake(group)
 
     def announce(self, group: int, levels: Levels) -> None:
-        """See `Network`."""
+        """Announce `levels` for `group`, together with this node's maximum request size."""
         self._announcements.announce(group, {**levels, REQUEST_BYTES: self._request_bytes})
 
     def announced(self, group: int, id: int) -> Levels:
-        """See `Network`."""
+        """Return what node `id` has announced for `group`."""
         return self._announcements.of(group, id)
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
-        """See `Network`."""
+        """Send this node's state digest to `members`."""
         self._routing.send_digest(group, members, index, digest)

@@ -1,4 +1,4 @@
-"""open_store: the log store that a host's options ask for, opened without holding up the event loop."""
+"""Opens the log store that a host's options specify, without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -15,13 +15,17 @@ from pyraft.host.log.memory import MemoryLog
 from pyraft.host.options import HostOptions
 
 _turns: Final[WeakValueDictionary[tuple[int, str], threading.Lock]] = WeakValueDictionary()
-"""By process and directory. An opening waits for the thread of a cancelled one, which still has the directory."""
+"""A lock per (process id, directory). It makes an open wait for a cancelled one whose thread still holds the
+directory.
+"""
 
 
 async def open_store(options: HostOptions, cluster_id: str, *, any_node: bool = False) -> LogStore:
-    """Open the store in a thread: checking a large one takes long. `cluster_id` counts if it is new. If nobody waits
-    any more, it is closed again, and its directory is free. `any_node`: take the directory's id in place of
-    `options.node`; a new one draws an id. Raises as `open_sqlite`.
+    """Open the log store in a thread, since checking a large store is slow. Raises like `open_sqlite`.
+
+    `cluster_id` is used only for a new store. With `any_node`, the node id comes from the directory instead of
+    `options.node`, and a new directory gets a random id. If the caller is cancelled, the store is closed again, which
+    frees the directory.
     """
     lock = threading.Lock()
     is_wanted = True

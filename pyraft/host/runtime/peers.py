@@ -1,4 +1,4 @@
-"""GroupPeers: which nodes this one has groups in common with, and so stays connected to."""
+"""Tracks the nodes that share a group with this node, and keeps connections to them."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ import asyncio
 from typing import Final, Protocol
 
 _FAREWELL_SECONDS: Final = 30.0
-"""The time in which a node that was removed is still sent to, so that it learns of it."""
+"""How long a removed node stays connected, so that it learns of its removal."""
 
 
 class Connections(Protocol):
-    """The part of the transport (`pyraft.host.net.transport`) that it needs."""
+    """The methods of the transport (`pyraft.host.net.transport`) that GroupPeers needs."""
 
     def set_peer(self, id: int) -> None:
         """Stay connected to node `id`."""
         ...
 
     def forget_peer(self, id: int) -> None:
-        """Hang up, and do not call node `id` any more."""
+        """Disconnect from node `id`, and stop dialing it."""
         ...
 
 
@@ -31,16 +31,14 @@ class GroupPeers:
         self._farewells: dict[int, asyncio.TimerHandle] = {}
 
     def add(self, group: int, id: int) -> None:
-        """Take note that node `id` is a member of `group`, and stay connected to it."""
+        """Record that node `id` is a member of `group`, and stay connected to it."""
         if id in self._farewells:
             self._farewells.pop(id).cancel()
         self._groups.setdefault(id, set()).add(group)
         self._connections.set_peer(id)
 
     def remove(self, group: int, id: int) -> None:
-        """Forget that node `id` was a member of `group`. When it is of none, it is disconnected, once it has had
-        the time to hear of it.
-        """
+        """Record that node `id` has left `group`. If it shares no other group, disconnect it after a grace period."""
         groups = self._groups.setdefault(id, set())
         groups.discard(group)
         if not groups and id not in self._farewells:
@@ -52,7 +50,7 @@ class GroupPeers:
             groups.discard(group)
 
     def close(self) -> None:
-        """Take leave of nobody any more."""
+        """Cancel the pending disconnects."""
         for farewell in self._farewells.values():
             farewell.cancel()
 

@@ -1,21 +1,18 @@
-"""Placement: a leader hands its group to a voter that ranks higher (`pyraft.host.runtime.ranking`).
+"""Transfers leadership to a voter that ranks higher (`pyraft.host.runtime.ranking`).
 
-    by priority or hash   to the best voter that has answered and kept up for three election timeouts; one transfer of
-                          this host at a time, and none during a membership change
-    while draining        to the best voter that keeps up now; many at a time
+    by priority or hash   to the best voter that has answered and kept up for three election timeouts; one transfer per
+                          host at a time, and none during a membership change
+    while draining        to the best voter that keeps up now; up to 64 at a time
 
-Each transfer of a group to a node also doubles the time for which that node has to keep up before the next
-(`pyraft.host.replica.leading.transfers` has the back-off). One that fails makes the other groups wait for that node.
-A node whose disk is slow says so, and gets groups only from one that drains.
+Each transfer of a group to a node doubles the time for which that node must keep up before the next, up to 192 election
+timeouts (the back-off is in `pyraft.host.replica.leading.transfers`). A failed transfer also delays the other groups'
+transfers to that node. Unless it is draining, a host makes about one transfer per tick.
 
-No group goes to a voter that says that it is behind (`pyraft.host.replica.fitness`). A leader that still catches up
-after its start gives way to any other.
+A node that announces a slow disk gets groups only from a draining node. A voter that announces that it is behind gets
+none (`pyraft.host.replica.fitness`). A leader that is still catching up after its start hands over to any other voter.
 
-A group at rest is not woken to be watched: the members that rest with it have its whole log, and their hosts are heard.
-These are ordinary transfers, so nothing here can break more than liveness.
-
-A host makes about one transfer per tick, or 64 at a time while it drains. The time for which a node has to keep up
-grows to at most 192 election timeouts.
+A quiesced group is not woken for monitoring: its quiesced members have the complete log, and their hosts are known to
+be alive. These are ordinary transfers, so a mistake here can harm only liveness.
 """
 
 from __future__ import annotations
@@ -38,24 +35,24 @@ logger = logging.getLogger("pyraft.host.placement")
 
 _STEADY_TIMEOUTS: Final = 3
 _TRANSFER_TIMEOUTS: Final = 2
-"""Election timeouts for a transfer: the core gives up after one, and the target's election may take another."""
+"""Election timeouts allowed for a transfer: the core gives up after one, and the election may take another."""
 _DRAINING_TRANSFERS: Final = 64
 _GROUPS_A_TICK: Final = 256
-"""Watched groups that are looked at in one tick."""
+"""Maximum number of watched groups checked in one tick."""
 
 
 @dataclass(slots=True)
 class _Watch:
-    """A group that this node leads in `term`, and that has a better voter."""
+    """The monitoring state of a group that this node leads in `term` and that has a higher-ranked voter."""
 
     term: int
     commits: tuple[int, int]
-    """The commit index at the last two samples. A voter keeps up if it has the earlier one."""
+    """The commit index at the last two samples. A voter keeps up if its log reaches the earlier one."""
     sampled_at: int
     since: dict[int, int] = field(default_factory=dict)
-    """By better voter, the tick since which it keeps up."""
+    """By higher-ranked voter, the tick since which it has kept up."""
     misses: dict[int, int] = field(default_factory=dict)
-    """By better voter, the last looks at which it did not. A few do not count: an answer may be on its way."""
+    """By voter, the consecutive checks at which it lagged. A few are tolerated, as a response may be in flight."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +62,7 @@ class _Transfer:
 
 
 class Placement:
-    """The transfers that one host makes by itself."""
+    """Makes a host's automatic leadership transfers."""
 
     def __init__(
         self,
@@ -75,7 +72,7 @@ class Placement:
         levels: HostLevels,
         balances: bool,
     ) -> None:
-        """Look for open groups in `groups`, by number. `balances`: `HostOptions.balance_leaders`."""
+        """Track the open `groups`, given by number. `balances` is `HostOptions.balance_leaders`."""
         self._node = node
         self._groups = groups
         self._presence = presence
@@ -85,12 +82,12 @@ class Placement:
         self._now = 0
         self._draining = levels.draining
         self._slow: list[Driver] = []
-        """The groups for which this node's disk was too slow at the last look, or had not finished a write."""
+        """The groups that had a slow disk or an unfinished write at the last check."""
         self._watches: dict[int, _Watch] = {}
         self._transfers: dict[int, _Transfer] = {}
-        """Those under way, by group."""
+        """The leadership transfers in flight, by group."""
         self._failures: dict[int, BackOff] = {}
-        """By target, those since the last transfer that succeeded."""
+        """By target node, the back-off for the transfers that failed since the last success."""
 
     def forget(self, number: int) -> None:
         """Forget a group that is about to be closed here."""
@@ -109,7 +106,7 @@ class Placement:
         self._levels.announce(SLOW_DISK, bool(unfit))
 
     def watch(self, number: int, group: Driver) -> None:
-        """See which of the better voters keep up; before each tick of a group that this node leads."""
+        """Check which higher-ranked voters keep up. Call this before each tick of a group that this node leads."""
         better = self._ranking.above(group, self._balances)
         if not better:
             self._watches.pop(number, None)
@@ -131,7 +128,7 @@ class Placement:
         watch.since, watch.misses = since, misses
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed, or none but a drain has begun: see what has become of the transfers, and begin new ones."""
+        """Advance by `ticks` (0 during a drain), check the transfers in flight, and start new ones."""
         self._now += ticks
         if self._draining != self._levels.draining:
             self._draining = self._levels.draining
@@ -146,16 +143,16 @@ class Placement:
                 break
             watch, group = self._watches.pop(number), self._groups[number]
             if group.leader == self._node and (watch.since or not group.is_resting):
-                self._watches[number] = watch  # now the last in line
+                self._watches[number] = watch  # move it to the end of the queue
                 if number not in self._transfers and (target := self._target(number, group, watch)):
                     self._begin(number, group, target)
 
     def _target(self, number: int, group: Driver, watch: _Watch) -> int:
-        """Return the voter that is to lead now; 0 if there is none."""
+        """Return the voter to transfer leadership to now; 0 if there is none."""
         members, timeout, presence = group.members, group.options.election_ticks, self._presence
         able = [id for id in watch.since if id not in watch.misses and not presence.is_absent(number, id)]
         able = [id for id in able if not group.replica.is_behind(id)]
-        if self._node in self._draining:  # the next leader goes on with a membership change
+        if self._node in self._draining:  # the next leader continues any membership change
             staying = members.goal.voters if members.goal is not None else members.conf_state.voters
             able = [id for id in able if id in staying and self._may_retry(id, timeout)]
             return min(able, key=lambda one: one in self._failures or one in self._levels.with_slow_disk, default=0)
@@ -178,7 +175,7 @@ class Placement:
             self._transfers[number] = _Transfer(target, self._now)
 
     def _follow(self, number: int, transfer: _Transfer) -> None:
-        """End a transfer if another node leads, or if its time is over."""
+        """End a transfer if another node leads or it has timed out."""
         group, target = self._groups[number], transfer.target
         if group.leader == target:
             self._failures.pop(target, None)
@@ -188,7 +185,7 @@ class Placement:
             failures = self._failures.get(target, BackOff())
             if not failures.count:
                 logger.warning("group %s: node %d has not taken the leadership; trying again later", group.name, target)
-            if transfer.began_at >= failures.at:  # those that were in flight together count once
+            if transfer.began_at >= failures.at:  # concurrent failures count once
                 self._failures[target] = failures.after_attempt(self._now, group.options.election_ticks)
         del self._transfers[number]
         self._watches.pop(number, None)

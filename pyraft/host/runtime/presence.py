@@ -1,6 +1,6 @@
-"""Presence: which other nodes are there, as of the last tick.
+"""Which other nodes are reachable, as of the last tick.
 
-It looks at each node once a tick, so that nobody has to ask the transport for each group.
+Each node is checked once per tick, so that the groups need not each query the transport.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ class Presence:
         process_of: Callable[[int], int],
         announcements: Announcements,
     ) -> None:
-        """`process_of` returns the number of the process that runs as a node; 0 if none does, or none is known."""
+        """Set up. `process_of(id)` returns the nonce of a node's process; 0 if it is down or unknown."""
         self.changed: list[int] = []
-        """The nodes whose connections or process were different at the tick before."""
+        """The nodes whose connections or process changed in the last tick."""
         self.ended: list[int] = []
-        """Those of them whose process has ended: nobody listens there, or the next process does."""
+        """The nodes whose process ended in the last tick: nothing listens at the address, or a new process does."""
         self._peers = peers
         self._process_of = process_of
         self._announcements = announcements
         self._seen: dict[int, _Seen] = {}
         self._steady: dict[int, int] = {}
-        """By node, the ticks since it last changed."""
+        """By node, the ticks since its connections or process last changed."""
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: look at the nodes."""
+        """Advance by `ticks`, and sample the state of each node."""
         before = self._seen
         self._seen = {id: _Seen(one.connected, one.heard, self._process_of(id)) for id, one in self._peers().items()}
         self.changed = [id for id, seen in self._seen.items() if seen != before.get(id)]
@@ -59,10 +59,10 @@ class Presence:
         return not self.is_connected(id) or self.has_closed(group, id)
 
     def has_closed(self, group: int, id: int) -> bool:
-        """Return True if node `id` is heard, and known not to have `group` open."""
+        """Return True if node `id` can send to this node, and is known not to have `group` open."""
         announced = self._announcements.of
         return self._seen.get(id, _NEVER).heard and bool(announced(HOST, id)) and not announced(group, id)
 
     def steady_ticks(self, id: int) -> int:
-        """Return for how long the process and the connections of node `id` have been the same."""
+        """Return the ticks for which the process and connections of node `id` have been unchanged."""
         return self._steady.get(id, 0)

@@ -1,4 +1,4 @@
-"""Ranking: which voter should lead a group. Hosts that know the same come to the same order, so they need not agree.
+"""Ranks a group's voters as leaders. Hosts with the same information get the same order, without coordination.
 
     1. a node that is not draining (`Host.drain`)
     2. the higher priority (`Members.priorities`)
@@ -26,9 +26,10 @@ class Ranking:
         return sorted(group.members.voters, key=lambda one: (self._tier(group, one), _hash(group, one)), reverse=True)
 
     def above(self, group: Driver, by_hash: bool = False) -> list[int]:
-        """Return the voters that should lead rather than this node, the best one first. None of them is draining.
-        `by_hash`: also those that only the hash puts first. All others are better than a node that is behind; but a
-        leader that has caught up once stays, since under overload all are behind in turn.
+        """Return the non-draining voters that should lead instead of this node, best first.
+
+        With `by_hash`, include voters that rank higher only by hash. All voters outrank a node that is behind, except a
+        leader that has caught up once, since under overload all members are behind in turn.
         """
         draining = self._levels.draining
         if group.fitness.is_catching_up or (group.leader != group.id and group.replica.is_behind(group.id)):

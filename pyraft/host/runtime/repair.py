@@ -1,12 +1,12 @@
-"""Repair: the state of a group when a node opens it, from another member if it is lost here.
+"""Loads a group's state when the group opens, and fetches it from another member if it is lost on this node.
 
-The log is whole, and with it all that this node has promised; only what it adds up to cannot be read. Until it has the
-state again the node takes no part in the group: others may not count on it meanwhile, and nothing is forgotten.
+During such a repair, the log, term and vote are intact, and only the applied state is unreadable. The node takes no
+part in the group until it has the state again: the others cannot count on it meanwhile, but it forgets nothing.
 
-It does say what it knows to be committed. The member that it asks may have the entries and not know that, and if the
-two are the only quorum, no leader will ever tell it.
+It does send its commit index. The member that it asks may have the entries without knowing that they are committed, and
+if these two are the only quorum, no leader will ever tell that member.
 
-A repair ends without a state if the node was removed from the group meanwhile, or if the group is closed.
+A repair fails if the node was removed from the group meanwhile, or if the group is closed.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ logger = logging.getLogger("pyraft.host.repair")
 _LOADING: Final = "loading its state"
 _PAUSE_SECONDS: Final = 1.0
 _MOST_TERMS: Final = 2**32
-"""No group has so many elections while a node is down."""
+"""A term increase that no group can reach while a node is down. A snapshot with a larger one is rejected."""
 
 Fetch = Callable[[int, int], Coroutine[Any, Any, Snapshot]]
-"""Asks a node for a snapshot at an index or later; raises NoSnapshotError."""
+"""A function `(node id, index)` that fetches a snapshot at that index or later, or raises NoSnapshotError."""
 
 
 class RemovedGroupError(GroupError, RemovedError):
@@ -48,26 +48,26 @@ class RemovedGroupError(GroupError, RemovedError):
 
 @dataclass(slots=True)
 class Repair:
-    """What the other nodes have answered to one that has lost a state."""
+    """The answers that a node has received while it asks its peers for a lost state."""
 
     removed_by: int = 0
-    """A node that has said that this one was removed from the group; 0 if none."""
+    """A node that reported that this node was removed from the group; 0 if none has."""
     refusers: set[int] = field(default_factory=set)
-    """The nodes whose last answer was that this one has left all their groups. They may not have this group."""
+    """The nodes whose last answer was that this node has left all their groups. They may not have this group at all."""
     logged: set[tuple[int, str]] = field(default_factory=set)
 
     def note_removal(self, sender: int) -> None:
-        """Take the word of node `sender` that this one was removed from the group."""
+        """Record node `sender`'s report that this node was removed from the group."""
         self.removed_by = sender
 
     def witness(self, members: set[int]) -> int:
-        """Return a node that shows that this one was removed; 0 if none. `members`: the others, as last known."""
+        """Return a node whose answer shows that this node was removed, or 0. `members` are the last known peers."""
         refusers = self.refusers & members
         return self.removed_by or (min(refusers) if 2 * len(refusers) > len(members) else 0)
 
 
 class Opening:
-    """The state of one group, on its way from the disk into a state machine."""
+    """Loads the state of one group from disk, or from a peer, into its state machine."""
 
     def __init__(
         self,
@@ -98,10 +98,10 @@ class Opening:
         begin_repair: Callable[[], Repair] = Repair,
         may_have_files: bool = True,
     ) -> Loaded:
-        """Return the state to go on with; if it is lost here, that of one of the `others`, however long it takes.
-        `begin_repair` is called before they are asked. `may_have_files`: the snapshot store may have some of the group.
+        """Load the state to resume from. If it is lost, keep asking the `others` for theirs until one sends it.
 
-        Raises GroupError if there are none, or if they have removed this node; ValueError, OSError.
+        `begin_repair` is called before they are asked. `may_have_files` says whether the snapshot store may hold files
+        of the group. Raises GroupError if there are no others or they have removed this node, ValueError, and OSError.
         """
         if not may_have_files and storage.snapshot().is_empty() and not is_durable(self._machine):
             return Loaded(storage, ReplicaState(self._machine))  # There is nothing to read or to remove.
@@ -133,7 +133,7 @@ class Opening:
         )
 
     async def _ask(self, id: int, storage: WritableStorage, fetch: Fetch, repair: Repair) -> Loaded | None:
-        """Return the state that node `id` sends; None if it sends none, with one line in the log for each reason."""
+        """Fetch the state from node `id`. Return None if it sends none, and log each distinct reason once."""
         repair.refusers.discard(id)
         try:
             return await self._take(storage, await fetch(id, storage.snapshot().metadata.index))
@@ -147,8 +147,9 @@ class Opening:
         return None
 
     def _tell_commit(self, id: int, storage: WritableStorage) -> None:
-        """Tell node `id` the commit index, in the one message that carries it and promises nothing: the rejection of a
-        pre-vote (`Config.commit_in_votes`).
+        """Send the commit index to node `id` in a pre-vote rejection (`Config.commit_in_votes`).
+
+        That is the only message that carries the index without promising anything.
         """
         state, _ = storage.initial_state()
         message = Message(MSG_PRE_VOTE_RESP, id, self._log.store.identity.node, state.term, reject=True)
@@ -156,17 +157,15 @@ class Opening:
         self._send(message)
 
     async def _take(self, storage: WritableStorage, snapshot: Snapshot) -> Loaded:
-        """Go on from `snapshot`, which covers at least what the lost one did. Raises NoSnapshotError if that is
-        impossible.
-        """
+        """Install `snapshot`, which is at least as new as the lost one. Raises NoSnapshotError if it is unusable."""
         if problem := _problem_of(snapshot, storage):
             self._snapshots.end_copy(self._group)
             raise NoSnapshotError(problem)
         index, term = snapshot.metadata.index, snapshot.metadata.term
         named = storage.snapshot()
-        if index > named.metadata.index or snapshot.data != named.data:  # a member's own of the same index may differ
-            # Its term comes with it. With an older one this node could lead that term once more: who joined in it has
-            # given nobody a vote.
+        if index > named.metadata.index or snapshot.data != named.data:  # snapshots at one index may differ by member
+            # Adopt the snapshot's term. Otherwise this node could be elected in that term again, because members that
+            # joined during it have not voted in it.
             state, _ = storage.initial_state()
             is_newer = term > state.term
             vote = 0 if is_newer else state.vote
@@ -189,8 +188,9 @@ class Opening:
 
 
 def _problem_of(snapshot: Snapshot, storage: WritableStorage) -> str:
-    """Return why a node with the log `storage` cannot go on from `snapshot`; empty if it can. The core checks what a
-    leader sends in the same way.
+    """Return why a node with the log `storage` cannot resume from `snapshot`, or an empty string if it can.
+
+    The core checks a leader's snapshot in the same way.
     """
     state, _ = storage.initial_state()
     index, term = snapshot.metadata.index, snapshot.metadata.term

@@ -1,21 +1,21 @@
-"""Rest: a group that has nothing to do takes no ticks, and its leader sends no heartbeats.
+"""Quiescing ("rest"): an idle group gets no ticks, and its leader sends no heartbeats.
 
-    the leader, idle for some ticks      asks the other members, in place of a heartbeat
-    a member that has applied all of it  rests, and says so
-    the leader, if all have said so      rests
-    hosts that share groups at rest      hear one beat of each other at every tick, for all these groups together
+    the leader, idle for some ticks        asks the other members to quiesce, instead of sending a heartbeat
+    a member that has applied everything   quiesces, and confirms
+    the leader, once all have confirmed    quiesces
+    hosts that share quiesced groups       send each other one beat per tick, for all these groups together
 
-A group wakes up with the first request, read or message. A host wakes up the groups that it shares with another one if
-that one is silent for a few ticks; then they elect leaders as always. Who wakes up tells those with whom it rested.
+A group wakes on the first request, read or message, and tells the members that quiesced with it. If another host is
+silent for a few ticks, the groups shared with it wake and elect leaders as usual.
 
-A member that is absent (`pyraft.host.runtime.presence`) is not asked, as long as the others are a quorum. The group
-wakes up when it is back. This module only decides: `pyraft.host.runtime.clock` gives ticks, and paces these wake-ups.
+An absent member (`pyraft.host.runtime.presence`) is not asked if the others are a quorum. The group wakes when it is
+back. This module only decides; `pyraft.host.runtime.clock` gives ticks and paces the wake-ups.
 
-Any note may be lost. So a beat carries a checksum of the groups that rest with its receiver. If the two hosts disagree
-for a few beats, each lists its groups, and the other wakes those that do not rest there.
+Any of these notes may be lost, so a beat carries a checksum of the shared quiesced groups. If the checksums differ for
+a few beats, each host lists its groups, and the other wakes those that are not quiesced on its side.
 
-Only time stands still for a group at rest, so nothing here can break more than its liveness. Leases are measured in
-time: groups that have them do not rest. Hosts of an earlier version do not answer, and their groups go on.
+Quiescing only stops a group's time, so it can harm only liveness. Leases are measured in time, so groups that use them
+never quiesce. Hosts of older releases do not confirm, and their groups stay awake.
 
 Source: CockroachDB's quiescent replicas.
 """
@@ -32,7 +32,7 @@ from pyraft.host.replica.driver import Driver
 from pyraft.host.runtime.presence import Presence
 
 ASK: Final = 3
-"""The kinds of notes; `pyraft.host.runtime.routing` has the others."""
+"""The kinds of notes used for quiescing. `pyraft.host.runtime.routing` has the other kinds."""
 RESTS: Final = 4
 WAKE: Final = 5
 BEAT: Final = 6
@@ -43,21 +43,21 @@ _RESTS: Final = struct.Struct(">QQ")
 _WAKE: Final = struct.Struct(">Q")
 _BEAT: Final = struct.Struct(">Q")
 SILENT_TICKS: Final = 3
-"""Beats that may be missing, one after the other."""
+"""Number of consecutive beats that a host may miss before the groups shared with it wake."""
 _DIFFERING_BEATS: Final = 3
-"""Beats that may have another checksum, one after the other: groups begin and end their rest at different moments."""
+"""Consecutive beats whose checksum may differ, since hosts quiesce and wake a group at different moments."""
 _GROUPS_A_LIST: Final = 4096
 _GROUPS_A_BEAT: Final = 256
-"""For so many groups that a list would have, one more beat may differ: some of them are always on their way."""
+"""One more differing beat is tolerated per this many shared groups, since some are always changing state."""
 _CROWDED_SHARE: Final = 10
-"""Among many awake groups, one rests after this part of its `idle_ticks`."""
+"""When many groups are awake, a group's `idle_ticks` is divided by this."""
 _LEAST_IDLE_TICKS: Final = 2
-"""Heartbeats between two questions: a follower may need one to learn the commit index."""
+"""Minimum ticks between two quiesce requests: a follower may need a heartbeat to learn the commit index."""
 
 
 @dataclass(slots=True)
 class _Question:
-    """Question of a leader at its last tick: the last entry, and which members have said that they rest."""
+    """A leader's pending quiesce request: its last index, who has confirmed, and the absent members."""
 
     last: int
     rests: dict[int, bool]
@@ -66,19 +66,19 @@ class _Question:
 
 @dataclass(slots=True)
 class _Shared:
-    """The groups that rest with another node."""
+    """The quiesced groups that this node shares with one other node."""
 
     groups: dict[int, None] = field(default_factory=dict)
     checksum: int = 0
-    """The exclusive or of their numbers, which are hashes."""
+    """The XOR of the group numbers, which are hashes."""
     silence: int = 0
-    """Ticks since its last beat."""
+    """Ticks since the other node's last beat."""
     differing: int = 0
-    """Its beats with another checksum, since the last equal one or the last list."""
+    """Number of beats with a different checksum since the last match or the last LIST."""
 
 
 class Rest:
-    """The groups of a host that rest, and the hosts that share them."""
+    """Tracks a host's quiesced groups, and the hosts that share them."""
 
     def __init__(
         self,
@@ -88,8 +88,9 @@ class Rest:
         presence: Presence,
         changed: Callable[[int, bool], None],
     ) -> None:
-        """Look for open groups in `groups`, by number. Call `changed(group, is_resting)` when one begins to rest, and
-        when one is to be awake, also if it does not rest.
+        """Track the open `groups`, given by number.
+
+        `changed(group, is_resting)` is called when a group quiesces or must be awake, even if it was not quiesced.
         """
         self._presence = presence
         self._changed = changed
@@ -97,32 +98,35 @@ class Rest:
         self._groups = groups
         self._send_note = send_note
         self._idle: dict[int, tuple[object, int]] = {}
-        """Of groups that this node leads: what was applied and read last, and the ticks since then."""
+        """For each group that this node leads, its last applied index and read time, and the ticks since they
+        changed.
+        """
         self._asked: dict[int, _Question] = {}
         self._resting: dict[int, tuple[int, ...]] = {}
-        """Groups at rest, and the nodes that they rest with: a leader with all members, the others with the leader."""
+        """By quiesced group, the nodes that it quiesced with: the followers for a leader, the leader for a follower."""
         self._shared: dict[int, _Shared] = {}
-        """By node."""
+        """The shared quiesced groups, by node."""
         self._without: dict[int, set[int]] = {}
-        """Groups that rest without some members, and those members."""
+        """For each group that quiesced without some members, those absent members."""
         self._returned: dict[int, None] = {}
-        """Those of them that have to wake up, because such a member is back."""
+        """The quiesced groups that must wake because an absent member is back."""
 
     # -- the clock
 
     def tick(self) -> None:
-        """Tell the other hosts that this one is there, and count for how long they have not."""
+        """Send a beat to each host that shares quiesced groups, and count the ticks since its last beat."""
         for node, shared in self._shared.items():
             self._send_note(node, BEAT, _BEAT.pack(shared.checksum))
             shared.silence += 1
 
-    # -- going to rest
+    # -- quiescing
 
     def try_to_rest(self, number: int, group: Driver, is_crowded: bool) -> bool:
-        """Return True if a group takes no tick this time, because it is idle, and asks whether it may rest.
-        `is_crowded`: many groups of this host are awake.
+        """Ask an idle group's members to quiesce if that is due. Return True if the group should skip this tick.
+
+        `is_crowded` says that many groups of this host are awake.
         """
-        was_asked = self._asked.pop(number, None) is not None  # and somebody has something to do
+        was_asked = self._asked.pop(number, None) is not None  # still pending, so some member was busy
         if group.leader != self._node:
             return False
         latest, needed = (group.applier.index, group.requests.reads.fresh_at), group.options.idle_ticks
@@ -134,8 +138,10 @@ class Rest:
         return is_time and not was_asked and self._ask(number, group, is_crowded)
 
     def _ask(self, number: int, group: Driver, is_crowded: bool) -> bool:
-        """Ask the members of a group that this node leads; return False if it has something to do. A few groups stay
-        awake for a node that runs and has not opened them, so that the log names it (`pyraft.host.runtime.complaints`).
+        """Ask the members of a group that this node leads to quiesce. Return False if the group must stay awake.
+
+        Unless the host is crowded, a group stays awake for a running node that has not opened it, so that this is
+        logged (`pyraft.host.runtime.complaints`).
         """
         if group.options.lease_reads or group.options.promise_lease:
             return False
@@ -158,7 +164,7 @@ class Rest:
         return True
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
-        """Take a note of another host; what makes no sense is ignored."""
+        """Handle a quiescing note from another host. Invalid notes are ignored."""
         if kind == BEAT:
             if sender in self._shared:
                 self._take_beat(sender, self._shared[sender], data)
@@ -202,23 +208,23 @@ class Rest:
     # -- waking up
 
     def note_node(self, id: int) -> None:
-        """Take note that the connections or the process of node `id` have changed."""
+        """Record that the connections or the process of node `id` have changed."""
         for number, absent in self._without.items():
             if id in absent:
                 self.note_members(number)
 
     def note_members(self, number: int) -> None:
-        """Take note that a member may have come back to a group."""
+        """Schedule a quiesced group to wake if one of its absent members is back."""
         if any(not self._presence.is_absent(number, id) for id in self._without.get(number, ())):
             self._returned[number] = None
 
     def overdue(self, most: int) -> list[int]:
-        """Return up to `most` groups that have to wake up: a host that they rest with is silent, or one is back."""
+        """Return up to `most` groups that must wake, because a host that shares them is silent or a member is back."""
         silent = [shared.groups for shared in self._shared.values() if shared.silence > SILENT_TICKS]
         return list(dict.fromkeys(islice(chain(*silent, self._returned), most)))
 
     def _take_beat(self, sender: int, shared: _Shared, data: bytes) -> None:
-        """Take a beat; that of an earlier version has no checksum."""
+        """Handle a beat from `sender`. Older releases send it without a checksum."""
         shared.silence = 0
         shared.differing = shared.differing + 1 if data not in (b"", _BEAT.pack(shared.checksum)) else 0
         if shared.differing > _DIFFERING_BEATS + len(shared.groups) // _GROUPS_A_BEAT:
@@ -228,7 +234,7 @@ class Rest:
                 self._send_note(sender, LIST, b"".join(map(_WAKE.pack, numbers[start : start + _GROUPS_A_LIST])))
 
     def wake(self, number: int, tells: bool = True) -> None:
-        """Let the time of a group go on, and tell the others unless it was they who said so."""
+        """Wake a group, and tell the other members unless `tells` is false because one of them sent the WAKE."""
         self._asked.pop(number, None)
         others = self._resting.pop(number, None)
         if others is None:
@@ -249,12 +255,13 @@ class Rest:
                 del self._shared[id]
 
     def wake_at(self, id: int, number: int) -> None:
-        """Tell node `id` that a group is awake here, so that it gives it ticks, too."""
+        """Tell node `id` that a group is awake on this node, so that it ticks the group too."""
         self._send_note(id, WAKE, _WAKE.pack(number))
 
     def forget(self, number: int) -> None:
-        """Forget a group that is about to be closed here: the others have to find another leader. They may rest already
-        if this node has asked them to.
+        """Forget a group that is about to be closed, and wake the other members so that they can elect a leader.
+
+        This includes members that were only asked to quiesce, since they may have done so.
         """
         asked = self._asked.get(number)
         self.wake(number)

@@ -1,10 +1,10 @@
-"""Rivals: nodes that `HostOptions.founders` lists, and that belong to another cluster of the same name.
+"""Detects rivals: nodes that `HostOptions.founders` lists but that belong to another cluster of the same name.
 
-A cluster's id follows from its first list. So empty nodes that are started with a longer list do not join the cluster:
-they would bootstrap a second one. While there is a rival, a node that began empty and has never known a leader neither
-votes nor serves. Any other node may have acknowledged writes, so it goes on, and only reports the rival.
+A cluster's id is derived from its initial member list. So empty nodes that start with a longer list would bootstrap a
+second cluster instead of joining. While a rival exists, a node that started empty and has never known a leader neither
+votes nor serves. Any other node may have acknowledged writes, so it continues and only reports the rival.
 
-A rival is forgotten when the refusals end: it may be the one with the wrong list, and have been stopped for that.
+A rival is forgotten when the refusals end, since it may have had the wrong list and been stopped for that.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _BOOTSTRAP_TERM: Final = 1
 
 
 class Rivals:
-    """The listed nodes with which handshakes fail because they are of another cluster."""
+    """Tracks the listed initial members that belong to a conflicting cluster, as failed handshakes show."""
 
     def __init__(
         self,
@@ -37,9 +37,9 @@ class Rivals:
         spawn: Callable[[Coroutine[None, None, None]], object],
         changed: Callable[[], None],
     ) -> None:
-        """`groups` are the open ones, and `stored` those in the log. Call `changed()` whenever `reason` changes."""
+        """Set up with the open `groups` and the `stored` group numbers. `changed()` is called when `reason` changes."""
         self.reason = ""
-        """Why this node must not vote or serve, with the way out; empty if it may."""
+        """Why this node must not vote or serve, and the remedy; empty if it may."""
         self._options = options
         self._nodes = nodes
         self._groups = groups
@@ -48,12 +48,12 @@ class Rivals:
         self._closed_with_history = set(stored)
         """The groups that are not open, and may have had a leader."""
         self._expiries: dict[int, float] = {}
-        """By rival, the time at which it is forgotten unless another handshake fails."""
+        """By node of a conflicting cluster, the time at which it is forgotten unless another handshake fails."""
         self._is_expiring = False
 
     @property
     def problem(self) -> str:
-        """The rivals, and what the operator can do; empty if there is none."""
+        """A message that names the nodes of a conflicting cluster and the remedy; empty if there are none."""
         if not self._expiries:
             return ""
         return (
@@ -63,7 +63,7 @@ class Rivals:
         )
 
     def note_verdict(self, id: int, refusal: Refusal | None) -> None:
-        """Take note that node `id` has refused this one; None: it has accepted it."""
+        """Record that node `id` refused this node, or accepted it if `refusal` is None."""
         if refusal is Refusal.OTHER_CLUSTER:
             self._add(id)
         elif refusal is None and id in self._expiries:
@@ -71,18 +71,18 @@ class Rivals:
             self._judge()
 
     def note_caller(self, node: Node) -> None:
-        """Take note that a node of another cluster has called. Its id alone says nothing: clusters share ids."""
+        """Record a connection from a node of another cluster. Its address must match too, since clusters reuse ids."""
         known = self._nodes.get(node.id)
         if known is not None and known.address == node.address:
             self._add(node.id)
 
     def note_opened(self, number: int) -> None:
-        """Take note that a group is open, so that its history can be seen."""
+        """Record that a group is open, so that its log shows whether it has had a leader."""
         self._closed_with_history.discard(number)
         self._judge()
 
     def note_closing(self, number: int) -> None:
-        """Remember whether a group that is about to be closed has a history."""
+        """Remember whether a group that is about to be closed has had a leader or started with data."""
         if _has_history(self._groups[number]):
             self._closed_with_history.add(number)
 
@@ -120,7 +120,7 @@ class Rivals:
 
 
 def _has_history(group: Driver) -> bool:
-    """Return True if the group has had a leader here, in any process, or began with a state, as after a restore."""
+    """Return True if the group has ever had a leader on this node, or started with data, as after a restore."""
     storage = group.storage
     if group.elections.last_leader or group.life.cause is not None:  # The log of a failed group may be unreadable.
         return True

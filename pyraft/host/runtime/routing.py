@@ -1,8 +1,8 @@
-"""Routing: what comes from other nodes, to the group that it is for.
+"""Routes input from other nodes to the group that it is for.
 
-messages, offers of snapshots      checked: is the group here, is it the same one, is the sender still a member?
-notes                              digests, missed removals, dropped proposals, `base.announcements`, `runtime.rest`
-reports                            what was lost, and what became of snapshots
+messages, snapshot offers    checked: the group is open, has the same founding id, and has not removed the sender
+notes                        digests, missed removals, dropped proposals, `base.announcements`, `runtime.rest`
+reports                      lost messages, and the outcome of snapshot transfers
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from raftpb import Message
 _DIGEST_NOTE: Final = 1
 _REMOVAL_NOTE: Final = 2
 _DROP_NOTE: Final = 20
-"""A forwarded proposal was dropped. Nodes that do not know this note ignore it, and ask again after their back-off."""
+"""Reports that a forwarded proposal was dropped. Older nodes ignore this note, and retry after their back-off."""
 _STATE_DIGEST_NOTE: Final = 21
-"""A digest without replies. A node that has just gone back to release 0.4 can get a note that was meant for its last
-process, and would compare a `_DIGEST_NOTE` of any version.
+"""The note kind for a digest that excludes replies. It is separate because a node just downgraded to release 0.4 can
+get a note meant for its previous process, and would compare a `_DIGEST_NOTE` of any version.
 """
 _GROUP: Final = struct.Struct(">Q")
 _DIGEST: Final = struct.Struct(">QQ16s")
 
 
 class Routing:
-    """The functions that a host gives to its transport."""
+    """The callbacks that a host gives to its transport."""
 
     def __init__(
         self,
@@ -53,8 +53,9 @@ class Routing:
         rest: Rest,
         note_removal: Callable[[int, int], None],
     ) -> None:
-        """Look for running groups in `groups`, until `host` has stopped; give `fail` what ends the host.
-        `note_removal` is `GroupTable.note_removal`.
+        """Route to the running `groups` until `host` has stopped.
+
+        `fail` is called with an error that must stop the host. `note_removal` is `GroupTable.note_removal`.
         """
         self._note_removal = note_removal
         self._host = host
@@ -67,15 +68,15 @@ class Routing:
         self._announcements = announcements
         self.rest = rest
         self._joining: set[int] = set()
-        """Groups whose founding number is being written."""
+        """Groups whose founding id is being written to the log."""
 
     def founding_of(self, group: int) -> int:
-        """Return the founding number of a group; 0 if it is not known yet."""
+        """Return a group's founding id, which tells apart groups of one name with different histories; 0 if unknown."""
         record = self._log.store.groups.get(group)
         return record.founding if record is not None else 0
 
     def _find(self, sender: int, group: int, founding: int) -> Driver | None:
-        """Return the group that something is for; None if it is not to be taken. Raises GroupNotHereError."""
+        """Return the driver for input from `sender`, or None if the input must be dropped. Raises GroupNotHereError."""
         here = self._groups.get(group)
         if here is None:
             # Compiled code would check for a bool, and a user's store may return 0 or 1 from its database.
@@ -83,8 +84,8 @@ class Routing:
             state = "destroyed" if is_destroyed else "not open"
             raise GroupNotHereError(f"the group is {state} on node {self._node}")
         if sender in here.members.removed:
-            # It was not there when its removal was committed, and nobody sends it the log any more.
-            # If the group was recovered, the other old members may follow it, and would never write to this node.
+            # The sender missed the commit of its removal, and no longer receives the log, so tell it. If the group was
+            # recovered, tell the other old members too: they may follow the sender and never contact this node.
             is_recovered = founding not in (0, self.founding_of(group))
             for id in sorted(here.members.removed) if is_recovered else (sender,):
                 self._send_note(id, _REMOVAL_NOTE, _GROUP.pack(group))
@@ -105,7 +106,7 @@ class Routing:
         return here
 
     def _adopt(self, group: Driver, founding: int) -> None:
-        """Write down which group this newcomer joins, when a member first writes to it; then listen."""
+        """Persist the founding id from the first message to this joining node. Later messages are then accepted."""
         number = group.group
         if number in self._joining:
             return
@@ -118,10 +119,10 @@ class Routing:
 
         self._log.submit((GroupRecord(number, group.name, founding),), note_end)
 
-    # -- what the transport has to say
+    # -- transport callbacks
 
     def receive(self, sender: int, group: int, founding: int, message: Message) -> None:
-        """Take a message. Raises GroupNotHereError, StepError."""
+        """Pass a message to its group. Raises GroupNotHereError or StepError."""
         here = None if self._host.reason else self._find(sender, group, founding)
         if here is None:
             return
@@ -139,7 +140,7 @@ class Routing:
             self._fail(error)
 
     def take_offer(self, sender: int, group: int, founding: int, message: Message) -> None:
-        """Let a snapshot come, or go on coming. Raises GroupNotHereError, StepError if it need not."""
+        """Accept an offered or arriving snapshot, or decline it by raising GroupNotHereError or StepError."""
         here = None if self._host.reason else self._find(sender, group, founding)
         if here is None:
             raise StepError("not now; ask again")
@@ -159,12 +160,12 @@ class Routing:
         return await here.sender.offer_files(sender, ask.index)
 
     def note_damaged_snapshot(self, group: int) -> None:
-        """Take note that the snapshot of a group cannot be read."""
+        """Record that a group's snapshot is unreadable."""
         if group in self._groups:
             self._groups[group].sender.files.note_damage()
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
-        """Take a note; what makes no sense is ignored."""
+        """Dispatch a note (a non-Raft message) from `sender`. Invalid notes are ignored."""
         if kind in (_DIGEST_NOTE, _STATE_DIGEST_NOTE) and len(data) == _DIGEST.size:
             number, index, digest = _DIGEST.unpack(data)
             group = self._groups.get(number)
@@ -181,25 +182,25 @@ class Routing:
             self.rest.take_note(sender, kind, data)
 
     def note_refusal(self, peer: int, group: int, founding: int, text: str) -> None:
-        """Take note that node `peer` does not serve a group."""
+        """Record that node `peer` does not serve `group`."""
         if group in self._groups:
             self._complaints.note_refusal(group, peer, text)
             self._groups[group].note_loss(peer)
 
     def note_unreachable(self, group: int, peer: int) -> None:
-        """Take note that messages to `peer` may have been lost. None was on its way for a group at rest."""
+        """Report that messages to `peer` may have been lost. A quiesced group had none in flight, and is skipped."""
         if group in self._groups and not self._groups[group].is_resting:
             self._groups[group].report_unreachable(peer)
 
     def note_snapshot(self, group: int, peer: int, ok: bool) -> None:
-        """Take note of what became of a snapshot for `peer`."""
+        """Report to `group` whether its snapshot reached `peer`."""
         if group in self._groups:
             self._groups[group].sender.report_snapshot(peer, ok)
 
-    # -- what goes out
+    # -- sending
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
-        """Send the digest of this node's state to `members`, or lose it."""
+        """Send this node's state digest to `members`, best effort."""
         note = _DIGEST.pack(group, index, digest)
         for id in members:
             version = self._announcements.of(group, id).get(DIGEST_VERSION, 0)

@@ -1,6 +1,7 @@
-"""Slowness: what is slow for a whole host, and the lines of the log that say so: its disk, a link, its event loop.
+"""Detects and logs host-wide slowness of the disk, a link or the event loop.
 
-A slow state machine and refused requests belong to a group (`pyraft.host.replica.machine.pace`, `requests.overload`).
+A slow state machine and refused requests are handled per group (`pyraft.host.replica.machine.pace`,
+`requests.overload`).
 """
 
 from __future__ import annotations
@@ -15,19 +16,19 @@ from pyraft.host.net.quiet_log import QuietLog
 logger = logging.getLogger("pyraft.host.slowness")
 
 _SECONDS: Final = 1.0
-"""A frame that takes so long is logged, and so is an event loop that is held up for so long."""
+"""A warning is logged if a frame takes this long to arrive, or the event loop is blocked for this long."""
 _SYNC_SECONDS: Final = 0.5
 _SYNCS: Final = 3
-"""So many syncs in a row are logged if each takes so long."""
+"""A warning is logged after this many consecutive syncs that each take `_SYNC_SECONDS` or more."""
 _PAUSE_TICKS: Final = 5
-"""A frame of which nothing has come for so long is not arriving: its sender may be dead."""
+"""A partial frame with no new data for this many ticks does not count as arriving, since its sender may be dead."""
 
 
 class Slowness:
-    """Looks at the host once a tick."""
+    """Checks the host's event loop, links and disk once per tick."""
 
     def __init__(self, tick_seconds: float, figures: Figures, arriving: Callable[[float], dict[int, float]]) -> None:
-        """`arriving` is `Transport.arriving`."""
+        """Set up the checks. `arriving` is `Transport.arriving`."""
         self.congested: list[int] = []
         """The nodes whose frames have been arriving for a whole tick, so that their heartbeats may be late."""
         self._tick_seconds = tick_seconds
@@ -35,11 +36,11 @@ class Slowness:
         self._arriving = arriving
         self._log = QuietLog(logger)
         self._syncs = (0, 0)
-        """Their number and their microseconds, at the last tick."""
+        """The total number and total microseconds of log syncs, as of the last tick."""
         self._slow_syncs = 0
 
     def on_ticks(self, ticks: int) -> None:
-        """Time passed: so many ticks at once."""
+        """Run the checks. `ticks` is above 1 if the event loop was blocked."""
         if (ticks - 1) * self._tick_seconds >= _SECONDS:
             why = "something blocks it, or the processor is overloaded"
             self._log.warn(0, f"the event loop was blocked for more than {_SECONDS:g} s, and sent no heartbeats: {why}")
