@@ -48,7 +48,7 @@ class Limits:
     write_seconds: float = 10.0
     """The connection is closed if the peer reads none of its pending data for this long."""
     ping_seconds: float = 8.0
-    """Ping interval. The connection is closed if the peer stays silent for 1.5 times this long."""
+    """Ping interval. The connection is closed if the peer stays silent for 1.5 such intervals."""
     snapshot_grace_seconds: float = 10.0
     """Extra time allowed for each 1 MiB snapshot block, on top of its time at `least_snapshot_bytes_per_second`."""
     least_snapshot_bytes_per_second: int = 64 * 2**10

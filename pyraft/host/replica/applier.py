@@ -86,7 +86,7 @@ class Applier:
         self._last_at_start = replica.storage.last_index()
         """The last log index at startup. An earlier run may have applied up to it, as the stored commit index lags."""
         self._held_reads: list[ReadState] = []
-        """Reads that the core has confirmed while the state machine was busy, as during a snapshot install."""
+        """Reads that the core confirmed while the state machine was busy, as during a snapshot install."""
 
     @property
     def index(self) -> int:

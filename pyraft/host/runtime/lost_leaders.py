@@ -129,7 +129,7 @@ def _is_sole_voter_without_leader(group: Driver) -> bool:
 
 
 def _is_starting(group: Driver) -> bool:
-    """Return True if the group has had no leader and is still applying its log, so the core would not campaign."""
+    """Return True if the group has had no leader and is still applying its log, so the core refuses to campaign."""
     status = group.basic_status()
     return not group.elections.last_leader and status.applied < status.commit
 

@@ -1,10 +1,10 @@
-"""Archive: a snapshot in one file, to be kept elsewhere. It is a plain tar file.
+"""Backup archives: a snapshot packed into one plain tar file.
 
-    backup.json      which group of which cluster
-    manifest.json    as beside the files of a snapshot (`manifest`)
-    host, machine/...
+    backup.json        the cluster and the group
+    manifest.json      the snapshot's manifest (`manifest`)
+    host, machine/...  the snapshot's files
 
-Everything is checked when it is read; nothing is unpacked by the names that an archive says.
+Everything is verified on reading. Names in the archive are never used as paths to unpack to.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class ArchiveError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """The origin of an archive."""
+    """The cluster and the group that an archive was made from."""
 
     cluster: str
     group: str
@@ -61,9 +61,9 @@ def _member(name: str, pieces: Iterator[bytes] | list[bytes], size: int) -> Iter
 
 
 class _Header(tarfile.TarInfo):
-    """Refuses what no archive has, before tarfile reads an extended header of any size into memory."""
+    """Rejects unexpected tar headers before tarfile reads an arbitrarily large extended header into memory."""
 
-    def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile provides for overriding this
+    def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # a hook that tarfile lets subclasses override
         is_extension = self.type in (tarfile.GNUTYPE_LONGNAME, tarfile.XHDTYPE, tarfile.XGLTYPE)
         if not (0 <= self.size <= _EXTENSION_BYTES if is_extension else self.type in _FILE_TYPES):
             raise tarfile.ReadError(f"{self.name!a} is no plain file")
@@ -71,10 +71,10 @@ class _Header(tarfile.TarInfo):
 
 
 class Archive:
-    """An archive that is being read, once, from its beginning to its end."""
+    """Reads a backup archive sequentially, in a single pass."""
 
     def __init__(self, source: IO[bytes]) -> None:
-        """Read what it says about itself. Raises ArchiveError, OSError."""
+        """Read the archive's origin and manifest. Raises ArchiveError or OSError."""
         try:
             self._tar = tarfile.open(fileobj=source, mode="r|", tarinfo=_Header)  # noqa: SIM115 (the caller closes)
             about = json.loads(self._next(_ABOUT_FILE, _ABOUT_BYTES).read())

@@ -1,9 +1,9 @@
-"""A set: the archives of several groups in a directory, and a list of them.
+"""Backup sets: a directory with the archives of several groups and a list of them.
 
     contents.json    for each file: its group, its size, and the digest of its manifest, which covers all its data
     GROUP.backup     an archive
 
-The list is written last, so a set that has one was complete.
+The list is written last, so its presence shows that the set was completed.
 """
 
 from __future__ import annotations
@@ -27,15 +27,16 @@ _VERSION: Final = 1
 
 
 class SetWriter:
-    """Makes a set of archives that come from elsewhere: write each to `path(group)`, then call `finish`. A set that is
-    in the directory already stays whole until then. All methods wait for the disk, and raise OSError.
+    """Creates a backup set: write each group's archive to `path(group)`, then call `finish`.
+
+    An existing set in the directory stays intact until then. All methods block on the disk and may raise OSError.
     """
 
     def __init__(self, directory: StrPath) -> None:
         self._directory = self._place = as_path(directory, "directory")
         self._directory.mkdir(mode=0o700, exist_ok=True)
         self.replaces = (self._directory / _CONTENTS).exists()
-        """True if the directory has a set already."""
+        """True if the directory already holds a backup set."""
         if self.replaces:
             self._place = self._directory / "unfinished"
             shutil.rmtree(self._place, ignore_errors=True)
@@ -46,8 +47,9 @@ class SetWriter:
         return self._place / _file_name(group)
 
     def finish(self, groups: Iterable[str], *, keep_others: bool = False) -> None:
-        """Make the archives of `groups` the set. Other archives in the directory get `.old` behind their names; with
-        `keep_others`, those of the set that is replaced stay in it. Also raises ArchiveError.
+        """Complete the set with the archives of `groups`, and add `.old` to the names of other archives.
+
+        With `keep_others`, the previous set's other archives stay in the set. Raises ArchiveError or OSError.
         """
         directory = self._directory
         written = {name: _describe(self._place / name) for name in sorted(map(_file_name, groups))}
@@ -72,7 +74,7 @@ class SetWriter:
 
 
 def is_list(path: Path) -> bool:
-    """Return True if `path` is the list of a set, and no archive that somebody has given its name."""
+    """Return True if `path` is a set's `contents.json`, and not an archive that was given that name."""
     if path.name != _CONTENTS or not path.is_file():
         return False
     with path.open("rb") as file:
@@ -80,8 +82,9 @@ def is_list(path: Path) -> bool:
 
 
 def files_of(directory: Path, *, unlisted: bool) -> list[Path]:
-    """Return the archives of a set, after comparing their beginnings with its list. `unlisted`: it need not have a
-    list. Raises ArchiveError, OSError.
+    """Return the archives of a backup set, after checking their headers against `contents.json`.
+
+    With `unlisted`, that file may be missing. Raises ArchiveError or OSError.
     """
     present = _archives(directory) if directory.exists() else set()
     if not present and not (directory / _CONTENTS).exists():
@@ -104,7 +107,7 @@ def files_of(directory: Path, *, unlisted: bool) -> list[Path]:
 
 @contextmanager
 def reading(path: Path) -> Iterator[Archive]:
-    """Open an archive of a set; each ArchiveError names it."""
+    """Open an archive of a set, and prefix any ArchiveError with the file's name."""
     try:
         with path.open("rb") as file:
             yield Archive(file)
@@ -138,7 +141,7 @@ def _describe(path: Path) -> dict[str, object]:
 
 
 def _file_name(group: str) -> str:
-    """Return a name that no other group gets, also where letter case does not count."""
+    """Return a file name that is unique to `group`, even on a case-insensitive file system."""
     name = quote(group, safe="")
     if name != name.lower() or len(name) > 100 or not name[:1].isalnum():
         name = f"{name[:100].lstrip('.-')}~{blake2b(group.encode(), digest_size=6).hexdigest()}"

@@ -1,4 +1,4 @@
-"""FileWriter: one file of a snapshot that is being made, with the checksums of its blocks."""
+"""Writes one file of a new snapshot, and computes its block checksums."""
 
 from __future__ import annotations
 
@@ -13,43 +13,44 @@ from pyraft.host.snapshots.files import Files
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, File
 
 SYNC_BLOCKS: Final = 16
-"""A file is synced each time that so many blocks were written: all at once would hold up the log's disk."""
+"""Blocks written between two fsyncs. Syncing a whole file at once would stall the log, which shares the disk."""
 
 _LEAST_FREE: Final = 32 << 20
 _FREE_SHARE: Final = 32
-"""A snapshot that is made leaves so many bytes free, or this part of its own if that is less: a log that finds the disk
-full ends the node, and a snapshot that does not fit is removed again."""
+"""A new snapshot must leave `_LEAST_FREE` bytes free, or its size divided by `_FREE_SHARE` if that is less. A full disk
+stops the node when the log writes, whereas a snapshot that does not fit is just removed.
+"""
 
 
 def check_space(left: int, size: int) -> None:
-    """Raise OSError if a snapshot of `size` bytes, after which the disk has `left` bytes, takes the log's space."""
+    """Raise OSError if the `left` free bytes after a snapshot of `size` bytes are too few for the log."""
     least = min(_LEAST_FREE, size // _FREE_SHARE)
     if left < least:
         raise OSError(errno.ENOSPC, f"the disk has no space for a snapshot; {least} bytes stay free for the log")
 
 
 class Sums:
-    """The checksums of a file, from its beginning."""
+    """Computes a file's per-block checksums and its overall digest."""
 
     def __init__(self) -> None:
         self._checks = bytearray()
         self._digest = blake2b(digest_size=16)
 
     def add(self, block: bytes) -> None:
-        """Take the next block."""
+        """Add the file's next block to the checksums."""
         self._checks += crc32(block).to_bytes(4)
         self._digest.update(block)
 
     def file(self, name: str, size: int) -> File:
-        """Return what the manifest says of the file."""
+        """Return the file's manifest entry."""
         return File(name, size, bytes(self._checks), self._digest.hexdigest())
 
 
 class FileWriter:
-    """A file that is written from its beginning to its end; `with` closes it."""
+    """A snapshot file that is written sequentially. Use it as a context manager to close it."""
 
     def __init__(self, pace: Callable[[int], None], files: Files, path: str, name: str, made: list[File]) -> None:
-        """Use `SnapshotWriter.open`."""
+        """Create the file. Use `SnapshotWriter.open` instead of calling this directly."""
         self._pace = pace
         self._files = files
         self._path = path
@@ -73,7 +74,7 @@ class FileWriter:
         return len(view)
 
     def close(self) -> None:
-        """Make the file durable; do nothing if it is closed. Raises OSError."""
+        """Flush, sync and close the file, unless it is already closed. Raises OSError."""
         if not self._is_open:
             return
         if self._buffer:

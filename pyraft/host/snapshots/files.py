@@ -1,8 +1,7 @@
-"""Files: where snapshots lie, on a disk or in memory.
+"""File storage for snapshots, on disk or in memory.
 
-Paths are texts with `/` between the names, relative to the place. Whatever the system raises passes through as OSError;
-what is not there is a FileNotFoundError. Each call stands for itself, so several threads may work at a time, on
-different files.
+Paths are `/`-separated strings, relative to the storage root. System errors propagate as OSError, and a missing file
+raises FileNotFoundError. Calls are independent, so several threads may work on different files at once.
 """
 
 from __future__ import annotations
@@ -20,54 +19,56 @@ PLENTY: Final = 1 << 62
 
 
 class Files(Protocol):
-    """A place for files. What is written, renamed or removed is durable once the file, or its directory, was synced."""
+    """Storage for snapshot files. A write, rename or removal is durable once the file or its directory is synced."""
 
     def names(self, directory: str) -> list[str]:
-        """Return what lies in a directory, sorted; nothing if it is not there. The empty string names the top."""
+        """Return the sorted entries of `directory`, or an empty list if it is missing. An empty string means the
+        root.
+        """
         ...
 
     def size(self, path: str) -> int:
-        """Return the length of a file."""
+        """Return the size of a file in bytes."""
         ...
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        """Return `size` bytes, less at the end of the file."""
+        """Read `size` bytes from `offset`, or fewer if the file ends first."""
         ...
 
     def create(self, path: str) -> None:
-        """Make an empty file, in place of the one that is there; and its directory."""
+        """Create an empty file, and its directory if needed. An existing file is replaced."""
         ...
 
     def write(self, path: str, offset: int, data: bytes) -> None:
-        """Write `data` into a file; make it, and its directory, if they are not there."""
+        """Write `data` at `offset`, creating the file and its directory if needed."""
         ...
 
     def sync(self, path: str) -> None:
-        """Make what was written to a file durable, or the names in a directory."""
+        """Make a file's contents, or a directory's entries, durable."""
         ...
 
     def rename(self, old: str, new: str) -> None:
-        """Give a directory another name, at once."""
+        """Rename a directory atomically."""
         ...
 
     def remove(self, path: str) -> None:
-        """Remove a directory and all that is in it, if it is there."""
+        """Remove a directory and its contents, if it exists."""
         ...
 
     def take(self, source: Path, path: str) -> None:
-        """Move a file of the system to `path`."""
+        """Move the file `source` from the local file system to `path`."""
         ...
 
     def free(self) -> int:
-        """Return how many bytes the disk has left."""
+        """Return the number of free bytes on the disk."""
         ...
 
 
 class DiskFiles:
-    """Files in a directory of the system."""
+    """Stores snapshot files in a directory on disk."""
 
     def __init__(self, place: StrPath) -> None:
-        """Use `place`, which is made when something is written."""
+        """Use the directory `place`, which is created on the first write."""
         self.place = as_path(place, "place")
 
     def names(self, directory: str) -> list[str]:
@@ -122,7 +123,7 @@ class DiskFiles:
 
     def sync(self, path: str) -> None:
         """Sync the file at `path` to disk. If `path` is a directory, sync its list of entries."""
-        sync_directory(self.place / path)  # which does the same for a file
+        sync_directory(self.place / path)  # also works for a file
 
     def rename(self, old: str, new: str) -> None:
         """Atomically rename the directory `old` to `new`."""
@@ -144,20 +145,20 @@ class DiskFiles:
     def free(self) -> int:
         """Return the number of bytes that are available on the disk, or a large constant if the disk does not tell.
 
-        Some FUSE and network file systems report a size of zero, or do not support the question.
+        Some FUSE and network file systems report a size of zero, or do not support `statvfs`.
         """
         place = self.place
         while not place.exists():
             place = place.parent
         try:
             found = os.statvfs(place)
-        except OSError:  # If the disk is broken, the write says so.
+        except OSError:  # If the disk is broken, the write will report it.
             return PLENTY
         return found.f_bavail * found.f_frsize if found.f_blocks and found.f_frsize else PLENTY
 
 
 class MemoryFiles:
-    """Files that are gone with the process, for tests and for hosts without a data directory."""
+    """Stores snapshot files in memory, for tests and for hosts without a data directory."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -35,7 +35,7 @@ _FORGET_TIMEOUTS: Final = 12 << _MOST_DOUBLINGS
 """Election timeouts after which earlier attempts are forgotten."""
 _WANTED_TICKS: Final = 1.5
 _SLOW_DISK_WAITS: Final = 10
-"""A node that handed over because of its slow disk should not lead for this many times the back-off."""
+"""A node that handed over for its slow disk should get no leadership for this many times the back-off."""
 
 
 class Reason(IntEnum):
