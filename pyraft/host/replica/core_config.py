@@ -21,7 +21,7 @@ def core_config(id: int, name: str, loaded: Loaded, options: GroupOptions, rando
     state = loaded.state
     lease = ReadOnlyOption.ReadOnlyLeaseBased
     return Config(
-        step_down_on_removal=False,  # a removed leader leads until another takes over: see `Driver.tick`
+        step_down_on_removal=False,  # a removed leader hands over first: see `Transfers.on_ticks`
         id=id,
         storage=loaded.storage,
         applied=state.index,
