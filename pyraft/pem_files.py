@@ -91,7 +91,7 @@ def load_certificate(context: ssl.SSLContext, certificate: StrPath, key: StrPath
         try:
             context.load_cert_chain(chain_file, key_file, password=b"")
         except ssl.SSLError as error:
-            cause = f"its first certificate and the key in {os.fspath(key)} are damaged or do not fit together: {error}"
+            cause = f"its first certificate and the key in {os.fspath(key)} are damaged or do not match: {error}"
             raise _refusal(certificate, cause, error) from None
         _warn_if_expired(os.fspath(certificate), Path(chain_file).read_text("ascii"))
 
@@ -184,7 +184,7 @@ class Reloading(Generic[T]):
                 self._value, self._stamps = self._read(), stamps
                 self._say(logging.INFO, f"using the new {', '.join(self._paths)}", str(stamps))
         except (OSError, ValueError) as error:
-            text = f"files have changed but cannot be used; the old ones stay in use until that is mended: {error}"
+            text = f"files have changed but cannot be used; the old ones stay in use until that is fixed: {error}"
             self._say(logging.WARNING, text)
         return self._value
 

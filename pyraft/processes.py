@@ -298,7 +298,9 @@ class Supervisor(Generic[C]):
         """Raise `NodeDiedError` if the process of any node has exited unexpectedly."""
         for id, node in self.nodes.items():
             if node.process is not None and not node.may_end and (code := node.process.poll()) is not None:
-                raise NodeDiedError(f"node {id} ended by itself with exit code {code}; its log ends:\n{self.tail(id)}")
+                raise NodeDiedError(
+                    f"node {id} exited unexpectedly with exit code {code}; its log ends:\n{self.tail(id)}"
+                )
 
     def tail(self, id: int, lines: int = 25) -> str:
         """Return the end of a node's log, indented."""

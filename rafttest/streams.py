@@ -54,7 +54,7 @@ async def check_streams(
             async with asyncio.timeout(_PATIENCE_SECONDS):
                 await CHECKS[name](make, listen)
         except (AssertionError, OSError) as error:
-            raise AssertionError(f"{name}: {str(error) or 'no end in time'}; {CHECKS[name].__doc__}") from error
+            raise AssertionError(f"{name}: {str(error) or 'timed out'}; {CHECKS[name].__doc__}") from error
 
 
 def _expect(condition: object, otherwise: str) -> None:
@@ -324,7 +324,7 @@ async def _wrong_name(make: MakeStreams, listen: str) -> None:
         second = await _join(stack, make(3), listen, 2, first)
         await group.change(learners={2: second.address}, wait=False)
         await _until(lambda: 2 in first.peers() and (first.peers()[2].connected or "node-3" in str(first.peers()[2])))
-        _expect(not first.peers()[2].connected, "node 2 was let in with the streams of node 3")
+        _expect(not first.peers()[2].connected, "node 2 was admitted with the streams of node 3")
 
 
 CHECKS: Final[dict[str, Callable[[MakeStreams, str], Awaitable[None]]]] = {

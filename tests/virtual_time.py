@@ -22,7 +22,7 @@ class _Selector(selectors.SelectSelector):
         events = super().select(self.real_seconds)
         if not events:
             if timeout is None:
-                raise RuntimeError("everybody waits, and nobody for a clock")
+                raise RuntimeError("deadlock: all tasks are waiting, and no timer is pending")
             self.now += max(0.0, timeout)
         return events
 

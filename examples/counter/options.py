@@ -20,7 +20,7 @@ SERVERS = "127.0.0.1:8101,127.0.0.1:8102,127.0.0.1:8103"
 
 
 def add_server_options(parser: ArgumentParser) -> None:
-    parser.add_argument("--id", type=int, required=True, help="this node's, one of those in --cluster")
+    parser.add_argument("--id", type=int, required=True, help="this node's id, which must be listed in --cluster")
     parser.add_argument("--cluster", default=CLUSTER, help="ID=HOST:PORT of all nodes, with commas (%(default)s)")
     parser.add_argument(
         "--listen", type=typed_text, help="HOST:PORT for clients (127.0.0.1:8101 for node 1, and so on)"
@@ -33,7 +33,7 @@ def add_client_options(parser: ArgumentParser) -> None:
         "--servers",
         type=argument(_servers),
         default=SERVERS,
-        help="HOST:PORT of some or all, with commas (%(default)s)",
+        help="comma-separated HOST:PORT of some or all servers (%(default)s)",
     )
 
 

@@ -25,11 +25,11 @@ def arguments() -> Namespace:
     parser = ArgumentParser(prog="python -m examples.lock", description=__doc__)
     roles = parser.add_subparsers(dest="role", required=True)
     add_server_options(roles.add_parser("server", help="run one node of the cluster"))
-    client = roles.add_parser("run", help="wait for a lock, run a command, give the lock back")
+    client = roles.add_parser("run", help="acquire a lock, run a command, release the lock")
     add_client_options(client)
     client.add_argument("--seconds", type=int, default=10, help="the lease, which is renewed (%(default)s)")
     client.add_argument("name", help="of the lock")
-    client.add_argument("command", nargs=REMAINDER, help="finds the token in LOCK_TOKEN; ended if the lock is lost")
+    client.add_argument("command", nargs=REMAINDER, help="gets the token in LOCK_TOKEN; killed if the lock is lost")
     given = parser.parse_args()
     if given.role == "run" and not given.command:
         client.error("expected a command to run, got none")

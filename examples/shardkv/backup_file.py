@@ -38,7 +38,7 @@ class Writer:
 
     def __init__(self, path: Path, found: ClusterMap) -> None:
         if path.exists() and not path.is_file():
-            raise OSError(f"{path} is no regular file; name the file that is to be written")
+            raise OSError(f"{path} is not a regular file; name the file that is to be written")
         if not path.parent.is_dir():
             raise OSError(f"{path.parent}: there is no such directory")
         descriptor, name = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)

@@ -97,7 +97,7 @@ def main(arguments: list[str]) -> int:
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2:
-        parser.error(f"expected 1 host and 2 groups at least, got {given.hosts} and {given.groups}")
+        parser.error(f"expected at least 1 host and 2 groups, got {given.hosts} and {given.groups}")
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_run(given))
 
@@ -127,12 +127,12 @@ async def _run(given: Namespace) -> int:
     print(
         f"{answers} additions, {unknown} without an answer; {report.moves} moves, {report.kills} kills, "
         f"{report.refusals} refusals while slots moved\n"
-        f"an addition took {1000 * waits[len(waits) // 2]:.0f} ms in the middle, "
+        f"an addition took {1000 * waits[len(waits) // 2]:.0f} ms (median), "
         f"{1000 * waits[len(waits) * 999 // 1000]:.0f} ms at most for 99.9 %, {1000 * waits[-1]:.0f} ms at most"
     )
     if outages := sorted(report.outages):
         middle, most = outages[len(outages) // 2], outages[-1]
-        print(f"after a kill every group served again within {middle:.1f} s in the middle, {most:.1f} s at most")
+        print(f"after a kill every group served again within {middle:.1f} s (median), {most:.1f} s at most")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

@@ -199,7 +199,7 @@ async def _wait_until_replaced(routes: Routes, node: int) -> None:
             await routes.refresh()
         if now() - said >= _PROGRESS_SECONDS:
             said = now()
-            print(f"{await _pending(routes)}; this goes on after Ctrl-C", flush=True)
+            print(f"{await _pending(routes)}; the replacement continues after Ctrl-C", flush=True)
     print(f"version {routes.map.version}; node {node} is in no group any more, and can be switched off")
     print(f"export SHARDKV_SERVERS={printable(','.join(address for _, address in sorted(routes.map.nodes.items())))}")
 
@@ -285,7 +285,7 @@ def show_slots(found: ClusterMap) -> str:
         lines.append(f"{slot:>4}-{last:<4}  {f'group {owner}' if owner != META else 'no group yet'}")
         slot = last + 1
     for slot, move in sorted(found.moves.items()):
-        end = "is to stay, if it is not there yet" if move.is_cancelled else f"on its way to group {move.to}"
+        end = "move cancelled, unless it has already arrived" if move.is_cancelled else f"on its way to group {move.to}"
         lines.append(f"slot {slot}: {end}")
     return "\n".join(lines)
 

@@ -53,7 +53,7 @@ def main(arguments: list[str]) -> int:
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if not 0 < given.value_bytes <= min(given.bytes, 1 << 20) or given.clients < 1 or given.groups < 1:
-        parser.error("expected values of 1 byte to 1MiB, and one value, one client and one group at least")
+        parser.error("expected values of 1 byte to 1MiB, and at least one value, one client and one group")
     with Processes(given.data_dir, 3, given.port, given.peer_port, options=settings.kinds(given)) as processes:
         processes.delete_data()
         try:

@@ -54,7 +54,7 @@ def main(arguments: list[str]) -> int:
     add("--against-memory", action="store_true", help="compare --state with state in memory, in two clusters")
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2 or given.rounds < 1:
-        parser.error("expected 1 host, 2 groups and 1 round at least")
+        parser.error("expected at least 1 host, 2 groups and 1 round")
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_run(given))
 

@@ -38,7 +38,7 @@ def main(arguments: list[str]) -> int:
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if not 1 <= given.hosts <= MOST_HOSTS or given.groups < 1:
-        parser.error(f"expected 1 to {MOST_HOSTS} hosts and 1 group at least, got {given.hosts} and {given.groups}")
+        parser.error(f"expected 1 to {MOST_HOSTS} hosts and at least 1 group, got {given.hosts} and {given.groups}")
     try:
         check_one_cluster(given.data_dir, given.hosts)
     except ValueError as error:

@@ -146,7 +146,7 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
             try:
                 server, _ = await serve(routes, given.grpc, credentials, node.server.limits)
             except RuntimeError:
-                text = f"cannot listen at {given.grpc}: it is in use, or no address of this machine"
+                text = f"cannot listen at {given.grpc}: it is in use, or not an address of this machine"
                 raise OSError(errno.EADDRINUSE, text) from None
             stack.push_async_callback(server.stop, _GRACE_SECONDS)
         if given.http:

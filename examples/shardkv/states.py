@@ -156,7 +156,7 @@ class States:
         if shortage != self.shortage:
             logger.warning(
                 "%s",
-                f"{shortage}; its groups take no more pairs while it leads" if shortage else "there is space again",
+                f"{shortage}; the groups it leads refuse new data" if shortage else "there is space again",
             )
         self.shortage = shortage
 

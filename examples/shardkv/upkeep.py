@@ -152,7 +152,7 @@ def _supported(group: Group) -> int:
 
 
 async def _raise_level(group: Group, level: int) -> None:
-    logger.info("group %s is at level %d now", group.name, await group.upgrade(level))
+    logger.info("group %s is at protocol version %d now", group.name, await group.upgrade(level))
 
 
 async def _attempt(work: Work) -> None:

@@ -134,7 +134,7 @@ class AdminChannel:
             cause = getattr(error.certificate_error, "verify_message", error.certificate_error)
             raise RefusedError(f"the certificate of {url} is not trusted: {cause}", "tls") from None
         except aiohttp.ClientSSLError as error:
-            raise UnavailableError(f"no TLS with {url}; is it at http://? ({error.strerror})", "tls") from None
+            raise UnavailableError(f"TLS failed with {url}; does it use http://? ({error.strerror})", "tls") from None
         except aiohttp.ClientConnectorError as error:
             cause = "nothing listens there" if isinstance(error.os_error, ConnectionRefusedError) else error.strerror
             raise UnavailableError(f"cannot connect to {url}: {cause or 'it has hung up'}", "unreachable") from None

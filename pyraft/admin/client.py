@@ -521,7 +521,7 @@ class AdminClient:
         """
         path = as_path(path)
         if path.exists() and not path.is_file():
-            raise RefusedError(f"{path} is no regular file; name the file that is to be written", "file")
+            raise RefusedError(f"{path} is not a regular file; name the file that is to be written", "file")
         if not path.parent.is_dir():
             raise RefusedError(f"{path.parent}: there is no such directory", "file")
         found = await self._find(group)
@@ -705,7 +705,7 @@ def _without_quorum(group: GroupSummary, error: UnavailableError) -> Unavailable
 def _url(address: str, uses_tls: bool) -> str:
     scheme, host, port = split(address)
     if scheme == "http" and uses_tls:
-        raise ValueError(f"{address} is not at https, but certificates are given, or a secret")
+        raise ValueError(f"{address} is not an https URL, but certificates or a secret were given")
     if is_wildcard(host):  # accept a node's listen address, such as 0.0.0.0
         host = "::1" if ":" in host else "127.0.0.1"
     return f"{scheme or ('https' if uses_tls else 'http')}://{join_address(host, port)}"

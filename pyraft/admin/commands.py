@@ -165,7 +165,7 @@ def _add_listing(add: Callable[..., argparse.Action]) -> None:
 
 
 def _add_change(add: Callable[..., argparse.Action]) -> None:
-    version = argument(_number, "a version of the members", 0)
+    version = argument(_number, "a membership version", 0)
     add(
         "--if-version",
         type=version,

@@ -29,7 +29,7 @@ def print_listing(what: str, listing: Listing[Any], *, is_json: bool) -> None:
     if listing.next is not None:
         notes.append(f"more follow: --after {listing.next}")
     if listing.level == 1 and what != "keys":
-        notes.append("hint: who has a lock, and how turns went, is known from level 2 on; see `pyraft upgrade`")
+        notes.append("hint: lock holders and job results are known from protocol version 2 on; see `pyraft upgrade`")
     say([*(lines or [f"no {what}"]), "", *notes])
 
 
@@ -71,8 +71,8 @@ def _jobs(jobs: list[JobRow]) -> Iterator[str]:
 
 
 def _failure(name: str, turn: TurnRow) -> str:
-    text = "its text needs the role admin" if turn.error is None else turn.error
-    what = "was lost: its holder has not told how it ended" if turn.outcome == "lost" else f"has failed: {text}"
+    text = "only the admin role can see the error" if turn.error is None else turn.error
+    what = "was lost: its runner never reported a result" if turn.outcome == "lost" else f"has failed: {text}"
     return f"job {name}: turn {turn.number} of {_moment(turn.began)} {what}"
 
 

@@ -59,7 +59,7 @@ async def announce(host: Host, url: str) -> None:
                 _announce(group, feature, 1)
             await asyncio.sleep(_SECONDS)
     except ValueError as error:
-        logger.warning("other nodes do not learn of this admin port, so name it in --admin too: %s", error)
+        logger.warning("cannot announce this admin port to other nodes, so add it to --admin: %s", error)
     finally:
         for group in done:
             with suppress(ValueError):

@@ -221,7 +221,7 @@ class HttpPort:
             server.pause(self._is_full)
 
     def _make_way(self, connection: object) -> None:
-        self._log.warn(0, f"{self._most} clients are connected, the most there can be: silent ones are hung up on")
+        self._log.warn(0, f"{self._most} clients are connected, which is the limit: silent ones are disconnected")
         self._hang_up(connection)
 
     def _hang_up(self, connection: object) -> None:
@@ -260,7 +260,7 @@ class HttpPort:
             total -= size
 
     def _give_up(self, connection: object) -> None:
-        self._log.warn(0, "a client does not read its answers, and is hung up on")
+        self._log.warn(0, "a client does not read its answers, and is disconnected")
         self._hang_up(connection)
 
 

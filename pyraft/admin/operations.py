@@ -220,8 +220,8 @@ class Operations:
         lacking = levels.lacking(newest) if not to and newest > levels.current else []
         if lacking and not raised:
             raise ChangeRefusedError(
-                f"members {lacking} have not announced level {newest}, so level {levels.current} stays active: start "
-                "them with the new release of pyraft, or remove them, and run `pyraft upgrade` again"
+                f"members {lacking} have not announced protocol version {newest}, so {levels.current} stays active: "
+                "start them with the new release of pyraft, or remove them, and run `pyraft upgrade` again"
             )
         return answer_json(Upgraded(version, levels.current, raised, lacking))
 

@@ -140,11 +140,13 @@ def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
         supports = (known.get(node.id) or None) if group.code else " "
         rows.append((node.id, node.address, _state(node), *seen, node.release, supports))
     leader = f"node {group.leader} leads" if group.leader else "no leader"
-    about = f"group {group.name}: {leader}, term {group.term}, commit {group.commit}, members' version {group.version}"
+    about = (
+        f"group {group.name}: {leader}, term {group.term}, commit {group.commit}, membership version {group.version}"
+    )
     if group.code:
-        about += f", version {group.code.current} active"
+        about += f", application version {group.code.current} active"
     if group.level:
-        about += f", level {group.level.current} active"
+        about += f", protocol version {group.level.current} active"
     if group.priorities:
         about += ", priorities " + " ".join(f"{id}={one}" for id, one in sorted(group.priorities.items()))
     return [*table(head, rows), "", about]

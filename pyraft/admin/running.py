@@ -204,7 +204,7 @@ async def _change(client: AdminClient, group: GroupSummary, options: Namespace) 
         wait=not options.no_wait,
     )
     members = f"voters {_list(done.voters)}" + (f", learners {_list(done.learners)}" if done.learners else "")
-    how = "a change goes on; so far " if done.is_changing else "" if done.changed else "nothing to do: "
+    how = "change in progress; so far " if done.is_changing else "" if done.changed else "nothing to do: "
     text = f"{how}{members} (version {done.version})"
     return Result(group.name, "done" if done.changed else "unchanged", text, msgspec.structs.asdict(done))
 
@@ -255,7 +255,7 @@ async def _backup_set(client: AdminClient, groups: list[GroupSummary], options: 
         writer.finish((group.name for group in groups), keep_others=True)
         complain(f"{options.file} has a backup of all groups, in which only the named ones are new")
     elif writer.replaces:
-        complain(f"{options.file} still has the backup before; the new files are in unfinished")
+        complain(f"{options.file} still holds the previous backup; the new files are in `unfinished`")
     return results
 
 
@@ -281,7 +281,7 @@ async def _upgrade(client: AdminClient, group: GroupSummary, options: Namespace)
     text = f"version {done.version} is " + ("active" if "version" in raised else "already active")
     if done.level is not None and not options.to:
         how = "is active" if "level" in raised else "stays active" if done.lacking else "is already active"
-        text += f"; level {done.level} {how}"
+        text += f"; protocol version {done.level} {how}"
     if done.lacking:
         text += (
             f"; members {done.lacking} lack a higher one: start them with the new release of pyraft, and repeat this"

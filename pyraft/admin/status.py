@@ -207,7 +207,7 @@ def _nodes(
         if id in failures:
             problem = str(failures[id])
         elif id in up:
-            problem = "no admin port of it is known"
+            problem = "its admin port is unknown"
         else:
             problem = next((peer.problem for peer in peers if peer.problem), "not connected")
         state: Literal["up", "silent", "down"] = "up" if id in up else "silent" if id in failures else "down"
@@ -315,8 +315,8 @@ def _hints(groups: list[GroupSummary]) -> Iterator[str]:
             found[possible].append(group.name)
     for level, names in found.items():
         yield (
-            f"{name_groups(names)}: all members support level {level}; `pyraft upgrade` activates it, and then "
-            "no node can go back to an older release"
+            f"{name_groups(names)}: all members support protocol version {level}; `pyraft upgrade` activates it, "
+            "and then no node can go back to an older release"
         )
 
 

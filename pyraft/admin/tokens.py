@@ -169,7 +169,7 @@ class TokenFile:
             self._tokens = Tokens(lines, "", may_be_empty=True)
             effect = "only the lines that can be read count" if lines else "no token counts"
             cause = version if isinstance(version, str) else str(error)
-            logger.warning("%s until the file is mended: %s", effect, printable(cause))
+            logger.warning("%s until the file is fixed: %s", effect, printable(cause))
 
 
 def _has_token(line: str) -> bool:

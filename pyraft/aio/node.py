@@ -418,7 +418,7 @@ class Node:
         conf_state = self._node.apply_conf_change(change)
         if was_member and not self._node.basic_status().is_member:
             self._was_removed = True
-            self._logger.warning("%x: removed from its group; what is proposed here waits from now on", self._id)
+            self._logger.warning("%x: removed from its group; proposals on this node now block", self._id)
         return conf_state
 
     # -- ticks, leadership, and reports from the transport

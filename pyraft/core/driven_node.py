@@ -568,7 +568,7 @@ class DrivenNode(Waker):
             MisuseError: The method was called from a callback, where your state may be ahead of them.
         """
         if self._is_serving:
-            raise MisuseError("within a duty the state is not that of one index; make the snapshot after run()")
+            raise MisuseError("inside a callback the state may not match an index; make the snapshot after run()")
         return self.applied, self.conf_state
 
     def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:
@@ -593,7 +593,9 @@ class DrivenNode(Waker):
         if log is None:
             raise MisuseError("the loop does not keep this node's log; make the snapshot where the log is")
         if self._is_serving:
-            raise MisuseError("make_snapshot() within a duty: the state is not that of one index; call it after run()")
+            raise MisuseError(
+                "make_snapshot() inside a callback: the state may not match an index; call it after run()"
+            )
         snapshot = log.create_snapshot(self.applied, self.conf_state, data)
         self._is_snapshot_requested = False
         upto: u64 = self.applied - keep

@@ -132,4 +132,4 @@ def check_not_async(duties: Duties, name: str) -> None:
     """
     code = getattr(getattr(duties, name, None), "__code__", None)
     if code is not None and code.co_flags & _CO_COROUTINE:
-        raise MisuseError(f"{type(duties).__name__}.{name} is `async def`, but the loop awaits no duty")
+        raise MisuseError(f"{type(duties).__name__}.{name} is `async def`, but the loop cannot await it")

@@ -123,7 +123,7 @@ class ReadyLoop:
             MisuseError: The method was called from a callback.
         """
         if self._is_running:
-            raise MisuseError("run() within a duty: call the node, and leave it to the loop that is running")
+            raise MisuseError("run() inside a callback: call the node, and leave it to the loop that is running")
         self._is_running = True
         try:
             return self._run(most)

@@ -171,7 +171,7 @@ def _check_conf_change(entry: Entry, reason: InvalidReason) -> None:
         conf_change_of(entry)
     except DecodeError as error:
         raise with_cause(
-            InvalidMessageError(reason, f"{entry.type} whose data is none: {error.detail}"), error
+            InvalidMessageError(reason, f"{entry.type} with invalid data: {error.detail}"), error
         ) from error
 
 
@@ -259,7 +259,7 @@ def history_refusal(r: Raft, snapshot: Snapshot, from_: u64) -> StepError | None
     detail = f"its position ({term}, {index}) contradicts the committed entry ({known}, {compared})"
     if not r.anomalies.foreign_log_suspected:
         r.anomalies.foreign_log_suspected = (
-            f"{from_} sends a snapshot, but {detail}: was this node founded by mistake, or does another group use "
+            f"{from_} sends a snapshot, but {detail}: was this node bootstrapped by mistake, or does another group use "
             "its address?"
         )
         r.logger.error("%x: %s", r.id, r.anomalies.foreign_log_suspected)
@@ -282,8 +282,8 @@ def check_storage_answer(r: Raft, m: Message) -> None:
     elif t is MSG_APP_RESP or t is MSG_VOTE_RESP or t is MSG_PRE_VOTE_RESP:
         expected = r.id
     else:
-        raise InvalidMessageError(InvalidReason.MALFORMED, f"{t} is no answer of a storage thread; use step()")
+        raise InvalidMessageError(InvalidReason.MALFORMED, f"{t} is not a response of a storage thread; use step()")
     if m.from_ != expected:
-        raise InvalidMessageError(InvalidReason.BAD_SENDER, f"{t} from {m.from_} is no answer of a storage thread")
+        raise InvalidMessageError(InvalidReason.BAD_SENDER, f"{t} from {m.from_} is not a response of a storage thread")
     if expected == r.id:  # no membership check, since this node may have applied its own removal
         _check_ack(r, m)

@@ -42,7 +42,7 @@ the node has acknowledged, from either directory, the cluster may lose that. Whi
 safer to replace the node by one with a new id. Never start the other copy again.
 Nothing was changed. To do it, add --yes."""
 _LEAVES = "this node is of a new cluster, which refuses all other old nodes (with --group NAME it stays in the old one)"
-_STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
+_STAYS = "the other survivors are no longer members of these groups, and stay in their other groups"
 _LISTED = (
     "this directory must start at an address that PYRAFT_FOUNDERS lists, so move it there if it was a learner's: the "
     "empty replicas look for it nowhere else, and may bootstrap a new cluster without its data"
@@ -229,7 +229,7 @@ def _verify(options: Namespace) -> int:
     backups = verify_all(path, unlisted=options.unlisted, progress=_progress())
     for backup in backups:
         _say(_describe(backup))
-    verdict = "has whole files, but groups may be missing" if options.unlisted else "is whole"
+    verdict = "has intact files, but groups may be missing" if options.unlisted else "is whole"
     _say(f"{path} {verdict}: {_count(backups)}")
     return 0
 
@@ -241,12 +241,12 @@ def _restore(options: Namespace) -> int:
         how = {"keep_voters": options.keep_voters, "unlisted": options.unlisted}
         _say(f"restored {_count(restore_all(options.backup, directory, **new, **how, progress=_progress()))}")
     elif options.keep_voters:
-        raise ValueError(f"--keep-voters is for the directory of `backup --all`, and {options.backup} is none")
+        raise ValueError(f"--keep-voters is for the directory of `backup --all`, but {options.backup} is not one")
     else:
         backup = restore(options.backup, directory, **new)
         _say(f"restored {_describe(dataclasses.replace(backup, cluster=options.name))}")
     if isinstance(founders, dict):
-        _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
+        _say(f"do the same for each initial member; then start node {node} with {directory}, as an initial member")
     else:
         _say(f"start {node} with {directory}, and all other replicas with empty directories")
     return 0

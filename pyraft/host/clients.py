@@ -231,7 +231,7 @@ class ClientServer(ClientPort):
             raise
         else:
             if self.served + len(self._local_clients) >= self.limits.connections:
-                text = f"{self.limits.connections} clients are connected, the most there can be"
+                text = f"{self.limits.connections} clients are connected, which is the limit"
                 self.refuse(connection, Refusal.BUSY, text)
             elif not connection.has_ended:
                 serve(connection)

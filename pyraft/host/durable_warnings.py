@@ -38,7 +38,7 @@ _DEFAULT: Final = (
     "differ between replicas: put the value into the request"
 )
 _DRAWN: Final = (
-    "a request calls %s(), which gives each replica another value: draw it before you propose, and put it into the "
+    "a request calls %s(), which gives each replica another value: generate it before proposing, and put it into the "
     "request"
 )
 _OUTSIDE: Final = (

@@ -558,7 +558,7 @@ class Group:
         if self._versioned.version < to:
             raise ChangeRefusedError(
                 f"the upgrade was applied, but the state machine's version is still {self._versioned.version}: its "
-                "apply must ask versions.requested(data), and raise it"
+                "apply must call versions.requested(data), and set `version` to the result"
             )
         return to
 
@@ -648,7 +648,7 @@ class Group:
         try:
             await self._request((0).to_bytes(8), Kind.END_GOAL)
         except NotServedError as error:
-            reason = f"the members have changed, but do not switch off yet those who left: {error.reason}"
+            reason = f"the members have changed, but do not stop the removed nodes yet: {error.reason}"
             raise NotServedError(reason, may_still_happen=True) from error.__cause__
 
     async def _reach(self, wish: Wish, number: int, seconds: float) -> None:

@@ -85,7 +85,7 @@ def _check_one_cluster(views: dict[Path, View]) -> None:
             clusters.setdefault(identity.cluster_id, path)
     if len(clusters) > 1:
         one, other, *_ = clusters.values()
-        raise ValueError(f"{one} and {other} are of different clusters, or one of them was recovered already")
+        raise ValueError(f"{one} and {other} belong to different clusters, or one of them was recovered already")
 
 
 def _read(directory: Path, view: View) -> list[_Survivor]:

@@ -121,7 +121,7 @@ class LogFile:
                 if was_usable:
                     self._commit([Header(self._newest_hard_state, is_closed=True).record()], sync=True)
         except (OSError, DataDirectoryError) as error:
-            logger.warning("%s was not closed in order; keep its side files: %s", self._path, error)
+            logger.warning("%s was not closed cleanly; keep its side files: %s", self._path, error)
 
     def set_owner(self, owner: Owner) -> None:
         """Durably record the node and group that own the files."""

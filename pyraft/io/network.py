@@ -230,7 +230,7 @@ class Network:
                         await self._take(assembly.message(), link.id)
                         assembly = Assembly()
         except (FrameError, DecodeError) as error:
-            self.log.warn(link.id, f"hung up on node {link.id}: {error}")
+            self.log.warn(link.id, f"disconnected node {link.id}: {error}")
         except OSError as error:
             link.detach(connection, error)  # the next message dials again, and is reported if that fails
         finally:

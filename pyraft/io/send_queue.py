@@ -172,7 +172,7 @@ class SendQueue:
         return True
 
     def _say_too_large(self, what: str, most: int) -> None:
-        text = f"node {self._id} cannot catch up: a {what} is larger than the {most} bytes that it takes"
+        text = f"node {self._id} cannot catch up: a {what} is larger than the {most} bytes that it accepts"
         self._log.log(logging.ERROR, self._id, f"{text}; start it with a higher Limits.{what}_bytes")
 
     def _remove_first(self, *, is_sent: bool) -> None:

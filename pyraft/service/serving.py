@@ -51,7 +51,7 @@ def find_service(name: str) -> Service:
     if not isinstance(found, Service):
         others = [f"{module_name}:{key}" for key, value in vars(module).items() if isinstance(value, Service)]
         hint = f"use {' or '.join(others)}" if others else "the module has none"
-        raise ValueError(f"{module_name}:{attribute or 'app'} is no pyraft.service.Service; {hint}")
+        raise ValueError(f"{module_name}:{attribute or 'app'} is not a pyraft.service.Service; {hint}")
     return found
 
 

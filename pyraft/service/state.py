@@ -187,7 +187,7 @@ def _decorate(method: Any, mark: Mark) -> Any:
         if not inspect.isfunction(function):
             raise TypeError(f"expected a plain method under @{mark.kind}, got {function!r}")
         if is_lazy(function) or is_lazy(inspect.unwrap(function)):
-            raise TypeError(f"{function.__qualname__} must run to its end at once: no `async def`, no `yield`")
+            raise TypeError(f"{function.__qualname__} must be a plain function: no `async def`, no `yield`")
         if (earlier := mark_of(function)) is not None:
             raise TypeError(f"{function.__qualname__} is a {earlier.kind} already")
         setattr(function, _MARK, mark)

@@ -69,7 +69,7 @@ def _recordings_at(path: Path) -> list[Path]:
 def run(files: Sequence[Path], until: int | None) -> int:
     """Replay `files`, stopping at input number `until` of each process run if given. Return the exit code."""
     if not files or (until is not None and until < 0):
-        print("error: --until takes the number of an input, and recordings", file=sys.stderr)
+        print("error: --until needs recordings and an input number of at least 0", file=sys.stderr)
         return EXIT_DAMAGED
     return _RecordingSession(files, until).run()
 
@@ -140,7 +140,7 @@ class _RecordingSession:
         if difference is not None or lines:
             self.counts.differing += 1
             if player.segment.version == FIRST_VERSION:
-                print("Release 0.1 recorded this segment; docs/upgrading.md lists what the core does otherwise now.")
+                print("Release 0.1 recorded this segment; docs/upgrading.md lists what has since changed in the core.")
         else:
             self.counts.same += 1
             if player.is_at_end():

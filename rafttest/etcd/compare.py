@@ -44,7 +44,7 @@ def build_reference(folder: str, *tags: str) -> str:
     program = str(Path(folder) / "reference.exe")  # Windows needs the suffix; it is harmless elsewhere.
     options = ["-tags", ",".join(tags)] if tags else []
     if subprocess.run([go, "build", "-C", str(SOURCES), *options, "-o", program, "."], check=False).returncode != 0:
-        raise NoReferenceError("the Go program that runs the reference does not build", 2)
+        raise NoReferenceError("the Go program that runs etcd/raft does not build", 2)
     return program
 
 

@@ -106,7 +106,7 @@ def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
         path.write_text(random_script(seed), encoding="utf-8")
     done = subprocess.run([program, "-rewrite", "--", *paths.values()], capture_output=True, check=False)
     if done.returncode != 0:
-        raise NoReferenceError(f"the reference's program failed: {done.stderr.decode(errors='replace')}", 2)
+        raise NoReferenceError(f"the etcd/raft driver failed: {done.stderr.decode(errors='replace')}", 2)
     traces = {seed: read_trace(path) for seed, path in paths.items()}
     for path in paths.values():
         path.unlink()
@@ -118,7 +118,7 @@ def _judge(seed: int, trace: Trace) -> str:
     try:
         found = first_difference(trace)
     except MalformedTraceError as error:
-        report = [f"seed {seed}: a command that the reference runs is refused here: {error}"]
+        report = [f"seed {seed}: pyraft refuses a command that etcd/raft runs: {error}"]
     else:
         if found is None:
             return "same"

@@ -78,7 +78,7 @@ Answer = int | list[Entry] | Snapshot | Exception
 def _answer(cursor: Cursor) -> tuple[Question, tuple[int, ...], Answer]:
     number = cursor.byte()
     if number >= len(calls.QUESTIONS):
-        raise BadValueError(f"{number} is no question")
+        raise BadValueError(f"{number} is not a known call")
     question = calls.QUESTIONS[number]
     arguments = tuple([cursor.signed() for _ in range(question.arity)])
     if cursor.flag():

@@ -217,14 +217,14 @@ def read_segment(path: StrPath) -> Segment:
     """
     path = as_path(path)
     if path.stat().st_size > MAX_FILE_BYTES:
-        raise DamagedRecordingError(str(path), 0, f"more than {MAX_FILE_BYTES >> 20} MiB are no segment")
+        raise DamagedRecordingError(str(path), 0, f"larger than the segment limit of {MAX_FILE_BYTES >> 20} MiB")
     return parse_segment(str(path), path.read_bytes())
 
 
 def parse_segment(path: str, data: bytes) -> Segment:
     """Parse a segment from `data`, like `read_segment`. `path` only labels the segment and its errors."""
     if data[: len(MAGIC) - 1] != MAGIC[: min(len(data), len(MAGIC) - 1)] or not data:
-        raise DamagedRecordingError(path, 0, "this is no recording")
+        raise DamagedRecordingError(path, 0, "this is not a recording")
     version = data[len(MAGIC) - 1] if len(data) >= len(MAGIC) else VERSION
     if version not in (FIRST_VERSION, VERSION):
         raise DamagedRecordingError(
@@ -238,7 +238,7 @@ def parse_segment(path: str, data: bytes) -> Segment:
         found = _record_at(data, pos, checksum)
         if found is None:
             if _whole_record_after(data, pos):
-                raise DamagedRecordingError(path, pos, "this record is damaged; whole ones follow")
+                raise DamagedRecordingError(path, pos, "this record is damaged, but intact records follow")
             torn = Torn(pos, len(data) - pos)
             break
         record, pos, checksum = found

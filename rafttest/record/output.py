@@ -218,13 +218,13 @@ def take(cursor: Cursor) -> list[str]:
     if form == Form.ERROR:
         name, text = cursor.text(), cursor.text()
         return [f"raised {name}: {text}" if text else f"raised {name}"]
-    raise BadValueError(f"{form} is no form of an output")
+    raise BadValueError(f"{form} is not a valid form of an output")
 
 
 def _ready_lines(cursor: Cursor) -> list[str]:
     flags = cursor.byte()
     if flags >= 2 * _ANSWERS:
-        raise BadValueError(f"{flags} are no flags of a Ready")
+        raise BadValueError(f"{flags} is not a valid set of Ready flags")
     lines = [f"Ready MustSync={'true' if flags & _SYNC else 'false'}"]
     if flags & _SOFT:
         leader, role = cursor.number(), cursor.byte()
@@ -289,7 +289,7 @@ def _message_lines(cursor: Cursor, depth: int) -> list[str]:
     if form == _WITH_MORE:
         return [f"{_message_text(_plain(cursor))} Entries {_entries_line(cursor)}"]
     if form != _ODD:
-        raise BadValueError(f"{form!r} is no form of a message")
+        raise BadValueError(f"{form!r} is not a valid form of a message")
     lines = [_message_text(cursor.message())]
     line = _entries_line(cursor)
     if line:

@@ -213,12 +213,12 @@ class Player:
             elif record.kind is RecordKind.MARK:
                 cursor.pos = 8
                 if cursor.number() != self.inputs:
-                    raise BadValueError("it counts other inputs")
+                    raise BadValueError("its input count does not match the records before it")
                 self.milliseconds = cursor.number()
             elif record.kind is RecordKind.END:
                 reason = cursor.byte()
                 if reason >= len(End):
-                    raise BadValueError(f"{reason} is no reason to end")
+                    raise BadValueError(f"{reason} is not a valid end reason")
                 self.end = End(reason)
             else:
                 raise BadValueError("a second header")

@@ -159,7 +159,7 @@ def decode_config(fields: Fields, around: Surroundings) -> Config:
         else:
             values[field.name] = fields.number(field.name)
     if values["election_tick"] > MAX_ELECTION_TICK:
-        raise BadValueError(f"an election_tick of {values['election_tick']}")
+        raise BadValueError(f"election_tick {values['election_tick']} is too large")
     conf_state = fields.take("conf_state")
     values["conf_state"] = _rest(conf_state).conf_state() if not conf_state.is_at_end() and conf_state.flag() else None
     values["trace_logger"] = around.trace_logger if fields.flag("is_traced") else None

@@ -106,7 +106,7 @@ class Cursor:
         try:
             return self.blob().decode()
         except UnicodeDecodeError as error:
-            raise BadValueError(f"text that is no UTF-8: {error.reason}") from error
+            raise BadValueError(f"text that is not UTF-8: {error.reason}") from error
 
     def ids(self) -> tuple[int, ...]:
         """Read a count, followed by that many node IDs."""
@@ -118,7 +118,7 @@ class Cursor:
         if form == 1:
             return self._message_by_field(depth)
         if form != 0:
-            raise BadValueError(f"{form} is no form of a message")
+            raise BadValueError(f"{form} is not a valid form of a message")
         try:
             return codec.decode_message(self.blob())
         except DecodeError as error:
@@ -153,7 +153,7 @@ class Cursor:
         except DecodeError as error:
             raise BadValueError(f"no membership change: {error}") from error
         if form != 0:
-            raise BadValueError(f"{form} is no form of a membership change")
+            raise BadValueError(f"{form} is not a valid form of a membership change")
         return None
 
     def progress(self) -> Progress:
@@ -166,7 +166,7 @@ class Cursor:
         capacity, max_bytes = self.number(), self.number()
         window = [(self.number(), self.number()) for _ in range(self.count())]
         if len(window) > capacity:
-            raise BadValueError("a window holds more than it can")
+            raise BadValueError("an inflight window has more messages than its capacity")
         inflights = Inflights(capacity)  # Set the byte limit afterwards: one message may exceed it.
         try:
             for index, size_bytes in window:

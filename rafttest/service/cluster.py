@@ -467,7 +467,7 @@ class Cluster:
         while not condition():
             if self._loop.time() >= end:
                 failure = next((one.failure for one in self if one.failure), None)
-                raise TimeoutError(f"waited {seconds:g} s in vain for {what or 'the condition'}") from failure
+                raise TimeoutError(f"timed out after {seconds:g} s waiting for {what or 'the condition'}") from failure
             await asyncio.sleep(_POLL_SECONDS)
 
     def client(self, service: Service | None = None, *, seconds: float = 30.0) -> AsyncClient:

@@ -92,7 +92,7 @@ def _machine(cls: type[State]) -> Machine:
 def _describe(schema: Schema, data: bytes) -> str:
     """Describe an encoded request for an error message, usually as a method call."""
     if data.startswith(BEGIN):
-        return "the founding (the defaults and the migrations)"
+        return "the bootstrap (the defaults and the migrations)"
     if data.startswith((PROGRAM, LEVELS.prefix)):
         return "the start (the defaults)"
     with suppress(NewerVersionError):

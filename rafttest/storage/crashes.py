@@ -296,7 +296,7 @@ class _Explorer:
             with closing(self._open_store(directory / _DIRECTORY)) as store:
                 found = show(store)
                 is_there = found == after.as_shown(after.versions[-1], found)
-                demand("going on", is_there, "what was written after the power failure is not there")
+                demand("going on", is_there, "data written after the power failure was lost")
         except BrokenLawError:
             raise
         except Exception as error:

@@ -83,7 +83,7 @@ def load(target: str) -> OpenStore:
     """
     module, _, name = target.rpartition(":")
     if not module:
-        raise ValueError("no function is named")
+        raise ValueError("the name of the function is missing")
     before = _loading.set((*_loading.get(), module))
     try:
         opener: OpenStore = _find(module, name)

@@ -109,7 +109,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
         try:
             self.store.commit(batch)
         except Exception as error:
-            raise BrokenLawError("refusals", f"a batch that breaks nothing: {type(error).__name__}: {error}") from error
+            raise BrokenLawError("refusals", f"a valid batch was refused: {type(error).__name__}: {error}") from error
         before, self.expected = self.expected, self.expected.with_batch(batch)
         compare(show(self.store), self.expected)
         for record in batch:
@@ -133,7 +133,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
         for group, log in self.held.items():
             expected = self.expected.groups[group]
             found = read_log(expected.record, log)
-            demand("entries", found == expected, f"group {group}: a log that was loaded before shows {found.entries}")
+            demand("entries", found == expected, f"group {group}: a log loaded earlier has {found.entries}")
 
     @rule()
     def reopen(self) -> None:
@@ -158,14 +158,12 @@ class _LogStoreMachine(RuleBasedStateMachine):
             try:
                 self.reopen()
             except BrokenLawError as broken:
-                raise BrokenLawError(
-                    "whole batches", f"something stays of a batch that was refused; {broken}"
-                ) from broken
+                raise BrokenLawError("whole batches", f"part of a refused batch was stored; {broken}") from broken
             return
         except Exception as error:
             problem = f"{step.refused}: expected ValueError, got {type(error).__name__}: {error}"
             raise BrokenLawError("refusals", problem) from error
-        demand("refusals", False, f"{step.refused} was taken: {describe(step.records[-1])}")
+        demand("refusals", False, f"{step.refused} was accepted: {describe(step.records[-1])}")
 
     def teardown(self) -> None:
         if hasattr(self, "store"):

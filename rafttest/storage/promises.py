@@ -82,7 +82,7 @@ class Promises:
         self._judge_identity(identity)
         if self.identity is None:
             law, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
-            demand(law, not state.groups, f"a store that was never opened to its end has {found}")
+            demand(law, not state.groups, f"a store whose first open never completed has {found}")
             return
         self.judge_state(state)
 

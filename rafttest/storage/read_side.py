@@ -83,7 +83,7 @@ class _StorageMachine(RuleBasedStateMachine):
         else:
             self._keep(write)
         for got, copy in self.given:
-            demand("entries", got == copy, "a list that the core was given has changed under it")
+            demand("entries", got == copy, "a list that entries() returned was modified by a later write")
 
     def _keep(self, write: Write) -> None:
         """Store an application snapshot. The storage decides how much of the log to compact."""

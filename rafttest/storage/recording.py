@@ -178,7 +178,7 @@ class Replay:
         there = read_tree(self._root)
         for path in sorted(seen.keys() | there.keys()):
             if path not in seen or path not in there or seen[path] != there[path]:
-                raise RecordingError(f"{path} is changed in a way that the recorder does not see")
+                raise RecordingError(f"{path} was changed by an operation that the recorder cannot see")
 
     # -- one event
 

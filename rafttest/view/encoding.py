@@ -176,5 +176,5 @@ def _short(text: str) -> str:
 
 def _int(value: Json) -> int:
     if not isinstance(value, int):
-        raise TypeError(f"{value!r} is no number")
+        raise TypeError(f"{value!r} is not an integer")
     return value

@@ -278,7 +278,7 @@ class VirtualLoop(_Loop):
                 return
         timers = self._timers
         if not timers:
-            raise RuntimeError("everybody waits, and nobody for a clock")
+            raise RuntimeError("deadlock: all tasks are waiting, and no timer is pending")
         if timers[0][0] > self._now:
             pulse.beat()
         now = self._now = max(self._now, timers[0][0])
@@ -307,7 +307,7 @@ class VirtualLoop(_Loop):
     def find_failures(self) -> list[dict[str, Any]]:
         """Return the failures seen by the exception handler, plus task exceptions that were never retrieved."""
         unseen = [
-            {"message": "nobody has asked for the exception of a task", "exception": task.exception(), "task": task}
+            {"message": "a task's exception was never retrieved", "exception": task.exception(), "task": task}
             for task in self._tasks
             if task.done() and task.has_unseen_exception()
         ]

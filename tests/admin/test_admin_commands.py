@@ -77,7 +77,7 @@ def test_a_node_is_replaced_once_however_often_it_is_asked(tmp_path):
                 (("upgrade",), "has no versions"),
                 (("snapshot", "--node=9"), "no member"),
                 (("snapshot", "--group=other"), "has a group 'other'"),
-                (("backup", tmp_path), "no regular file"),
+                (("backup", tmp_path), "not a regular file"),
                 (("backup", tmp_path / "no" / "b"), "no such directory"),
             ]:
                 done = await nodes.at(1, *arguments)

@@ -66,7 +66,7 @@ def test_the_level_is_raised_once_all_members_have_it(tmp_path):
             for id in (1, 2):
                 done = await nodes.at(id, "upgrade", "--json")
                 assert (done.code, done.json["outcome"]) == (1, "refused")
-                assert "members [1] have not announced level 2" in done.err
+                assert "members [1] have not announced protocol version 2" in done.err
             async with AdminClient(nodes.servers[1].address) as client:
                 with pytest.raises(RefusedError, match="new release"):
                     await client.upgrade()
@@ -76,20 +76,20 @@ def test_the_level_is_raised_once_all_members_have_it(tmp_path):
             await deploy(nodes, 2, {1: 1, 2: 2})
             done = await nodes.at(1, "upgrade")
             assert done.code == 0
-            assert "version 2 is active; level 1 stays active; members [1] lack" in done.out
+            assert "version 2 is active; protocol version 1 stays active; members [1] lack" in done.out
 
             await deploy(nodes, 2, {1: 2, 2: 2})
             assert (await nodes.at(1, "upgrade", 2)).out == "group main: version 2 is already active\n"
             done = await nodes.at(1, "status", "--check")
             assert done.code == 0
-            assert "level 1 active" in done.out
-            assert "no problems\nhint: group main: all members support level 2" in done.out
+            assert "protocol version 1 active" in done.out
+            assert "no problems\nhint: group main: all members support protocol version 2" in done.out
             (result,) = (await nodes.at(2, "upgrade", "--json")).json["results"]
             expected = {"outcome": "done", "version": 2, "level": 2, "raised": ["level"], "lacking": []}
             assert result == {"group": "main", **expected}
-            assert (await nodes.at(1, "upgrade")).out.endswith("; level 2 is already active\n")
+            assert (await nodes.at(1, "upgrade")).out.endswith("; protocol version 2 is already active\n")
             said = (await nodes.at(1, "status")).out
-            assert ("level 2 active" in said, "hint" in said) == (True, False)
+            assert ("protocol version 2 active" in said, "hint" in said) == (True, False)
             async with AdminClient(nodes.servers[1].address) as client:
                 assert await client.upgrade_with_report() == Upgraded(2, 2, [], [])
 

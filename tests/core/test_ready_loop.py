@@ -254,9 +254,9 @@ def test_a_duty_may_not_run_the_loop() -> None:
         def apply(self, entries: list[Entry]) -> None:
             if not entries[0].data:
                 return
-            with pytest.raises(MisuseError, match="within a duty"):
+            with pytest.raises(MisuseError, match="inside a callback"):
                 group.loop.run()
-            with pytest.raises(MisuseError, match="within a duty"):
+            with pytest.raises(MisuseError, match="inside a callback"):
                 group.driven[2].make_snapshot(b"")
             caught.append(len(entries))
 

@@ -368,7 +368,7 @@ def test_hostile_bytes_hurt_nobody(says_hello: bool, frames: list[bytes]) -> Non
     problems: list[dict[str, Any]] = []
 
     def note(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        if not isinstance(context.get("exception"), OSError):  # that is the stranger's own, which is hung up on
+        if not isinstance(context.get("exception"), OSError):  # that is the stranger's own, which is disconnected
             problems.append(context)
 
     async def scenario() -> None:
@@ -517,7 +517,7 @@ def test_too_many_clients_are_refused_and_strangers_make_way(caplog: pytest.LogC
         limits = ClientLimits(connections=1, network=Limits(handshakes=1))
         async with serving(limits) as (_, server), raw(server), raw(server, says_hello=False) as second:
             second.send(encode_client_hello(""))
-            assert decode_refusal((await second.frame())[1])[1] == "1 clients are connected, the most there can be"
+            assert decode_refusal((await second.frame())[1])[1] == "1 clients are connected, which is the limit"
             async with raw(server, says_hello=False) as third:
                 await until(lambda: server._acceptor.strangers == 1)
                 async with raw(server, says_hello=False):
@@ -525,7 +525,7 @@ def test_too_many_clients_are_refused_and_strangers_make_way(caplog: pytest.LogC
                         assert await third.frame() == (0, b"")
 
     run(scenario())
-    assert "it has not said yet what it wants" in caplog.text
+    assert "its handshake is not complete" in caplog.text
 
 
 def test_a_client_of_a_closed_group_is_disconnected() -> None:

@@ -197,7 +197,7 @@ HELLO = Hello(1, "g", 1000, 1000).frame(Kind.HELLO, 2)
         (encode_frame(Kind.HELLO, bytes(5000))[:20], "a frame of 1 to 4096 bytes"),
         (HELLO + b"\x7f\xff\xff\xff" + bytes(5), "a frame of 1 to"),
         (HELLO + encode_frame(Kind.MESSAGES, encode_message(beat()))[:-1] + b"\x7f", "damaged on its way"),
-        (HELLO + encode_frame(Kind.MESSAGES, b"\xff"), "hung up on node 1"),
+        (HELLO + encode_frame(Kind.MESSAGES, b"\xff"), "disconnected node 1"),
         (HELLO + encode_frame(Kind.PIECE, bytes(2**18)) * 2, "a snapshot of at most 1000 bytes"),
         (b"", "no answer in time"),
     ],

@@ -325,7 +325,7 @@ def test_it_serves_a_ready_loop():
             write.finish()
 
         def apply(self, entries):
-            with pytest.raises(MisuseError, match="within a duty"):
+            with pytest.raises(MisuseError, match="inside a callback"):
                 log.make_snapshot(driven, b"")
 
     with SqliteStorage(":memory:") as log:

@@ -22,5 +22,5 @@ def test_an_old_node_is_passed_over_and_level_1_shows_what_there_is(tmp_path):
         asyncio.run(nodes.status(2))
         locks = json.loads(nodes.pyraft(TODAY, 1, "locks", "early", "--json"))
         assert (locks["node"], locks["level"], [lock["holder"]["who"] for lock in locks["items"]]) == (2, 1, [""])
-        assert "known from level 2 on" in nodes.pyraft(TODAY, 1, "jobs")
+        assert "known from protocol version 2 on" in nodes.pyraft(TODAY, 1, "jobs")
         assert nodes.alarms() == []

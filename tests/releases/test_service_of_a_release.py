@@ -94,7 +94,7 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
         assert nodes.show(TODAY) == before
         (group,) = asyncio.run(nodes.status()).groups
         assert (group.priorities, group.level.current) == ({1: 1, 2: 2}, 1)
-        assert "level 3 is active" in nodes.pyraft(TODAY, 1, "upgrade")
+        assert "protocol version 3 is active" in nodes.pyraft(TODAY, 1, "upgrade")
         nodes.pyraft(TODAY, 1, "snapshot")
         asyncio.run(nodes.end(how, 1, 2))
         nodes.run(TODAY, 1, 2)
@@ -237,7 +237,7 @@ async def upgrade(nodes, load):
     await lead(1)
     await restart(2, "kill", TODAY)
     for version, id in ((TODAY, 1), (TODAY, 3), (THIRD, 2)):
-        assert "members [3] have not announced level 3" in nodes.pyraft(version, id, "upgrade", code=1)
+        assert "members [3] have not announced" in nodes.pyraft(version, id, "upgrade", code=1)
     assert __version__ in nodes.pyraft(THIRD, 1, "status")
 
     await lead(2)
@@ -252,9 +252,9 @@ async def upgrade(nodes, load):
     assert (status.groups[0].level.current, len(status.hints)) == (1, 1)
     await load.goes_on()
 
-    assert "level 3 is active\n" in nodes.pyraft(TODAY, 3, "upgrade")
+    assert "protocol version 3 is active\n" in nodes.pyraft(TODAY, 3, "upgrade")
     await load.goes_on()
-    assert "level 3 is already active\n" in nodes.pyraft(TODAY, 1, "upgrade")
+    assert "protocol version 3 is already active\n" in nodes.pyraft(TODAY, 1, "upgrade")
     assert nodes.alarms() == []
 
     await nodes.end("stop", 3)

@@ -46,7 +46,7 @@ class Exports:
         """Stream the store, with every write that was acknowledged before the request."""
         await self._group.read(forward=asked.flag("forward", True))
         if self._places.locked():
-            reason = f"{MAX_EXPORTS} exports are under way here, the most there can be; ask another node"
+            reason = f"{MAX_EXPORTS} exports are under way here, which is the limit; ask another node"
             raise ProblemError(HTTPStatus.TOO_MANY_REQUESTS, reason)
         request = asked.request
         response = web.StreamResponse(headers=TEXT_HEADERS)

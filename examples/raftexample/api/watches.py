@@ -90,7 +90,7 @@ class Watches:
         """Stream the changes below a prefix, until the client leaves."""
         prefix, since, until = asked.raw("prefix") or b"", asked.number("from"), asked.number("to")
         if self._count >= self._most:
-            reason = f"{self._most} watches are open here, the most there can be; ask another node"
+            reason = f"{self._most} watches are open here, which is the limit; ask another node"
             raise ProblemError(HTTPStatus.TOO_MANY_REQUESTS, reason)
         self._count += 1
         try:

@@ -294,9 +294,9 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     if unknown := set(asked.faults) - set(KINDS):
         parser.error(f"--faults: expected some of {', '.join(KINDS)}, got {', '.join(sorted(unknown))}")
     if asked.kills < 0 or asked.nodes < 1 or (asked.minutes is not None and asked.minutes <= 0):
-        parser.error("there must be something to kill, and time to do it")
+        parser.error("expected --kills >= 0, --nodes >= 1 and --minutes > 0")
     if asked.minutes is None and "kill" not in asked.faults:
-        parser.error("without kills, say for how many --minutes")
+        parser.error("--minutes is required if --faults does not include kill")
     return asked
 
 

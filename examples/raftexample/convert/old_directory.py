@@ -131,7 +131,7 @@ def _read_identity(connection: sqlite3.Connection, path: Path) -> OldDirectory:
         raise _later(path)
     rows = list(_rows(connection, "identity", "format, node, sequence, cluster"))
     if len(rows) != 1:
-        raise ValueError("it does not say whose it is")
+        raise ValueError("it has no valid identity record")
     _, node, sequence, cluster = rows[0]
     mark = read_mark(path)
     if mark is None:

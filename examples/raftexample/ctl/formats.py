@@ -56,7 +56,7 @@ async def _raise_format(cluster: Cluster) -> tuple[int, int]:
     known = {id: state for id, state in states.items() if state is not None and state["id"] == id}
     if silent := states.keys() - known.keys():
         raise RefusedError(
-            f"members {_names(silent)} do not answer: each has to say what it can read, or to be removed"
+            f"members {_names(silent)} do not answer: start or remove them, so that all formats are known"
         )
     if not known:
         raise RefusedError("the node that was asked knows no members: it has not joined yet")
@@ -65,7 +65,7 @@ async def _raise_format(cluster: Cluster) -> tuple[int, int]:
     to = min(newest.values())
     if to < max(newest.values()):
         old = [id for id, format in newest.items() if format == to]
-        raise RefusedError(f"members {_names(old)} run a version before: start the new one there first")
+        raise RefusedError(f"members {_names(old)} run an older release: start the new one there first")
     if to > now:
         await cluster.ask(lambda node: cluster.client.raise_format(node, to), Effect.REPEATED)
         with suppress(UnavailableError):

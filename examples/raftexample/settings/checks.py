@@ -20,7 +20,7 @@ def join_by_cluster(settings: Settings) -> Settings:
     if not settings.join:
         raise ValueError(f"--join: {EXPECTED_MEMBER}")
     if settings.id not in cluster:
-        raise ValueError(f"--id {settings.id} is not in --cluster: before a bare --join it names this node, too")
+        raise ValueError(f"--id {settings.id} is not in --cluster: with a bare --join it must list this node")
     settings.advertise = settings.advertise or cluster[settings.id]
     settings.cluster = {}
     if not settings.go_compat:
@@ -82,4 +82,4 @@ def _check_reach(settings: Settings) -> None:
         raise ValueError(f"listening for nodes at {own} needs {files}, {_SECURED}")
     is_guarded = bool(settings.tokens_file) or not is_loopback(settings.bind)
     if settings.stream_port is not None and is_guarded and not settings.stream_trusted_ca_file:
-        raise ValueError("--stream-port knows no tokens: it needs --stream-trusted-ca-file, or --insecure")
+        raise ValueError("--stream-port does not check tokens: it needs --stream-trusted-ca-file, or --insecure")

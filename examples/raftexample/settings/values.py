@@ -82,7 +82,7 @@ def founders(text: str) -> dict[int, str]:
     if not members:
         raise ValueError("expected an address host:port for each node")
     if re.search(r"(^|,)\s*,\s*[^\s,]", text) and not all("=" in member for member in members):
-        raise ValueError(f"an address is missing between commas, and ids count by place: {quoted(text)}")
+        raise ValueError(f"an address is missing between commas, and ids are assigned by position: {quoted(text)}")
     for place, member in enumerate(members, start=1):
         id_text, equals, address = member.rpartition("=")
         id = place if not equals else int(id_text) if id_text.strip().isdecimal() else 0

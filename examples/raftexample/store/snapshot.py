@@ -79,7 +79,7 @@ def decode(data: bytes) -> Contents:
         return first_format.read_snapshot(data)
     has_format = data.startswith(MAGIC_WITH_FORMAT)
     if not has_format and not data.startswith(MAGIC):
-        raise ValueError("these bytes are no snapshot of a key-value store of this version")
+        raise ValueError("these bytes are not a snapshot of a key-value store of this version")
     begin = len(MAGIC) + has_format
     if len(data) < begin + _HEAD.size:
         raise ValueError("the snapshot is cut short")

@@ -126,5 +126,5 @@ def _view(data: bytes) -> View:
 def _done(data: bytes) -> bytes:
     reply = Reply.decode(data)
     if reply.code is not Code.DONE:
-        raise MoveError(f"expected that a step is done, got {reply.code.name}")
+        raise MoveError(f"expected the reply DONE to a move step, got {reply.code.name}")
     return reply.data

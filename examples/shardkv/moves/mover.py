@@ -136,5 +136,5 @@ class Mover(Listener):
         if to not in self.problems:
             is_bug = not isinstance(error, HostError | RequestRefusedError)
             way = f"from group {source} to group {to}" if source != META else f"to group {to}"
-            logger.warning("slots wait on their way %s: %s", way, error, exc_info=is_bug)
+            logger.warning("slot moves %s are stalled: %s", way, error, exc_info=is_bug)
         self.problems[to] = str(error)

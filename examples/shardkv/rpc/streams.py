@@ -66,7 +66,7 @@ class GrpcStreams:
         except ConnectionResetError as error:
             await channel.close()
             needed = "gRPC streams" if self._tls is None else "gRPC streams, and trust the certificate of this node"
-            raise ConnectionError(f"it takes no gRPC call; all nodes must use {needed} ({error})") from None
+            raise ConnectionError(f"it refused the gRPC call; all nodes must use {needed} ({error})") from None
         except BaseException:
             await channel.close()
             raise
@@ -144,7 +144,7 @@ class GrpcStreams:
             else:
                 port = server.add_secure_port(address, node_credentials(self._tls))
         except RuntimeError:
-            text = f"cannot listen at {address}: it is in use, or no address of this machine"
+            text = f"cannot listen at {address}: it is in use, or not an address of this machine"
             raise OSError(errno.EADDRINUSE, text) from None
         keep_from_children(server, port)
         await server.start()

@@ -63,7 +63,7 @@ class View(NamedTuple):
         try:
             status, epoch, peer = _VIEW.unpack_from(data)
         except error:
-            raise ValueError("expected the view of a slot, got less") from None
+            raise ValueError("the view of a slot is truncated") from None
         return View(SlotStatus(status), epoch, peer, data[_VIEW.size :])
 
     def buckets_unlike(self, other: View) -> int:

@@ -60,7 +60,7 @@ def decode_snapshot(file: IO[bytes]) -> tuple[int, Iterator[tuple[int, Slot, Pai
     for level, known in _MAGICS.items():
         if magic == known:
             return level, _slots(file, _HEADS[level])
-    raise ValueError("these bytes are no snapshot of a shard of this version")
+    raise ValueError("these bytes are not a snapshot of a shard of this version")
 
 
 def _slots(file: IO[bytes], form: Struct) -> Iterator[tuple[int, Slot, Pairs]]:

@@ -64,7 +64,7 @@ async function lookAtData() {
   try {
     page = await ask("GET", `/-/${what}?${query}`);
     said = `${page.items.length ? "" : `No ${what}. `}As node ${page.node} has it at index ${number.format(page.applied)}; it may be behind.`;
-    if (page.level === 1 && what !== "keys") said += " Who has a lock, and how turns went, is known from level 2 on.";
+    if (page.level === 1 && what !== "keys") said += " Lock holders and job results are known from protocol version 2 on.";
   } catch (error) {
     said = error.status ? error.message : "This node does not answer.";
     if (error.status === 403) $("token-open").hidden = false;

@@ -244,7 +244,7 @@ def _contradicts_committed(r: Raft, m: Message) -> bool:
     if not r.anomalies.foreign_log_suspected:
         r.anomalies.foreign_log_suspected = (
             f"leader {m.from_} of term {r.term} has term {term} at index {index}, where this log has term {known} and "
-            "is committed: was this node founded by mistake, with another list of members or without joining, or does "
+            "is committed: was this node bootstrapped by mistake, with other members or without joining, or does "
             "another group use its address?"
         )
         r.logger.error("%x: %s", r.id, r.anomalies.foreign_log_suspected)

@@ -28,7 +28,7 @@ def give_to_owner(directory: Path, *, like: Path) -> None:
             for name in (".", *names):
                 _give(name, folder, owner)
     except OSError as error:
-        logger.warning("%s has files of root, which only root can read; use chown -R (%s)", directory, error)
+        logger.warning("%s has root-owned files that only root can read; use chown -R (%s)", directory, error)
 
 
 def _give(name: str, folder: int, owner: os.stat_result) -> None:

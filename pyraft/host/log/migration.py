@@ -82,7 +82,7 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
         with closing(find_kind(target).open_offline(beside)) as new:
             copied = _digest(new)
         if copied != _digest(old):
-            raise DataDirectoryError(beside, "is not equal to what was copied", "Check the disk and the memory")
+            raise DataDirectoryError(beside, "differs from the original log", "Check the disk and the memory")
         (beside / DATA[target]).rename(directory / DATA[target])
         sync_directory(directory)
         reset_mark(directory)

@@ -282,7 +282,7 @@ class _Found:
         self.path = path
         identity = database.get(b"i")
         if identity is None:
-            raise damaged(path, "it does not say whose it is")
+            raise damaged(path, "it has no valid identity record")
         format = database.get(_FORMAT_KEY)
         if format not in (None, _FORMAT):
             problem = f"has format {format!r}; this version reads {_FORMAT!r}"
@@ -299,7 +299,7 @@ class _Found:
             groups[group] = records.decode_group(group, content)
         logs = {group: records.decode_numbers(group, content) for group, content in _of_kind(database, b"l")}
         if {group for group, record in groups.items() if not record.is_destroyed} != logs.keys():
-            raise damaged(path, "it has the logs of other groups than those that were recorded")
+            raise damaged(path, "its logs do not match its group records")
         nodes = (database.get(b"n") or b"").decode()
         self.contents = Contents(records.decode_identity(identity[_SEQUENCE.size :]), groups, nodes, logs)
         snapshots = {}

@@ -166,7 +166,7 @@ class Reader:
     def _format(self) -> int:
         rows = self._run("SELECT format FROM identity").fetchall()
         if len(rows) != 1:
-            raise damaged(self._path, "it does not say whose it is")
+            raise damaged(self._path, "it has no valid identity record")
         format = rows[0][0]
         if format not in TABLES:
             way_out = format_1.WAY_OUT if format == 1 else "Use the version that wrote it, or newer"
@@ -185,7 +185,7 @@ class Reader:
         (row,) = self._run(f"SELECT {columns} FROM identity").fetchall()
         cluster, cluster_id, *numbers, crc = row
         if checksum("identity", (format, *numbers), cluster, cluster_id) != crc:
-            raise damaged(self._path, "the row that says whose it is has a wrong checksum")
+            raise damaged(self._path, "the identity row has a wrong checksum")
         node, directory, incarnation, group_count, sequence = numbers
         identity = Identity(
             cluster=cluster.decode(),

@@ -218,7 +218,7 @@ class Transaction:
 
     def _compact(self, index: int, log: LogSummary) -> None:
         if index > log.snapshot:
-            raise ValueError(f"group {log.group}: no snapshot covers what lies below {index}")
+            raise ValueError(f"group {log.group}: cannot compact to {index}, which is beyond the snapshot")
         term = self._term(index, log) or 0
         self._rows.delete_entries(log.group, log.offset + 1, index)
         log.offset, log.offset_term = index, term
@@ -302,9 +302,7 @@ class CheckedStore:
     def _check_usable(self) -> None:
         forks.check(self)
         if not self._is_usable:
-            raise RuntimeError(
-                "the log store is closed, or stopped at an earlier error: expected it to be opened again"
-            )
+            raise RuntimeError("the log store is closed, or stopped at an earlier error; open it again")
 
     @property
     @abstractmethod

@@ -222,7 +222,7 @@ class LogWriter:
             try:
                 done(failure if failure is None else log_error(self.store, failure.problem))
             except Exception as problem:  # the other callbacks must still run
-                text = "what followed a write to the log has failed"
+                text = "the callback of a log write has failed"
                 loop.call_exception_handler({"message": text, "exception": problem})
                 self._failed(problem)
         if self._waiting:

@@ -94,7 +94,7 @@ class Acceptor:
             oldest = next(iter(self._strangers))
             del self._strangers[oldest]  # remove it now: cancelling takes a while, and more connections arrive
             oldest.cancel()
-            self._log.warn(0, "a connection was given up: it has not said yet what it wants, and others wait")
+            self._log.warn(0, "a connection was given up: its handshake is not complete, and others wait")
         task = asyncio.ensure_future(self._serve(connection, place))
         self._tasks[task] = connection
         self._strangers[task] = None

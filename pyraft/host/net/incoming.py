@@ -272,5 +272,5 @@ class _MessageLane:
 
 def _report_bug(error: Exception) -> None:
     asyncio.get_running_loop().call_exception_handler(
-        {"message": "the host could not take what a node sent", "exception": error}
+        {"message": "the host failed to process a message from a peer", "exception": error}
     )

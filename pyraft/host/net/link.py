@@ -192,7 +192,7 @@ class Link:
                 refusals.append(RefusedByPeerError(*decode_refusal(body)))
                 connection.end(refusals[0])
         except FrameError as error:
-            self._shared.log.warn(self.peer, f"node {self.peer} answered what makes no sense: {error}")
+            self._shared.log.warn(self.peer, f"node {self.peer} sent an invalid frame: {error}")
         return 1
 
     def _note(self, error: Exception | None) -> None:

@@ -131,7 +131,7 @@ class Listener:
             await connection.wait_ended()  # counts against `Limits.handshakes` until it ends
         except OSError as error:
             error = explain(error, self._tls is not None)
-            self._log.warn(known, f"a connection from {place} came to nothing: {describe(error)}")
+            self._log.warn(known, f"a connection from {place} could not be established: {describe(error)}")
             connection.end(ConnectionResetError("hung up"))
         except BaseException:
             connection.end(ConnectionResetError("hung up"))
@@ -162,10 +162,10 @@ class Listener:
             del older[-1:]
         others = len(self._connections) - len(older)
         if others >= limits.connections:
-            raise PeerRefusedError(Refusal.BUSY, f"{others} connections are open already, the most there can be")
+            raise PeerRefusedError(Refusal.BUSY, f"{others} connections are open already, which is the limit")
         snapshots -= len(older)
         if lane is Lane.SNAPSHOT and snapshots >= limits.incoming_snapshots:
-            raise PeerRefusedError(Refusal.BUSY, f"{snapshots} snapshots are arriving already, the most there can be")
+            raise PeerRefusedError(Refusal.BUSY, f"{snapshots} snapshots are arriving already, which is the limit")
         self._connections[connection] = key
         for kept in older:
             del self._connections[kept]

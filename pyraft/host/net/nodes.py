@@ -446,7 +446,7 @@ class NodeTable:
             raise
         except Exception as error:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "the host could not take note that a member has admitted it", "exception": error}
+                {"message": "the host could not persist its admission to the cluster", "exception": error}
             )
             text = f"node {self._me.id} could not take note that it was admitted: see its log"
             raise PeerRefusedError(Refusal.BUSY, text) from None
@@ -495,7 +495,7 @@ class NodeTable:
         if known is None and len(self._nodes) >= MAX_NODES and not self._forget_a_removed_node():
             if not self._was_full:
                 self._was_full = True
-                logger.warning("%d nodes are known, the most there can be: node %d is left out", MAX_NODES, node.id)
+                logger.warning("%d nodes are known, which is the limit: node %d is left out", MAX_NODES, node.id)
             return False
         self._nodes[node.id] = node
         self._tell()

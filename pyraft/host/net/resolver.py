@@ -44,7 +44,7 @@ class Resolver:
             if sys.is_finalizing():  # starting a thread would never return
                 raise OSError(f"cannot look up {host}: the interpreter is shutting down")
             if len(self._running) >= self._most:
-                raise OSError(f"cannot look up {host}: {self._most} other look-ups have not come to an end")
+                raise OSError(f"cannot look up {host}: {self._most} other look-ups are still running")
             running = asyncio.get_running_loop().create_future()
             thread = threading.Thread(target=_look_up, args=(running, host, port), name=f"look-up {host}", daemon=True)
             try:

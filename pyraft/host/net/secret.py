@@ -164,7 +164,7 @@ class Credential(_OfText):
             ValueError: `is_server` is true. A server cannot use a client's credential.
         """
         if is_server:
-            raise ValueError("a worker's credential opens no port: give a node the secret")
+            raise ValueError("a worker's credential cannot open a port: give a node the secret")
         return super().context(is_server)
 
 
@@ -312,7 +312,7 @@ def _read_keys(text: str) -> tuple[bytes, ...]:
             found = f"{len(item)} characters" if len(item) != 64 else "other characters"
             raise ValueError(f"{which} has {found}; expected 64 hexadecimal digits: {_WAY_OUT}")
         if _is_weak(item):
-            raise ValueError(f"{which} repeats or counts, so it can be guessed; {_WAY_OUT}")
+            raise ValueError(f"{which} follows a simple pattern, so it can be guessed; {_WAY_OUT}")
     if len(items) > _MOST_SECRETS:
         raise ValueError(f"expected at most {_MOST_SECRETS} secrets, got {len(items)}; a rotation needs two")
     return tuple(dict.fromkeys(map(bytes.fromhex, items)))

@@ -202,7 +202,7 @@ class TcpServer:
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
             return False
         except OSError as error:  # out of file descriptors: pause to avoid a busy loop
-            self._log.warn(0, f"cannot take a connection: {error}")
+            self._log.warn(0, f"cannot accept a connection: {error}")
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._socket)
             loop.call_later(_ACCEPT_AGAIN_SECONDS, self._listen)
@@ -212,7 +212,7 @@ class TcpServer:
             oldest = next(iter(self._opening))
             del self._opening[oldest]  # remove it now: cancelling takes a few loop iterations
             asyncio.get_running_loop().call_soon(oldest.cancel)  # let it start first, so that it closes its socket
-            self._log.warn(0, "a connection was given up: it has not said yet what it wants, and others wait")
+            self._log.warn(0, "a connection was given up: its handshake is not complete, and others wait")
         task = asyncio.ensure_future(self._open(end, str(place[0])))
         self._tasks.add(task)
         self._opening[task] = None
@@ -233,7 +233,7 @@ class TcpServer:
             await _take_over(opening)
         except OSError as error:
             error = explain(error, self._context is not None)
-            self._log.warn(0, f"a connection from {place} came to nothing: {describe(error)}")
+            self._log.warn(0, f"a connection from {place} could not be established: {describe(error)}")
 
 
 async def _take_over(opening: Awaitable[object]) -> None:

@@ -88,7 +88,7 @@ class SnapshotProgress:
         way = f"to node {self.peer}" if self.is_outgoing else f"from node {self.peer}"
         rate = (self.done - self.resumed) / seconds / 2**20
         logger.info(
-            "group %s: a snapshot %s %s: %.1f of %.1f MiB, %.1f of them were there before, %.1f MiB/s",
+            "group %s: a snapshot %s %s: %.1f of %.1f MiB, %.1f of them from an earlier attempt, %.1f MiB/s",
             self.name,
             way,
             text,

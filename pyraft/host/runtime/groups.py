@@ -68,7 +68,7 @@ class GroupTable(Generic[H]):
         check_type("name", name, str, "the name of a group")
         entry = self._entries.get(group_number(name))
         if entry is not None and entry.life.phase in _BUSY:
-            raise GroupBusyError(f"group {name} is being opened, closed or destroyed; wait for the end of that")
+            raise GroupBusyError(f"group {name} is being opened, closed or destroyed; wait until that has finished")
         return entry
 
     def find_to_close(self, name: str) -> Entry[H] | None:

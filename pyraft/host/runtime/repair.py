@@ -109,7 +109,7 @@ class Opening:
             return await self._scope.run(_LOADING, lambda: load(self._group, storage, self._machine, self._snapshots))
         except SnapshotDamagedError as error:
             logger.error(
-                "group %s: its state is lost here, and another member is asked for it: %s; if no member that has it "
+                "group %s: its state is lost on this node; asking another member for it: %s; if no member that has it "
                 "comes back, restore the group from a backup",
                 self._name,
                 error,
@@ -183,7 +183,7 @@ class Opening:
             loaded = await self._scope.run(_LOADING, install)
         finally:
             self._snapshots.end_copy(self._group)
-        logger.warning("group %s: has its state again, as of index %d", self._name, index)
+        logger.warning("group %s: its state is restored, as of index %d", self._name, index)
         return loaded
 
 

@@ -58,7 +58,7 @@ class Rivals:
             return ""
         return (
             f"node {list_ids(self._expiries)} is listed as an initial member, and belongs to another cluster of the "
-            "same name. A cluster does not grow by a longer list: stop the nodes of the cluster that is not meant, and "
+            "same name. A cluster does not grow by a longer list: stop the nodes of the unwanted cluster, and "
             "add them to the other one as joiners with empty directories"
         )
 

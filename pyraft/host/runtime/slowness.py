@@ -42,7 +42,7 @@ class Slowness:
     def on_ticks(self, ticks: int) -> None:
         """Run the checks. `ticks` is above 1 if the event loop was blocked."""
         if (ticks - 1) * self._tick_seconds >= _SECONDS:
-            why = "something blocks it, or the processor is overloaded"
+            why = "something blocks it, or the CPU is overloaded"
             self._log.warn(0, f"the event loop was blocked for more than {_SECONDS:g} s, and sent no heartbeats: {why}")
         arriving = self._arriving(_PAUSE_TICKS * self._tick_seconds)
         self.congested = sorted(id for id, seconds in arriving.items() if seconds >= self._tick_seconds)

@@ -66,7 +66,7 @@ class _Header(tarfile.TarInfo):
     def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # a hook that tarfile lets subclasses override
         is_extension = self.type in (tarfile.GNUTYPE_LONGNAME, tarfile.XHDTYPE, tarfile.XGLTYPE)
         if not (0 <= self.size <= _EXTENSION_BYTES if is_extension else self.type in _FILE_TYPES):
-            raise tarfile.ReadError(f"{self.name!a} is no plain file")
+            raise tarfile.ReadError(f"{self.name!a} is not a regular file")
         return super()._proc_member(tar)  # type: ignore[misc, no-any-return]
 
 

@@ -91,9 +91,9 @@ def files_of(directory: Path, *, unlisted: bool) -> list[Path]:
         raise ArchiveError(f"expected a directory with files *{_SUFFIX}, got none")
     listed = None if unlisted and not (directory / _CONTENTS).exists() else _read_list(directory)
     if listed is not None and (missing := sorted(listed.keys() - present)):
-        raise ArchiveError(f"{missing[0]} is missing; {len(missing)} of {len(listed)} files are")
+        raise ArchiveError(f"{missing[0]} is missing ({len(missing)} of {len(listed)} files are missing)")
     if listed is not None and (extra := sorted(present - listed.keys())):
-        raise ArchiveError(f"{extra[0]} is not in {_CONTENTS}: it is no part of this backup")
+        raise ArchiveError(f"{extra[0]} is not in {_CONTENTS}: it is not part of this backup")
     found = {name: _describe(directory / name) for name in sorted(present)}
     for name, entry in found.items():
         if listed is not None and entry != listed[name]:

@@ -65,7 +65,7 @@ class FileWriter:
     def write(self, data: bytes | bytearray | memoryview) -> int:
         """Write `data`; return its length. Raises OSError; ValueError if the file is closed."""
         if not self._is_open:
-            raise ValueError(f"{self._name} is closed: expected all of it before")
+            raise ValueError(f"{self._name} is closed, so nothing more can be written to it")
         view = memoryview(data)
         for start in range(0, len(view), BLOCK_BYTES):
             self._buffer += view[start : start + BLOCK_BYTES]

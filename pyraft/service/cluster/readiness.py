@@ -89,14 +89,14 @@ def why_not_ready(host: Host, group: Group, standing: Standing) -> str:
                 "others with empty volumes; or correct the list"
             )
         if standing.has_begun:
-            return "fewer replicas vote than a majority of PYRAFT_FOUNDERS, so this one is asking the others"
+            return "the voters are not a majority of PYRAFT_FOUNDERS, so this replica is asking the others"
         voting = {host.addresses_of(id).address for id in members.voters}
         missing = ", ".join(address for address in standing.listed if address not in voting)
         return f"no call is served until a majority of PYRAFT_FOUNDERS votes: start {missing}, with empty volumes"
     if not standing.has_role:
         away = _away(host, members)
         advice = f". Start the replicas that are not connected, with their volumes or empty ones: {away}"
-        return "this replica waits for a leader, and for changes of members to end" + (advice if away else "")
+        return "this replica waits for a leader, and for membership changes to end" + (advice if away else "")
     return "" if standing.has_begun else "the cluster is about to begin serving"
 
 

@@ -33,7 +33,7 @@ LOCAL_CLIENTS: Final = "127.0.0.1:8021"
 
 _PREFIX: Final = "PYRAFT_"
 _MOST_EPOCH: Final = 2**40
-_NO_IDS: Final = "PYRAFT_FOUNDERS has no ids, so replicas draw their ids and join by themselves: unset {}"
+_NO_IDS: Final = "PYRAFT_FOUNDERS has no ids, so replicas generate ids and join automatically: unset {}"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -58,7 +58,7 @@ def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Col
             # PYRAFT_REPLICAS=1 or PYRAFT_SEEDS=42 names no node, and may be the application's own variable.
             is_no_list = _GUESSES.get(name) == "FOUNDERS" and not _NODES.search(text)
             if close in missed and not is_no_list:
-                raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to do without")
+                raise SettingsError(f"{variable} is not a setting; write {_PREFIX}{close}, or unset it")
             meant = close or ("FOUNDERS" if lists_nodes and is_alone else "")
             logger.warning("%s is not used%s", printable(variable), f"; is {_PREFIX}{meant} meant?" if meant else "")
 

@@ -281,7 +281,7 @@ class Locks:
 def warn_not_interrupted(held: Held) -> None:
     """Warn that the holder of a lost lock is still running."""
     logger.warning(
-        "the lock %r with token %d is lost, and its holder was not interrupted: it may work on beside the next "
+        "the lock %r with token %d is lost, and its holder was not interrupted: it may keep running beside the next "
         "holder, until it calls lock.check() or its block ends",
         held.name,
         held.token,

@@ -79,7 +79,7 @@ class Codec:
     def _use_msgspec(self, annotation: Any) -> None:
         for part in types_in(annotation):
             if isinstance(part, info.CustomType) and part.cls is not object:
-                raise TypeError(f"{part.cls!r} is no built-in type, dataclass, msgspec.Struct or pydantic model")
+                raise TypeError(f"{part.cls!r} is not a built-in type, dataclass, msgspec.Struct or pydantic model")
         self._encoders, self.load = [Encoder().encode], Decoder(annotation).decode
 
     def _use_pydantic(self, annotation: Any) -> None:

@@ -188,7 +188,7 @@ class Sources:
                 shared = self._sharing(write, item)
                 twin = next((one for one in twins if one in shared), twins[0])
                 if twin not in shared and counts[item.signature] < len(twins) and _differ(twins):
-                    raise _error(write, twins, "equal items have different ones, and it cannot tell which item is left")
+                    raise _error(write, twins, "equal items differ in these fields, and it is unclear which remains")
                 twins.remove(twin)
                 counts[item.signature] -= 1
                 taken[item] = twin
@@ -204,7 +204,7 @@ class Sources:
         is_copy = replaced in shared
         if not is_copy and replaced in self._written_as_objects:
             if replaced.unknown:
-                raise _error(write, [replaced], "its record has moved, and the new one may or may not continue it")
+                raise _error(write, [replaced], "its record has moved, and the new one may be derived from it")
             return False
         likeness = part.likeness(replaced.part)
         # Copies of small ints, or made via JSON, share no objects. So check by equality whether records were swapped.
@@ -247,7 +247,7 @@ class Sources:
                 # A copy of a record of small ints shares no objects. All dicts have one class, so compare names too.
                 has_no_trace = not self._own_objects[one] and bool(part.names.keys() & one.part.names.keys())
                 if has_no_trace or one in shared or part.likeness(one.part) >= _ALIKE:
-                    problem = f"a record may or may not continue one that is gone from {one.key!r}"
+                    problem = f"a record may be derived from one that was removed from {one.key!r}"
                     write.refuse(part, _error(write, [one], problem))
 
     def _sharing(self, write: Written, part: Part) -> list[Stored]:

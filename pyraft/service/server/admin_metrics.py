@@ -35,7 +35,7 @@ def _if_known(value: float | None) -> Values:
 
 
 _SUMS: Final[tuple[Row[PartsState], ...]] = (
-    ("level", "The active level.", (), lambda of: of.level),
+    ("level", "The active protocol version.", (), lambda of: of.level),
     ("keys", "Keys.", (), lambda of: len(of.keys.pairs)),
     ("keys_bytes", "The size of keys and values, as their limit counts it.", (), lambda of: of.keys.size),
     ("keys_limit_bytes", "That limit.", (), lambda _: MAX_BYTES),

@@ -286,8 +286,8 @@ class Node(AsyncParts):
         version = await self.group.upgrade(to)
         if self.level > before:
             logger.warning(
-                "upgrade() has also raised the service's level to %d, so no node can go back to an earlier release of "
-                "pyraft; upgrade(version) leaves the level alone",
+                "upgrade() has also raised the protocol version to %d, so no node can go back to an earlier release of "
+                "pyraft; upgrade(version) leaves the protocol version alone",
                 self.level,
             )
         return version
@@ -376,7 +376,7 @@ class Node(AsyncParts):
         epoch = max(self.settings.epoch, clock)
         if 0 < self.settings.epoch < epoch:
             logger.warning(
-                "PYRAFT_EPOCH is %d, and the wall clock counts in its place, with %d: a fixed epoch would repeat "
+                "PYRAFT_EPOCH is %d, but the wall clock (%d) is used instead: a fixed epoch would repeat "
                 "tokens after a second restore",
                 self.settings.epoch,
                 epoch,
@@ -546,7 +546,7 @@ class Node(AsyncParts):
         async with self.host, self._ports:
             self._cancel_tasks()
             if self._running and (await asyncio.wait(self._running, timeout=_CANCEL_SECONDS))[1]:
-                logger.warning("a task goes on %g s after it was cancelled; the node stops without it", _CANCEL_SECONDS)
+                logger.warning("a task still runs %g s after cancellation; the node stops without it", _CANCEL_SECONDS)
             await self._locks.close(caller)
             if self._port is not None:
                 self._port.release_all()

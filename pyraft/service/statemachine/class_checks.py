@@ -60,7 +60,7 @@ def _is_hashable(value: object) -> bool:
 def _why_it_always_fails(cls: type[State], title: str, method: Any, members: dict[str, Any]) -> str:
     """Return why a command or query can never run, or an empty string. `method` may be a decorator's wrapper."""
     if is_lazy(method):
-        return f"{title} must run to its end at once: no decorator with `async def` or `yield`"
+        return f"{title} must be a plain function: no decorator with `async def` or `yield`"
     if hasattr(method, "cache_info") and not _is_hashable(cls()):
         return f"{title} cannot be cached, because the state changes: remove @cache or @lru_cache"
     if not inspect.isfunction(method):

@@ -48,7 +48,7 @@ _OWN: Final = "own"
 """The snapshot's name for the user's state when its own `capture` encoded it. Otherwise the name is ""."""
 _SERVICE: Final = "service"
 """An extra snapshot section, from protocol version 2 on: that version, the last request's index, and the programs."""
-_CAPTURE_ON_LOOP: Final = "%s.capture has failed in a thread (%r), so it runs on the event loop, and holds that up"
+_CAPTURE_ON_LOOP: Final = "%s.capture has failed in a thread (%r), so it runs on the event loop, and blocks it"
 _MADE_UP: Final = (
     "%s gets another value each time that this snapshot is loaded, so members will differ: give a new field a fixed "
     "default, and fill it in a command"
@@ -173,7 +173,7 @@ class Machine:
             if self._is_users_command(requests[len(replies)].data):
                 if contents.level > 1:
                     raise FailedRequestError(replies, error) from error
-                error.add_note("it cannot be skipped: the service is at level 1, until all founders run or an upgrade")
+                error.add_note("it cannot be skipped: upgrade from protocol version 1, or start all initial members")
             raise
         self.on_apply()
         return replies
@@ -351,7 +351,7 @@ class Machine:
     def install_files(self, reader: SnapshotReader) -> None:
         """Replace the state with the snapshot in `reader`. Raises NewerVersionError, ValueError."""
         if snapshot_file.NAME not in reader.names:
-            raise ValueError("these files are no snapshot of a pyraft.service")
+            raise ValueError("these files are not a snapshot of a pyraft.service")
         [size] = [file.size for file in reader.manifest.files if file.name.endswith(f"/{snapshot_file.NAME}")]
         self._install(partial(reader.open, snapshot_file.NAME), size)
 
@@ -383,7 +383,7 @@ class Machine:
         elif "" in saved and has_own_snapshot(cls):
             saved[""] = _as_own_snapshot(cls, saved[""])
         if unknown := sorted(saved.keys() - self._snapshots.keys()):
-            raise NewerVersionError(f"the snapshot has the parts {unknown}: use a newer pyraft")
+            raise NewerVersionError(f"the snapshot has the unknown states {unknown}: use a newer pyraft")
         states = {
             name: self._load_streamed(name, places[name]) if name in places else self._load(name, saved.get(name))
             for name in self._snapshots

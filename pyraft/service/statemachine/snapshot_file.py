@@ -67,7 +67,7 @@ def read(
     """
     reader = Reader(open(), size)
     if size <= len(MAGIC) or reader.take(len(MAGIC)) != MAGIC:
-        raise ValueError("these bytes are no snapshot of a pyraft.service")
+        raise ValueError("these bytes are not a snapshot of a pyraft.service")
     if (format := reader.take(1)[0]) != FORMAT:
         raise NewerVersionError(f"expected a snapshot of format {FORMAT}, got {format}: use a newer pyraft")
     states: dict[str, bytes] = {}

@@ -49,7 +49,7 @@ class ContentionError(Exception):
         self.seconds = seconds
 
     def __str__(self) -> str:
-        return f"the transaction has not had its turn at {self.key!r} within {self.seconds:g} s, and has no effect"
+        return f"the transaction kept conflicting at {self.key!r} for {self.seconds:g} s, and has no effect"
 
 
 class TransactionTooLargeError(ValueError):

@@ -96,7 +96,7 @@ class Attempt:
     def check_process(self) -> None:
         """Raise RuntimeError in a forked child, which would commit a second time."""
         if os.getpid() != self._process:
-            raise RuntimeError("this transaction was begun before the process was forked, and is the parent's")
+            raise RuntimeError("this transaction began before the process was forked, and belongs to the parent")
 
     # -- writes
 

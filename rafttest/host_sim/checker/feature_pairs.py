@@ -45,7 +45,7 @@ class Meetings:
 def matrix(counts: Mapping[str, int]) -> Iterator[str]:
     """Yield the lines of the pairwise coverage matrix, given the counts summed over all runs."""
     width = 1 + max(2, len(str(max(counts.get(name, 0) for name in PAIRS))))
-    yield "seeds in which two of these met in one group:"
+    yield "seeds in which two of these occurred together in one group:"
     yield " " * 22 + "".join(f"{number:>{width}}" for number in range(1, len(KINDS)))
     for at, kind in enumerate(KINDS):
         cells = "".join(f"{counts.get(name_of(other, kind), 0):>{width}}" for other in KINDS[:at])
@@ -54,4 +54,4 @@ def matrix(counts: Mapping[str, int]) -> Iterator[str]:
     yield from (f"{' and '.join(pair)} need not meet: {APART[pair]}" for pair in missing if pair in APART)
     if left := [pair for pair in missing if pair not in APART]:
         named = f": {'; '.join(map(' and '.join, left))}" if len(left) <= len(KINDS) else ""
-        yield f"pairs that have not met: {len(left)}{named}"
+        yield f"pairs that never occurred together: {len(left)}{named}"

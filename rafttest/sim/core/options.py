@@ -216,7 +216,7 @@ def without(options: Options, names: Iterable[str]) -> Options:
             options = replace(options, commit_in_votes=False, older_nodes=())
         else:
             known = ", ".join((*_OFF, *HAPPENINGS, "commit_in_votes"))
-            raise ValueError(f"{name} is nothing that could be left out; these are: {known}")
+            raise ValueError(f"{name} is not a fault that can be disabled; these are: {known}")
     return options
 
 

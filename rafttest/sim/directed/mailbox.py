@@ -126,5 +126,5 @@ class Mailbox:
     def _take(self, which: Which) -> list[Message]:
         taken = [m for m in self.mailbox if which.takes(m)]
         if not taken:
-            raise ScheduleError(f"no such message is on its way: {which}; there are {self.mailbox}")
+            raise ScheduleError(f"no message in flight matches {which}; in flight: {self.mailbox}")
         return taken

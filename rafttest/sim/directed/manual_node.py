@@ -201,7 +201,7 @@ class ManualNode(ReadyDriver):
 
     def send(self) -> None:
         if self.is_asynchronous:
-            raise ScheduleError("with asynchronous writes messages leave with ready(), answers with persist()")
+            raise ScheduleError("with asynchronous writes ready() sends messages and persist() responses")
         self._go_to(_SENT)
 
     def apply(self) -> None:

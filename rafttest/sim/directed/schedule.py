@@ -337,7 +337,7 @@ class DirectedSchedule(Mailbox):
         """Make node `n` snapshot its applied state, and compact its log except for the last `behind` entries."""
         self.note(f"snapshot {n} {behind}")
         if not self._up(n).keep_snapshot(behind):
-            raise ScheduleError(f"node {n} has applied nothing since its last snapshot that it may forget")
+            raise ScheduleError(f"node {n} has applied no compactable entry since its last snapshot")
 
     # -- running all nodes
 

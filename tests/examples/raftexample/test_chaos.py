@@ -218,5 +218,5 @@ def test_a_node_that_ends_by_itself_is_shown(tmp_path: Path, capsys: pytest.Capt
     assert chaos.main(["--kills", "1", "--tick-ms", "0", "--directory", str(tmp_path)]) == 1
     said = capsys.readouterr().out
     assert "NOT SO" in said
-    assert "ended by itself" in said
+    assert "exited unexpectedly" in said
     assert "--tick-ms" in said, "the end of its log"

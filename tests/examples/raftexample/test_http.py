@@ -419,12 +419,12 @@ def test_silent_clients_make_way_for_others(tmp_path: Path, caplog: pytest.LogCa
             for number in range(3):
                 assert (await ask("PUT", f"/{number}", b"x"))[0] == 204
             for reader, _ in silent[:16]:
-                assert await reader.read() == b"", "hung up on"
+                assert await reader.read() == b"", "disconnected"
             for _, writer in silent:
                 writer.close()
 
     run(scenario())
-    assert len([line for line in caplog.messages if "the most there can be" in line]) == 1
+    assert len([line for line in caplog.messages if "which is the limit" in line]) == 1
 
 
 @pytest.mark.slow
@@ -436,7 +436,7 @@ def test_the_client_that_was_silent_for_longest_makes_way(tmp_path: Path) -> Non
             reader, silent = await asyncio.open_connection("127.0.0.1", ask.node.client_port)
             assert (await ask("PUT", "/key", b"x"))[0] == 204
             others = [await asyncio.open_connection("127.0.0.1", ask.node.client_port) for _ in range(2)]
-            assert await reader.read() == b"", "hung up on"
+            assert await reader.read() == b"", "disconnected"
             for writer in (silent, *(writer for _, writer in others)):
                 writer.close()
 
@@ -546,7 +546,7 @@ def test_clients_that_do_not_read_are_hung_up_on(
                 _, writer = await asyncio.open_connection("127.0.0.1", ask.node.client_port, limit=1024)
                 writer.write(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n" * 32)  # more than the system takes for it
                 writers.append(writer)
-            while "a client does not read its answers, and is hung up on" not in caplog.messages:
+            while "a client does not read its answers, and is disconnected" not in caplog.messages:
                 await asyncio.sleep(0.01)
             for writer in writers:
                 writer.close()

@@ -364,7 +364,7 @@ def test_files_that_do_not_fit_are_named(folder: Path, option: str, file: str, w
 
 @pytest.fixture(scope="module")
 def plain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreCluster]:
-    """A cluster of one that knows no tokens, and has little patience."""
+    """A cluster of one that does not check tokens, and has little patience."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(node_module, "IDLE_SECONDS", 0.5)
         with StoreCluster(tmp_path_factory.mktemp("plain"), 1) as cluster:

@@ -143,7 +143,7 @@ PEER_FILES = ["--peer-cert-file", "c", "--peer-key-file", "k", "--peer-trusted-c
         (["--cluster", "10.0.0.1:1", "--insecure"], ""),
         (["--cluster", "10.0.0.1:1", "--listen", "[::1]:1"], ""),
         (["--stream-port", "1"], ""),
-        (["--stream-port", "1", "--tokens-file", "t"], "--stream-port knows no tokens"),
+        (["--stream-port", "1", "--tokens-file", "t"], "--stream-port does not check tokens"),
         (["--stream-port", "1", "--tokens-file", "t", *CLIENT_FILES, "--stream-trusted-ca-file", "a"], ""),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",

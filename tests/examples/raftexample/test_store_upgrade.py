@@ -322,7 +322,7 @@ async def upgrade(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
                     assert (code, said) == (0, "at format 3 already\n")
                 else:
                     assert code == 3
-                    assert "run a version before" in said
+                    assert "run an older release" in said
                 cluster.stop(id, 60)
                 start(id, 4)
                 await cluster.wait_for_leader(client, 60)

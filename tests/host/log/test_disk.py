@@ -409,7 +409,7 @@ def test_a_store_that_failed_does_nothing_more_by_itself(place: Place) -> None:
         with pytest.raises(ValueError, match="does not follow"):
             store.commit([Write(1, entries(6, 8, term=3)), Write(1, entries(9, 9, term=2))])
         for call in (partial(store.commit, []), partial(store.load, 1), store.maintain):
-            with pytest.raises(RuntimeError, match="stopped at an earlier error: expected it to be opened again"):
+            with pytest.raises(RuntimeError, match="stopped at an earlier error; open it again"):
                 call()
         store.close()
         store = place.open()

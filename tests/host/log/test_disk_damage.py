@@ -1,4 +1,4 @@
-"""Logs in databases: a directory that is somebody else's, or not what was written, is refused; a torn write is not."""
+"""Logs in databases: a directory that is somebody else's, or corrupt, is refused; a torn write is not."""
 
 import shutil
 import sqlite3
@@ -87,7 +87,7 @@ def test_a_directory_that_cannot_be_one_is_refused(tmp_path: Path) -> None:
             open_log(path)
 
 
-# -- what is not what was written
+# -- corruption
 
 
 DESTROYED = GroupRecord(3, "group 3", 7, is_destroyed=True)
@@ -186,9 +186,9 @@ DAMAGES: dict[str, tuple[str, str, Damage]] = {
         sql("DELETE FROM logs WHERE group_id = 4"),
     ),
     "the nodes": ("raft.db", "the list of nodes has a wrong", sql("UPDATE nodes SET text = 'none'")),
-    "the start is another": ("raft.db", "whose it is has a wrong", sql("UPDATE identity SET incarnation = 7")),
-    "the owner": ("raft.db", "whose it is has a wrong checksum", sql("UPDATE identity SET node = 2")),
-    "the owner is gone": ("raft.db", "does not say whose it is", sql("DELETE FROM identity")),
+    "the start is another": ("raft.db", "identity row has a wrong", sql("UPDATE identity SET incarnation = 7")),
+    "the owner": ("raft.db", "identity row has a wrong checksum", sql("UPDATE identity SET node = 2")),
+    "the owner is gone": ("raft.db", "has no valid identity record", sql("DELETE FROM identity")),
     "a newer format": ("raft.db", "has format 4; this version reads 2 and 3", sql("UPDATE identity SET format = 4")),
     "another database": ("raft.db", "not a database of this program", sql("DROP TABLE identity")),
     "a table is gone": ("raft.db", "its tables are not those of its format", sql("DROP TABLE snapshots")),

@@ -318,14 +318,14 @@ def node(tmp_path: Path) -> Path:
 
 
 DAMAGES: dict[str, tuple[str, Damage]] = {
-    "a header": ("its header is not what was written", flip(1, 20)),
+    "a header": ("its header is corrupt", flip(1, 20)),
     "the first header": ("others follow it, but its beginning", flip(0, 20)),
-    "the last header": ("its header is not what was written", flip(2, 20)),
-    "the head of a segment": ("at byte 32, is not what was written, and others follow it", flip(1, 40)),
-    "cut to nothing": ("its header is not what was written", cut(0)),
+    "the last header": ("its header is corrupt", flip(2, 20)),
+    "the head of a segment": ("at byte 32, is corrupt, and others follow it", flip(1, 40)),
+    "cut to nothing": ("its header is corrupt", cut(0)),
     "cut in the head": ("but 18 were acknowledged", cut(40)),
-    "a segment is gone": ("00000002.log: is damaged: it is missing, though something in it is needed", remove(1)),
-    "the last segment is gone": ("it is missing, though the log goes on there", remove(2)),
+    "a segment is gone": ("00000002.log: is damaged: it is missing, but held data that is needed", remove(1)),
+    "the last segment is gone": ("it is missing, but the log continues in it", remove(2)),
     "all segments are gone": ("is missing or empty, after 18 transactions", remove_all),
 }
 
@@ -344,7 +344,7 @@ def test_old_entries_that_are_damaged_while_the_log_is_open_are_an_error_of_the_
     with closing(SegmentsPlace(node).open()) as log:
         storage = log.load(3)
         flip(1, 500)(node)
-        with pytest.raises(LogError, match=r"reading old entries: .*not what was written"):
+        with pytest.raises(LogError, match=r"reading old entries: .*corrupt"):
             storage.entries(1, 9, 1 << 20)
 
 

@@ -66,7 +66,7 @@ def test_a_peer_that_answers_nonsense_is_still_sent_to(caplog: pytest.LogCapture
         one = Host(1)
         async with stand_in(serve) as address, running(one):
             one.meet(2, address)
-            await until(lambda: caplog.text.count("node 2 answered what makes no sense") == 2)
+            await until(lambda: caplog.text.count("node 2 sent an invalid frame") == 2)
             one.send(0, heartbeat(1, 2))
             await until(lambda: len(heard) == 1)
 

@@ -185,7 +185,7 @@ class TestMistakes:
                 await until(lambda: not one.transport._open_ones)
 
         run(test())
-        lines = [record for record in caplog.records if "came to nothing" in record.getMessage()]
+        lines = [record for record in caplog.records if "could not be established" in record.getMessage()]
         assert 1 <= len(lines) <= 2, "reset, or closed before it was looked at"
         assert all(record.exc_info is None for record in caplog.records)
 

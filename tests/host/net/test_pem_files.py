@@ -134,7 +134,7 @@ def test_an_encrypted_key_is_refused_by_name(tmp_path, form):
         ("ca.pem", lambda files: files.authority.read_bytes()[:200], "cut off"),
         ("ca.pem", lambda files: files.authority.read_bytes().replace(b"MII", b"AAA", 1), "not a valid certificate"),
         ("node.key", lambda files: files.certificate.read_bytes(), "expected a private key .* found a certificate"),
-        ("node.pem", lambda files: files.authority.read_bytes(), r"node\.key .* do not fit together"),
+        ("node.pem", lambda files: files.authority.read_bytes(), r"node\.key .* do not match"),
     ],
 )
 def test_a_wrong_file_is_named(tmp_path, name, change, cause):

@@ -52,7 +52,7 @@ def test_a_look_up_that_hangs_holds_up_neither_others_nor_the_end(look_ups: Look
             await until(lambda: len(two.received) == 1)
             assert await asyncio.get_running_loop().run_in_executor(None, lambda: "served") == "served"
             await until(lambda: "no answer within 1.0 s" in one.problem(3))
-            await until(lambda: "other look-ups have not come to an end" in one.problem(39))
+            await until(lambda: "other look-ups are still running" in one.problem(39))
             assert len(look_ups.asked) == len(set(look_ups.asked)) == Limits().lookups, "one at a time for each name"
 
     began = time.monotonic()

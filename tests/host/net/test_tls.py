@@ -62,7 +62,7 @@ def test_a_certificate_of_another_authority_is_refused(
     run(test())
     texts = [record.getMessage() for record in caplog.records]
     assert len(texts) == len(set(texts)), "each is said once"
-    assert any("came to nothing" in text and "its certificate is not from" in text for text in texts)
+    assert any("could not be established" in text and "its certificate is not from" in text for text in texts)
     assert all(record.exc_info is None for record in caplog.records)
 
 

@@ -177,9 +177,9 @@ def test_a_node_whose_snapshot_is_damaged_asks_another_for_its_own(
 
     with caplog.at_level(logging.INFO):
         run(scenario())
-    assert caplog.text.count("its state is lost here, and another member is asked for it") == 1
+    assert caplog.text.count("its state is lost on this node; asking another member for it") == 1
     assert "group main: a snapshot from node" in caplog.text
-    assert "came to nothing" not in caplog.text, "the member that has sent it has no reason to complain"
+    assert "could not be established" not in caplog.text, "the member that has sent it has no reason to complain"
 
 
 @pytest.mark.slow

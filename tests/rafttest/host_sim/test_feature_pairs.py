@@ -19,5 +19,5 @@ def test_the_report_names_the_pairs_that_have_not_met() -> None:
     assert lines[4].split() == ["3", "transfer", "7", "7"]
     assert lines[-2:] == [
         "lease reads and rest need not meet: a group that reads by lease never rests",
-        "pairs that have not met: 1: crash and drain",
+        "pairs that never occurred together: 1: crash and drain",
     ]

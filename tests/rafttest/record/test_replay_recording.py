@@ -191,7 +191,7 @@ def test_an_input_that_is_missing_shows_in_what_follows(scenario: Path) -> None:
     scenario.write_bytes(original)
     tick = inputs(read_segment(scenario), RecordKind.TICK)[1]
     silent = Player(rewritten(scenario, tick, lambda _: None))
-    with pytest.raises(DamagedRecordingError, match="MARK: it counts other inputs"):
+    with pytest.raises(DamagedRecordingError, match="MARK: its input count does not match the records before it"):
         silent.play()
 
 
@@ -291,7 +291,7 @@ def test_damage_is_told_from_a_torn_tail_also_after_large_records(tmp_path: Path
 @pytest.mark.parametrize(
     ("content", "complaint"),
     [
-        pytest.param(b"", "this is no recording", id="empty"),
+        pytest.param(b"", "this is not a recording", id="empty"),
         pytest.param(b"RAFT", "ends before its header", id="cut within the magic"),
         pytest.param(MAGIC, "ends before its header", id="only the magic"),
         pytest.param(MAGIC + b"\x20\1", "ends before its header", id="cut within the header"),
@@ -301,7 +301,7 @@ def test_damage_is_told_from_a_torn_tail_also_after_large_records(tmp_path: Path
         pytest.param(
             b"RAFTREC\x04", "format 4; expected 3: replay it with the pyraft that wrote it", id="a newer format"
         ),
-        pytest.param(b"add-nodes 3\n", "this is no recording", id="a trace"),
+        pytest.param(b"add-nodes 3\n", "this is not a recording", id="a trace"),
         pytest.param(MAGIC + Chain().record(bytes((RecordKind.ADVANCE,))), "is no header", id="no header"),
         pytest.param(MAGIC + Chain().record(bytes((RecordKind.HEADER,))), "its header: cut short", id="empty header"),
     ],
@@ -319,15 +319,15 @@ def test_records_that_make_no_sense_are_damage(scenario: Path, tmp_path: Path) -
     assert end.kind is RecordKind.END
     for kind, body, complaint in (
         (RecordKind.HEADER, segment.header, "a second header"),
-        (RecordKind.END, b"\x07", "7 is no reason to end"),
+        (RecordKind.END, b"\x07", "7 is not a valid end reason"),
         (RecordKind.NOTE, b"\2\xff\xff", "no UTF-8"),
         (RecordKind.STEP_STORAGE_BY_NUMBER, b"\7\0\0", "answer 7 was never asked for"),
-        (RecordKind.STEP, b"\3", "3 is no form of a message"),
+        (RecordKind.STEP, b"\3", "3 is not a valid form of a message"),
         (RecordKind.PROPOSE, b"\x7f", "127 values in 0 bytes"),
         (RecordKind.REPORT_SNAPSHOT, b"\2\7\0\0", "7 is no SnapshotStatus"),
         (RecordKind.TICK, b"\2\0\0\0", "1 bytes too many"),
-        (RecordKind.TICK, b"\2\0\7", "7 is no form of an output"),
-        (RecordKind.TICK, b"\2\1\x09", "9 is no question"),
+        (RecordKind.TICK, b"\2\0\7", "7 is not a valid form of an output"),
+        (RecordKind.TICK, b"\2\1\x09", "9 is not a known call"),
         (RecordKind.TICK, b"\2\1\2\2\1\3a b\0\0", "'a b' is no name of a class"),
         (RecordKind.TICK, b"\xff" * 11, "more than 64 bits"),
     ):

@@ -214,7 +214,7 @@ def test_shared_memory_has_to_be_synced() -> None:
 @pytest.mark.slow
 @needs_recorder
 def test_a_store_that_writes_unseen_is_not_judged() -> None:
-    with pytest.raises(RecordingError, match=r"node\.log is changed in a way that the recorder does not see"):
+    with pytest.raises(RecordingError, match=r"node\.log was changed by an operation that the recorder cannot see"):
         check_crashes(Buffered, states=60)
 
 

@@ -503,7 +503,7 @@ def test_a_directory_must_hold_one_file_to_show(names, code, said, tmp_path, mon
         (["trace.txt", "--seed", "1"], "give either a file or --seed"),
         (["missing.txt"], "No such file"),
         (["trace.txt", "--event", "9999"], "there is no event 9999; they go from 0 to"),
-        (["damaged.rec"], "this is no recording"),
+        (["damaged.rec"], "this is not a recording"),
         (["trace.txt", "--screenshot", "a.png", "--size", "wide"], "--size is WIDTHxHEIGHT|on PATH"),
     ],
     ids=["neither", "both", "missing", "no such event", "damaged", "size"],

@@ -52,7 +52,7 @@ def state(body, head="", options=""):
         (["self.half = 1", "half = property(lambda self: 1);@command;def f(self):"], "a property without a setter"),
         (["pass", "@command;def f():"], "needs `self`"),
         (["pass", "@cache;@query;def f(self):"], "cannot be cached"),
-        (["pass", "@in_a_coroutine;@command;def f(self):"], "must run to its end at once"),
+        (["pass", "@in_a_coroutine;@command;def f(self):"], "must be a plain function"),
     ],
 )
 def test_a_method_that_would_fail_at_every_call_is_refused(made_of, text):

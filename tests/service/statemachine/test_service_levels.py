@@ -295,7 +295,7 @@ async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(ra
     assert (await nodes[1].upgrade(1), nodes[1].node.level) == (1, 1)
     assert "has also raised" not in caplog.text
     assert (await nodes[1].upgrade(), nodes[1].node.level) == (1, 3)
-    assert "has also raised the service's level to 3" in caplog.text
+    assert "has also raised the protocol version to 3" in caplog.text
     await snapshot(nodes[1])
     await nodes[1].restart()
     assert (nodes[1].node.level, nodes[1].state(Rows).rows) == (3, [0, 1, 2])

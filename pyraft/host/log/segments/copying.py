@@ -47,7 +47,7 @@ class Copier:
             if frame is not None:
                 return frame
             if self._data_at == self._at and len(self._data) >= self.segment.end - self._at:
-                raise damaged(self.segment.path, f"the record at byte {self._at} is not what was written")
+                raise damaged(self.segment.path, f"the record at byte {self._at} is corrupt")
             length = min(length, self.segment.end - self._at)
             self._data = memoryview(self.segment.read(self._at, length))
             self._data_at = self._at
@@ -74,5 +74,5 @@ class Copier:
 
     def _checked(self, content: memoryview, location: Location) -> bytes:
         if crc32(content) != location.crc:
-            raise damaged(self.segment.path, f"the record at byte {location.at} is not what was written")
+            raise damaged(self.segment.path, f"the record at byte {location.at} is corrupt")
         return bytes(content)

@@ -81,5 +81,5 @@ class Logs:
         segment = self._segment(location)
         content = segment.read(location.at, location.length)
         if crc32(content) != location.crc:
-            raise damaged(segment.path, f"the record at byte {location.at} is not what was written")
+            raise damaged(segment.path, f"the record at byte {location.at} is corrupt")
         return content

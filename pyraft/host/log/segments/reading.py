@@ -115,7 +115,7 @@ class _Reader:
             self._discard(segment, data)
             return
         if header is None or header.number != number or (follows and self._next != (number, header.salt)):
-            raise damaged(path, "its header is not what was written")
+            raise damaged(path, "its header is corrupt")
         self._next = None
         self.found.crc = header.crc
         try:
@@ -178,9 +178,7 @@ class _Reader:
         while at >= 0:
             later = decode_frame(view, at - frames.CRC_BYTES, segment.salt)
             if later is not None and later.durable >= sequence:
-                raise damaged(
-                    segment.path, f"record {sequence}, at byte {begin}, is not what was written, and others follow it"
-                )
+                raise damaged(segment.path, f"record {sequence}, at byte {begin}, is corrupt, and others follow it")
             at = data.find(salt, at + 1)
 
     def _take(self, kind: int, group: int, content: memoryview, location: Location) -> None:
@@ -212,9 +210,9 @@ class _Reader:
         """Check that the segments are complete and consistent; return their contents, or None if they are empty."""
         found = self.found
         if self._next is not None:
-            raise damaged(path_of(self._directory, self._next[0]), "it is missing, though the log goes on there")
+            raise damaged(path_of(self._directory, self._next[0]), "it is missing, but the log continues in it")
         if lost := set(found.held) - {segment.number for segment in found.segments}:
-            raise damaged(path_of(self._directory, min(lost)), "it is missing, though something in it is needed")
+            raise damaged(path_of(self._directory, min(lost)), "it is missing, but held data that is needed")
         if found.sequence < mark:
             raise damaged(
                 self._directory,
@@ -226,7 +224,7 @@ class _Reader:
             return None
         found.contents.groups, found.contents.logs = self._groups, self._logs
         if {group for group, record in self._groups.items() if not record.is_destroyed} != self._logs.keys():
-            raise damaged(self._directory, "it has the logs of other groups than those that were recorded")
+            raise damaged(self._directory, "its logs do not match its group records")
         for log in self._logs.values():
             self._check_log(log)
         return found

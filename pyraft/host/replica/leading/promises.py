@@ -53,7 +53,7 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
     if (seconds := (before - length) / _MICROSECONDS) >= _COMPLAINT_SECONDS:
         logger.warning(
             "group %s opens in %g s: at its last opening this node promised not to vote for %g s, and a leader may "
-            "rely on that. To open it at once, use the `tick_seconds`, `election_ticks` and `promise_lease` of then",
+            "rely on that. To open it at once, use the earlier `tick_seconds`, `election_ticks` and `promise_lease`",
             log.store.groups[group].name,
             seconds,
             before / _MICROSECONDS,

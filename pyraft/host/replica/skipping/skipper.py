@@ -108,7 +108,7 @@ class Skipper:
                 "program that they had. If they are lost, correct the program on all others; a member stops if it "
                 "still fails at a request that another has run"
             )
-        return f"{what}; a quorum has to log whether it is skipped"
+        return f"{what}; a quorum must commit the decision to skip or run it"
 
     def note_progress(self) -> None:
         """Make applying stop at the next marked request."""
@@ -233,7 +233,7 @@ class Skipper:
             self._rules.end(key)
             if not replica.life.reason:
                 self._announce(0)
-        logger.info("group %s: the verdict on the request at index %d has come", replica.name, index)
+        logger.info("group %s: the decision on the request at index %d is committed", replica.name, index)
         return verdict.skips
 
     async def _undo(self, call: Unfinished, key: int, error: Exception) -> None:
@@ -252,7 +252,7 @@ class Skipper:
         try:
             self._machine.undo(await make_twin(replica, self._store, self._machine, call, self._skipped))
         except Exception as problem:
-            error.add_note(f"it cannot be skipped, because the state cannot be made again: {problem}")
+            error.add_note(f"it cannot be skipped, because the state cannot be rebuilt: {problem}")
             raise error from error.__cause__
         text = "group %s: the request at index %d has failed, and is skipped if it fails on every member"
         logger.error(text, replica.name, index, exc_info=error)

@@ -73,7 +73,7 @@ async def make_twin(
             continue  # a snapshot that began before the failure has finished meanwhile
         replies = await run(partial(twin.apply, call.requests[: len(call.replies)]))
         if state.replies_crc != replica.state.replies_crc or replies != call.replies:
-            raise RuntimeError("it gives other results when the log is applied again, so it depends on more than that")
+            raise RuntimeError("replaying the log gives other results, so the state machine is not deterministic")
         return twin.machine
 
 

@@ -392,7 +392,7 @@ class Snapshots:
         return await self._scope.run(_WRITING, work, is_long=True, ended=captured.close)
 
     def _add_note(self, error: Exception) -> None:
-        error.add_note(f"raised while group {self._store.name_of(self._group)} made a snapshot, by way of `capture`")
+        error.add_note(f"raised while group {self._store.name_of(self._group)} made a snapshot with `capture`")
 
     def _is_open(self) -> bool:
         """Return False once the group has stopped. Writer threads check this between blocks, and abort."""

@@ -391,7 +391,7 @@ def test_everything_that_a_seed_has_can_be_left_out() -> None:
 
 
 def test_what_does_not_exist_cannot_be_left_out() -> None:
-    with pytest.raises(ValueError, match="gravity is nothing that could be left out"):
+    with pytest.raises(ValueError, match="gravity is not a fault that can be disabled"):
         without(draw(1), ["gravity"])
 
 
