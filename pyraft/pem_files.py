@@ -45,7 +45,7 @@ T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
-_said: Final[dict[tuple[str, ...], str]] = {}
+_last_logged: Final[dict[tuple[str, ...], str]] = {}
 """The last message logged for each set of files, to avoid repeats: a node loads the same files for several contexts."""
 
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?>(?:[^-]++|-(?!----))*))-----END \1-----")
@@ -101,8 +101,8 @@ def _warn_if_expired(name: str, pem: str) -> None:
     body = next(body for label, body in _BLOCK.findall(pem) if label.endswith("CERTIFICATE"))
     if (found := _VALIDITY.search(base64.b64decode(body))) is not None:
         end = (found[1] or (b"20" if found[2] < b"50" else b"19") + found[2]).decode()
-        if end < time.strftime("%Y%m%d%H%M%S", time.gmtime()) and _said.get((name, "expired")) != end:
-            _said[name, "expired"] = end
+        if end < time.strftime("%Y%m%d%H%M%S", time.gmtime()) and _last_logged.get((name, "expired")) != end:
+            _last_logged[name, "expired"] = end
             day = f"{end[:4]}-{end[4:6]}-{end[6:8]}"
             logger.warning("the certificate %s has expired on %s, so others refuse it: renew it", printable(name), day)
 
@@ -182,10 +182,10 @@ class Reloading(Generic[T]):
             stamps = self._stamp()  # stat first, so the next call sees a change made during the read
             if stamps != self._stamps:
                 self._value, self._stamps = self._read(), stamps
-                self._say(logging.INFO, f"using the new {', '.join(self._paths)}", str(stamps))
+                self._log_once(logging.INFO, f"using the new {', '.join(self._paths)}", str(stamps))
         except (OSError, ValueError) as error:
             text = f"files have changed but cannot be used; the old ones stay in use until that is fixed: {error}"
-            self._say(logging.WARNING, text)
+            self._log_once(logging.WARNING, text)
         return self._value
 
     def _stamp(self) -> list[tuple[int, ...] | None]:
@@ -195,9 +195,9 @@ class Reloading(Generic[T]):
             for one in map(os.stat, self._paths)
         ]
 
-    def _say(self, level: int, text: str, version: str = "") -> None:
-        if _said.get(self._paths) != text + version:
-            _said[self._paths] = text + version
+    def _log_once(self, level: int, text: str, version: str = "") -> None:
+        if _last_logged.get(self._paths) != text + version:
+            _last_logged[self._paths] = text + version
             logger.log(level, "%s", printable(text))
 
 

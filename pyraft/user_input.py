@@ -59,13 +59,13 @@ MAX_DEPTH: Final = 100
 _log: Final = logging.getLogger(__name__)
 
 _BLOCK_BYTES: Final = 1 << 20
-_MARKS: Final = (  # UTF-32-LE comes first, because its BOM starts with the BOM of UTF-16-LE
+_BOMS: Final = (  # UTF-32-LE comes first, because its BOM starts with the BOM of UTF-16-LE
     (codecs.BOM_UTF32_LE, "UTF-32-LE"),
     (codecs.BOM_UTF32_BE, "UTF-32-BE"),
     (codecs.BOM_UTF16_LE, "UTF-16-LE"),
     (codecs.BOM_UTF16_BE, "UTF-16-BE"),
 )
-_MARK: Final = "\ufeff"
+_BOM: Final = "\ufeff"
 _BLANK: Final = " \t\r\n\v\f\u00a0\u2007\u202f\u3000\u200b\ufeff"
 _LONG_DOTTED_KEY: Final = re.compile(
     rf"""(?:^|[{{,])[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){{{MAX_DEPTH}}}""", re.MULTILINE
@@ -137,7 +137,7 @@ def _blocks(path: StrPath) -> Iterator[bytes]:
 
 def _encoding(start: bytes) -> str:
     """Detect the encoding from the byte order mark, or else from the positions of zeros in the first four bytes."""
-    for mark, name in _MARKS:
+    for mark, name in _BOMS:
         if start.startswith(mark):
             return name
     zeros = "".join("x" if byte else "0" for byte in start[:4])
@@ -162,8 +162,8 @@ def _decode(blocks: Iterator[bytes], place: str) -> Iterator[str]:
         text = text.replace("\r\n", "\n")
         if is_cr_only or not block:
             text = text.replace("\r", "\n")
-        if _MARK in text:  # concatenated files have a BOM at the start of each part
-            text = re.sub(f"\n{_MARK}+", "\n", before + text)[1:]
+        if _BOM in text:  # concatenated files have a BOM at the start of each part
+            text = re.sub(f"\n{_BOM}+", "\n", before + text)[1:]
         before = text[-1:] or before
         line += text.count("\n")
         yield text
@@ -174,7 +174,7 @@ def parse_json(text: str | bytes, place: str = "", line: int = 0) -> Any:
 
     Raises InputError for invalid JSON, and for values nested so deeply that printing or comparing them could fail.
     """
-    text = decode_text(text, place) if isinstance(text, bytes) else text.removeprefix(_MARK)
+    text = decode_text(text, place) if isinstance(text, bytes) else text.removeprefix(_BOM)
     try:
         value = json.loads(text)
     except RecursionError:

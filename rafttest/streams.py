@@ -17,7 +17,7 @@ __all__ = ["CHECKS", "check_streams"]
 
 MakeStreams = Callable[[int], Streams]
 
-_PATIENCE_SECONDS: Final = 60.0
+_TIMEOUT_SECONDS: Final = 60.0
 _MOST_BUFFERED: Final = 64 * 2**20
 """A byte count larger than the OS socket buffers of the sender and the receiver combined."""
 _PIECE: Final = bytes(2**16)
@@ -51,7 +51,7 @@ async def check_streams(
         warnings.warn(f"{only} needs authenticated=True, so nothing was checked", stacklevel=2)
     for name in names:
         try:
-            async with asyncio.timeout(_PATIENCE_SECONDS):
+            async with asyncio.timeout(_TIMEOUT_SECONDS):
                 await CHECKS[name](make, listen)
         except (AssertionError, OSError) as error:
             raise AssertionError(f"{name}: {str(error) or 'timed out'}; {CHECKS[name].__doc__}") from error
@@ -274,7 +274,7 @@ _QUICK: Final[dict[str, Any]] = {
 }
 
 
-async def _found(stack: AsyncExitStack, streams: Streams, listen: str) -> Host:
+async def _bootstrap(stack: AsyncExitStack, streams: Streams, listen: str) -> Host:
     """Start node 1 on a free address as the cluster's only initial member."""
     server = await streams.listen(listen, _End)
     await server.close()
@@ -289,11 +289,11 @@ async def _join(stack: AsyncExitStack, streams: Streams, listen: str, id: int, f
 
 async def _hosts(make: MakeStreams, listen: str) -> None:
     """Hosts elect leaders, replicate entries and snapshots, and stay consistent while streams break at random."""
-    random, options = Random(2), GroupOptions(catch_up_entries=0, request_seconds=_PATIENCE_SECONDS)
+    random, options = Random(2), GroupOptions(catch_up_entries=0, request_seconds=_TIMEOUT_SECONDS)
     cuts = [_Cut(make(id), id) for id in (1, 2, 3)]
     journals = [_Journal() for _ in cuts]
     async with AsyncExitStack() as stack:
-        first = await _found(stack, cuts[0], listen)
+        first = await _bootstrap(stack, cuts[0], listen)
         groups: list[Group] = [await first.open_group("journal", journals[0], options=options)]
         written = [random.randbytes(2**19) for _ in range(6)]
         for data in written:
@@ -319,7 +319,7 @@ async def _hosts(make: MakeStreams, listen: str) -> None:
 async def _wrong_name(make: MakeStreams, listen: str) -> None:
     """A node that authenticates under another node's name is refused."""
     async with AsyncExitStack() as stack:
-        first = await _found(stack, make(1), listen)
+        first = await _bootstrap(stack, make(1), listen)
         group = await first.open_group("journal", _Journal())
         second = await _join(stack, make(3), listen, 2, first)
         await group.change(learners={2: second.address}, wait=False)

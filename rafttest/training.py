@@ -29,7 +29,7 @@ _SHAPES: Final = ((1, 1), (1, 64), (3, 1), (3, 64), (5, 1))
 _KEPT: Final = 256
 """Number of entries between log compactions."""
 _REQUESTS: Final = 20_000
-_UNDER_WAY: Final = 500
+_IN_FLIGHT: Final = 500
 _AT_ONCE: Final = 20
 
 
@@ -116,8 +116,8 @@ async def served_client(requests: int) -> int:
         group = await host.open_group("total", total)
         server = await serve_clients(group, "127.0.0.1:0", query=lambda _: b"%d" % total.bytes)
         async with server, Client([server.address]) as client:
-            for first in range(0, requests, _UNDER_WAY):
-                count = min(_UNDER_WAY, requests - first)
+            for first in range(0, requests, _IN_FLIGHT):
+                count = min(_IN_FLIGHT, requests - first)
                 await asyncio.gather(*(client.propose(bytes(128)) for _ in range(count)))
                 await asyncio.gather(*(client.read() for _ in range(count)))
             return int(await client.read())

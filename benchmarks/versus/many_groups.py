@@ -89,12 +89,12 @@ class Run:
     def _idle_cost(self) -> tuple[float, float]:
         """Return the most processors and the most frames a second that a host takes while nobody asks it."""
         used = self._cpu_seconds()
-        before = {id: self._figures(id) for id in used}
+        before = {id: self._metrics(id) for id in used}
         time.sleep(_IDLE_SECONDS)
         cores = max(now - used[id] for id, now in self._cpu_seconds().items()) / _IDLE_SECONDS
         rates = []
         for id, earlier in before.items():
-            later = self._figures(id)
+            later = self._metrics(id)
             seconds = later["seconds"] - earlier["seconds"]
             if seconds <= 0:
                 raise ClusterError(f"host {id} has reported nothing for {_IDLE_SECONDS:.0f} s")
@@ -149,11 +149,11 @@ class Run:
     def _figure(self, id: int, name: str) -> int:
         """Return a figure of a host; -1 while it opens its groups."""
         try:
-            return int(self._figures(id)[name])
+            return int(self._metrics(id)[name])
         except FileNotFoundError:
             return -1
 
-    def _figures(self, id: int) -> dict[str, float]:
+    def _metrics(self, id: int) -> dict[str, float]:
         path = self._cluster.places[id].directory / "figures.json"
         return dict(json.loads(path.read_text(encoding="utf-8")))
 

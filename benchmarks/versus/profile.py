@@ -59,13 +59,13 @@ def profile(side: Side, load: Load, seconds: float) -> Profile:
     with started(side) as cluster:
         leader = cluster.leader(side.nodes.leader)
         roles = {"leader": leader, "follower": next(id for id in cluster.places if id != leader)}
-        counted = _figures(side, cluster)
+        counted = _metrics(side, cluster)
         used = {id: cluster.usage(id).cpu_seconds for id in cluster.places}
         cluster.signal(signal.SIGUSR1)
         answer = run_job(side, load, cluster.places[leader], job_of(load, seconds))
         cluster.signal(signal.SIGUSR2)
         used = {id: cluster.usage(id).cpu_seconds - before for id, before in used.items()}
-        counted = _figures(side, cluster) - counted
+        counted = _metrics(side, cluster) - counted
         if cluster.leader(side.nodes.leader) != leader:
             raise ClusterError(f"{load.side}: another node was elected meanwhile")
         stacks = {role: read_stacks(_wait_for(cluster.places[id].directory / FILE)) for role, id in roles.items()}
@@ -94,7 +94,7 @@ def show_profile(console: Console, found: Profile) -> None:
             console.print(terminal_table("", columns, lines))
 
 
-def _figures(side: Side, cluster: Cluster) -> Counter[str]:
+def _metrics(side: Side, cluster: Cluster) -> Counter[str]:
     """Return the sums of `Host.figures` over all nodes; nothing for a side that has no host."""
     sums: Counter[str] = Counter()
     if side.figures is None:

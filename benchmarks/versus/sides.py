@@ -105,7 +105,7 @@ def _within(place: Place, job: Job) -> Answer:
     return cast(Answer, ask(place.client, "/load", asdict(job), seconds=job.seconds + _PATIENCE_SECONDS))
 
 
-def _figures(place: Place) -> Mapping[str, int]:
+def _metrics(place: Place) -> Mapping[str, int]:
     return cast(Mapping[str, int], ask(place.client, "/figures"))
 
 
@@ -133,7 +133,7 @@ def our_sides(build: Build) -> dict[str, Side]:
         "raftexample": Side(
             store, _by_go_client("http_client"), _snapshots_made, _make_snapshot, store.figures, client="http_client"
         ),
-        "host": Side(host, _within, figures=_figures),
+        "host": Side(host, _within, figures=_metrics),
         "own_loop": Side(Library(_OWN_LOOP, lambda: build.command("own_loop_node.py")), _within),
     }
 

@@ -68,7 +68,7 @@ class ClusterProcesses(Supervisor[NodeProcess]):
         self._has_moved = False
         for id in range(1, size + 1):
             self.add(id)
-        self._founders = {id: node.peer_url for id, node in self.nodes.items()}
+        self._initial_members = {id: node.peer_url for id, node in self.nodes.items()}
 
     def add(self, id: int) -> NodeProcess:
         """Create a node with its own ports, without starting it or adding it to the cluster's members."""
@@ -92,8 +92,8 @@ class ClusterProcesses(Supervisor[NodeProcess]):
         """Return a node's command line, with `--cluster` for an initial member or `--join` with running nodes."""
         node = self.nodes[id]
         command = [sys.executable, "-m", __package__, "--id", str(id), "--advertise", node.peer_url]
-        if id in self._founders and not (self._has_moved and node.data.exists()):
-            command += ["--cluster", ",".join(f"{one}={url}" for one, url in self._founders.items())]
+        if id in self._initial_members and not (self._has_moved and node.data.exists()):
+            command += ["--cluster", ",".join(f"{one}={url}" for one, url in self._initial_members.items())]
         else:
             others = [other for other in self.nodes.values() if other.id != id]
             members = [other.peer_url for other in others if other.process is not None] or [others[0].peer_url]

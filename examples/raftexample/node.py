@@ -93,7 +93,7 @@ class Node:
         self.group: Group
         self.api: HttpApi
         self.client_port = 0
-        self._is_founder = False
+        self._is_initial_member = False
         """True if the store was new when this process started, and the node is not joining."""
         self._was_empty = False
         """True if the data directory held nothing of the store when this process started."""
@@ -149,7 +149,7 @@ class Node:
         events = Events(self.store, self._begin_store)
         self._was_empty = not self.host.founding_of(GROUP)
         self.group = await self.host.open_group(GROUP, self.store, options=group_options, listener=events)
-        self._is_founder = not options.join and self.store.is_new
+        self._is_initial_member = not options.join and self.store.is_new
         directory = self.host.options.data_dir
         assert directory is not None
         if not self._was_empty and was_recovered(directory, self.host, GROUP):
@@ -211,7 +211,7 @@ class Node:
 
     def _begin_store(self) -> None:
         """As the first leader of a new store, raise it to the format that new stores use."""
-        if self._is_founder and self.store.format < formats.FOUNDING:
+        if self._is_initial_member and self.store.format < formats.FOUNDING:
             self.group.submit(raise_format(formats.FOUNDING))
             if self._was_empty and is_first_leader(self.group):
                 self._founding = asyncio.create_task(raise_when_all_can(self.group, self.host.options.tick_seconds))

@@ -33,7 +33,7 @@ from .slots import slot_of
 from .survey import survey
 
 COUNTERS: Final = 32
-_REST_SECONDS: Final = 120.0
+_SETTLE_SECONDS: Final = 120.0
 
 
 @dataclass
@@ -118,7 +118,7 @@ async def _run(given: Namespace) -> int:
             processes.start(id)
         async with Routes([processes.servers[id] for id in processes.founders]) as routes:
             await found_groups(routes, given.hosts, given.groups)
-            problems = await _suffer(given, processes, routes, report)
+            problems = await _run_under_faults(given, processes, routes, report)
     finally:
         processes.stop_all()
     answers = sum(len(one.answers) for one in report.counters.values())
@@ -138,7 +138,7 @@ async def _run(given: Namespace) -> int:
     return 1 if problems else 0
 
 
-async def _suffer(given: Namespace, processes: Processes, routes: Routes, report: Report) -> list[str]:
+async def _run_under_faults(given: Namespace, processes: Processes, routes: Routes, report: Report) -> list[str]:
     """Run the clients under faults, wait for all moves to finish, and return the violations."""
     stop = asyncio.Event()
     faults = [asyncio.create_task(_move(routes, report, stop, given.move_every, Random(given.seed)))]
@@ -151,7 +151,7 @@ async def _suffer(given: Namespace, processes: Processes, routes: Routes, report
     await asyncio.gather(asyncio.sleep(given.seconds), *([_replace(processes, report, given)] if given.replace else []))
     stop.set()
     await asyncio.gather(*faults, *clients)
-    async with asyncio.timeout(_REST_SECONDS):
+    async with asyncio.timeout(_SETTLE_SECONDS):
         await _rest(routes)
     client = ShardClient(routes)
     found = {key: int(value) async for key, value in client.pairs()}
@@ -232,7 +232,7 @@ async def _replace(processes: Processes, report: Report, given: Namespace) -> No
         processes.start(id + given.hosts)
         if id == 1 and given.hosts > 2:
             processes.kill(id)
-        async with asyncio.timeout(_REST_SECONDS):
+        async with asyncio.timeout(_SETTLE_SECONDS):
             if await ctl.run(["--servers", servers, "replace", str(id), str(id + given.hosts)]):
                 raise RuntimeError(f"node {id} was not replaced")
         if id in processes.running():

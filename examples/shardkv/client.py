@@ -30,7 +30,7 @@ from .slots import META, slot_of
 _NONCE_BYTES: Final = 16
 _FIRST_DELAY_SECONDS: Final = 0.002
 _LAST_DELAY_SECONDS: Final = 0.1
-_PATIENCE_SECONDS: Final = 0.25
+_MAP_CHECK_SECONDS: Final = 0.25
 """Wait before checking that an unresponsive group is still in the map. Doubles after each check."""
 
 
@@ -277,11 +277,11 @@ class ShardClient:
             return Reply(Code.NOT_HERE)
         loop = asyncio.get_running_loop()
         request = asyncio.ensure_future(send(group))
-        patience = _PATIENCE_SECONDS
+        check_after = _MAP_CHECK_SECONDS
         looking: asyncio.Future[None] | None = None
         try:
-            while not (await asyncio.wait([request], timeout=min(patience, deadline - loop.time())))[0]:
-                patience *= 2
+            while not (await asyncio.wait([request], timeout=min(check_after, deadline - loop.time())))[0]:
+                check_after *= 2
                 if loop.time() >= deadline:
                     raise NotServedError(f"group {group} has not answered", may_still_happen=True)
                 looking = asyncio.ensure_future(self._refresh(deadline))

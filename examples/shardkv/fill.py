@@ -28,7 +28,7 @@ from .survey import survey
 
 _PROGRESS_SECONDS: Final = 10.0
 _LOOK_SECONDS: Final = 0.1
-_PATIENCE_SECONDS: Final = 120.0
+_REQUEST_SECONDS: Final = 120.0
 _BUSY_CLIENTS: Final = 16
 
 
@@ -86,7 +86,7 @@ class _Trial:
         self._given = given
         self._processes = processes
         self._routes = routes
-        self._client = ShardClient(routes, _PATIENCE_SECONDS)
+        self._client = ShardClient(routes, _REQUEST_SECONDS)
         self._count: int = given.bytes // given.value_bytes
         self._rewritten: dict[int, int] = {}
         """How many times each pair was rewritten, by key number."""

@@ -22,7 +22,7 @@ async def check_join(routes: Routes, groups: Sequence[Sequence[int]]) -> None:
 async def check_members(routes: Routes, number: int, nodes: Sequence[int]) -> None:
     """Raise RefusedError if a new member is down: the change could not finish, and removed members cannot return."""
     if number == META:
-        _check_level(routes)
+        _check_protocol_version(routes)
     group = routes.map.all_groups().get(number)
     down = await _down(routes, [node for node in nodes if group is None or node not in group.nodes])
     if down:
@@ -31,14 +31,14 @@ async def check_members(routes: Routes, number: int, nodes: Sequence[int]) -> No
 
 async def check_replace(routes: Routes, old: int, new: int) -> None:
     """Raise RefusedError if node `new` is down, or if a different node has already replaced `old`."""
-    _check_level(routes)
+    _check_protocol_version(routes)
     if old in routes.map.replaced and not any(new in group.nodes for group in routes.map.all_groups().values()):
         raise RefusedError(f"node {old} was replaced already, and not by node {new}; `ctl status` shows the members")
     if down := await _down(routes, [new]):
         raise down[new]
 
 
-def _check_level(routes: Routes) -> None:
+def _check_protocol_version(routes: Routes) -> None:
     if routes.map.meta is None:
         raise RefusedError(
             "the meta group keeps its members until all of them have run this release at the same time: upgrade or "

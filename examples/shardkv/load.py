@@ -115,7 +115,7 @@ class Rate:
 async def measure(client: ShardClient, keys: Sequence[bytes], given: Namespace, pids: Sequence[int]) -> Rate:
     """Write to `keys` for `given.seconds`, and return the throughput and CPU cost."""
     now, clients = asyncio.get_running_loop().time, given.clients
-    begin, used = now(), [_processor_seconds(pid) for pid in pids]
+    begin, used = now(), [_cpu_seconds(pid) for pid in pids]
 
     async def write(place: int) -> int:
         written = 0
@@ -125,11 +125,11 @@ async def measure(client: ShardClient, keys: Sequence[bytes], given: Namespace, 
         return written
 
     written = sum(await asyncio.gather(*(write(place) for place in range(clients))))
-    costs = [(_processor_seconds(pid) - before) / written for pid, before in zip(pids, used, strict=True)]
+    costs = [(_cpu_seconds(pid) - before) / written for pid, before in zip(pids, used, strict=True)]
     return Rate(written / (now() - begin), costs)
 
 
-def _processor_seconds(pid: int) -> float:
+def _cpu_seconds(pid: int) -> float:
     """Return the CPU seconds that a process has used; 0 if /proc is unavailable."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()

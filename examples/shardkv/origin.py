@@ -35,7 +35,7 @@ def must_begin(host: Host, found: ClusterMap) -> bool:
     first = (found.meta.founders or found.meta.nodes) if found.meta is not None else ()
     in_map = {id: found.peers[id] for id in first if id in found.peers}
     # If neither list still matches the initial members, the map skips versions once needlessly, which is harmless.
-    return not (_is_founded_by(host, host.options.founders) or _is_founded_by(host, in_map))
+    return not (_is_bootstrapped_by(host, host.options.founders) or _is_bootstrapped_by(host, in_map))
 
 
 def check_begun(host: Host, found: ClusterMap) -> None:
@@ -58,7 +58,7 @@ def _origin(host: Host) -> str:
     return f"{host.cluster_id}-{host.founding_of(META_NAME):x}"
 
 
-def _is_founded_by(host: Host, founders: Mapping[int, str]) -> bool:
+def _is_bootstrapped_by(host: Host, founders: Mapping[int, str]) -> bool:
     """Return True if the cluster and meta group ids match a fresh bootstrap by `founders`."""
     cluster = cluster_id(host.options.cluster, founders)
     return cluster == host.cluster_id and founding_number(cluster, META_NAME, founders) == host.founding_of(META_NAME)

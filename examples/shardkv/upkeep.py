@@ -74,7 +74,7 @@ class Upkeep:
         if number == META and group.leader == self._host.node and must_begin(self._host, self._meta.map):
             return partial(self._begin, group)
         if group.leader == self._host.node and group.members.goal is None:
-            work = self._level_work(number, group) if number != META else self._meta_work(group)
+            work = self._protocol_version_work(number, group) if number != META else self._meta_work(group)
             if work := work or self._priority_work(number, group):
                 return work
         shard = self._agent.shards.get(number)
@@ -92,10 +92,10 @@ class Upkeep:
             return None
         return partial(self._note_members, group, level)
 
-    def _level_work(self, number: int, group: Group) -> Work | None:
+    def _protocol_version_work(self, number: int, group: Group) -> Work | None:
         level = min(_supported(group), self._agent.map.level)
         is_low = self._agent.shards[number].version < level
-        return partial(_raise_level, group, level) if is_low and self._is_settled(number) else None
+        return partial(_raise_protocol_version, group, level) if is_low and self._is_settled(number) else None
 
     def _priority_work(self, number: int, group: Group) -> Work | None:
         members, status = group.members, group.version_status()
@@ -123,7 +123,7 @@ class Upkeep:
 
     async def _note_members(self, group: Group, level: int) -> None:
         if self._meta.version < level:
-            await _raise_level(group, level)
+            await _raise_protocol_version(group, level)
         await self._begin(group)
         # proposing at this version is safe: any membership change also changes the map's version
         found = self._meta.map
@@ -151,7 +151,7 @@ def _supported(group: Group) -> int:
     return min(LEVEL, *status.members.values()) if status is not None and status.members else 0
 
 
-async def _raise_level(group: Group, level: int) -> None:
+async def _raise_protocol_version(group: Group, level: int) -> None:
     logger.info("group %s is at protocol version %d now", group.name, await group.upgrade(level))
 
 

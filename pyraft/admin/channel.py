@@ -19,7 +19,7 @@ from pyraft.user_input import StrPath
 T = TypeVar("T")
 
 _CONNECT_SECONDS: Final = 5.0
-_ELSEWHERE: Final = ("not_served", "removed", "no_group")
+_RETRYABLE_CODES: Final = ("not_served", "removed", "no_group")
 """Error codes which mean that the request had no effect and can be retried on another node."""
 
 
@@ -152,6 +152,6 @@ def _error_of(url: str, status: int, body: bytes, lost: type[AdminError]) -> Adm
     problem = _Problem(f"{url} does not answer as an admin port does (HTTP status {status})", "protocol")
     with suppress(msgspec.DecodeError, UnicodeError):
         problem = msgspec.json.decode(body, type=_Problem)
-    if problem.code in _ELSEWHERE:
+    if problem.code in _RETRYABLE_CODES:
         return UnavailableError(problem.error, problem.code)
     return (lost if status >= 500 else RefusedError)(problem.error, problem.code)

@@ -40,10 +40,10 @@ _GRACE_SECONDS: Final = 10.0
 """Seconds that the client waits beyond a request's timeout, so that the node can report why the request failed."""
 _VERSION_ATTEMPTS: Final = 5
 _CONFIRM_SECONDS: Final = 2.0
-_GLANCE_SECONDS: Final = 0.1
+_NO_LEADER_SECONDS: Final = 0.1
 """Seconds that a node waits for a quorum before it returns a stale listing.
 
-`_CONFIRM_SECONDS` is the normal limit. `_GLANCE_SECONDS` applies after the first node if there is no leader.
+`_CONFIRM_SECONDS` is the normal limit. `_NO_LEADER_SECONDS` applies after the first node if there is no leader.
 """
 
 
@@ -323,7 +323,7 @@ class AdminClient:
                     return listing
                 views.append(listing)
                 if not any(group.leader for group in status.groups):  # without a leader, waiting is pointless
-                    query["seconds"] = _GLANCE_SECONDS
+                    query["seconds"] = _NO_LEADER_SECONDS
         if not views:
             raise errors[0]
         return max(views, key=lambda view: view.applied)

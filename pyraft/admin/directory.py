@@ -20,7 +20,7 @@ logger = logging.getLogger("pyraft.admin")
 
 _PREFIX: Final = "admin port "
 _SECONDS: Final = 1.0
-_GROUPS_A_TURN: Final = 100
+_GROUPS_PER_BATCH: Final = 100
 
 
 async def in_turns(groups: Iterable[Group]) -> AsyncIterator[Group]:
@@ -29,7 +29,7 @@ async def in_turns(groups: Iterable[Group]) -> AsyncIterator[Group]:
     """
     for count, group in enumerate(list(groups), 1):
         yield group
-        if count % _GROUPS_A_TURN == 0:
+        if count % _GROUPS_PER_BATCH == 0:
             await asyncio.sleep(0)
 
 

@@ -159,7 +159,7 @@ class HttpPort:
         if connection not in self._strangers:
             return
         while len(self._known) >= self._most and (idle := self._first_idle(self._known)) is not None:
-            self._make_way(idle)
+            self._evict(idle)
         del self._strangers[connection]
         self._known[connection] = self._clock()
 
@@ -198,7 +198,7 @@ class HttpPort:
     def add(self, connection: object, transport: asyncio.WriteTransport) -> None:
         """Count a new connection towards the port's connection limit. `HttpConnection` calls this method."""
         while len(self._strangers) >= max(self._most - len(self._known), self._spare):
-            self._make_way(self._first_idle(self._strangers) or next(iter(self._strangers)))
+            self._evict(self._first_idle(self._strangers) or next(iter(self._strangers)))
         self._ends[connection] = transport, _below_tls(transport) or transport
         self._strangers[connection] = self._clock()
         self._pause_if_full()
@@ -220,7 +220,7 @@ class HttpPort:
         for server in self._servers:
             server.pause(self._is_full)
 
-    def _make_way(self, connection: object) -> None:
+    def _evict(self, connection: object) -> None:
         self._log.warn(0, f"{self._most} clients are connected, which is the limit: silent ones are disconnected")
         self._hang_up(connection)
 

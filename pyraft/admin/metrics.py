@@ -44,7 +44,7 @@ MOST_GROUPS: Final = 100
 """The most groups with per-group metrics, at about thirty series each. With more groups, only totals are exported."""
 
 
-class _Moment:
+class _Scrape:
     """The values collected from the host for one scrape."""
 
     def __init__(self, host: Host, groups: list[GroupStatus], size: int) -> None:
@@ -109,7 +109,7 @@ _GROUP_COUNTERS: Final[tuple[Row[GroupStatus], ...]] = (
     ),
 )
 
-_SUMS: Final[tuple[Row[_Moment], ...]] = (
+_SUMS: Final[tuple[Row[_Scrape], ...]] = (
     ("groups", "Open groups, without those that have removed this node.", (), lambda at: at.count(lambda _: True)),
     ("draining", "1 if this node gives its leaderships away.", (), lambda at: at.host.is_draining),
     ("groups_led", "Groups that this node leads.", (), lambda at: at.count(lambda of: of.leader == of.core.id)),
@@ -130,7 +130,7 @@ _SUMS: Final[tuple[Row[_Moment], ...]] = (
     ),
 )
 
-_HOST_GAUGES: Final[tuple[Row[_Moment], ...]] = (
+_HOST_GAUGES: Final[tuple[Row[_Scrape], ...]] = (
     (
         "build_info",
         "Always 1; the versions are in the labels.",
@@ -158,7 +158,7 @@ _HOST_GAUGES: Final[tuple[Row[_Moment], ...]] = (
     ),
 )
 
-_HOST_COUNTERS: Final[tuple[Row[_Moment], ...]] = (
+_HOST_COUNTERS: Final[tuple[Row[_Scrape], ...]] = (
     ("log_commits", "Commits of the log on the disk.", (), lambda at: at.figures["log_commits"]),
     ("log_records", "Records written to the log.", (), lambda at: at.figures["log_records"]),
     (
@@ -221,7 +221,7 @@ class Metrics(Collector):
         self._host = host
         self._group = group
         self._prefix = prefix
-        self._moment: _Moment | None = None
+        self._scrape: _Scrape | None = None
         self.registry = CollectorRegistry()
         for collector in (self, *collectors):
             self.registry.register(collector)
@@ -233,17 +233,17 @@ class Metrics(Collector):
         Other tasks keep running while this method reads the status of the groups and measures the disk usage.
         """
         size = await asyncio.to_thread(_size, self._host.options.data_dir)
-        self._moment = _Moment(self._host, [group.status() async for group in in_turns(self._groups())], size)
+        self._scrape = _Scrape(self._host, [group.status() async for group in in_turns(self._groups())], size)
         try:
             encode, content_type = choose_encoder(request.headers.get("Accept", ""))
             return web.Response(body=encode(self.registry), headers={"Content-Type": content_type})
         finally:
-            self._moment = None
+            self._scrape = None
 
     def collect(self) -> Iterator[Metric]:
         """Yield the host's current metrics as Prometheus metric families. A Prometheus registry calls this method."""
         host, prefix = self._host, self._prefix
-        at = self._moment or _Moment(host, [group.status() for group in self._groups()], _size(host.options.data_dir))
+        at = self._scrape or _Scrape(host, [group.status() for group in self._groups()], _size(host.options.data_dir))
         yield from metric_families(prefix, _HOST_GAUGES, _HOST_COUNTERS, {(): at})
         yield from _times(prefix, at.figures)
         if self._group is not None:

@@ -245,13 +245,13 @@ async def _backup_set(client: AdminClient, groups: list[GroupSummary], options: 
     """Write one backup file per group. With --all, also write the manifest that marks the set as complete."""
     writer = options.writer = SetWriter(options.file)
     results = await _for_each(client, groups, options)
-    is_whole = all(result.outcome == "done" for result in results)
-    if options.all and is_whole:
+    is_complete = all(result.outcome == "done" for result in results)
+    if options.all and is_complete:
         writer.finish(group.name for group in groups)
     elif options.all:
         left = "still has the backup before; the new files are in unfinished" if writer.replaces else "is incomplete"
         complain(f"{options.file} {left}")
-    elif writer.replaces and is_whole:
+    elif writer.replaces and is_complete:
         writer.finish((group.name for group in groups), keep_others=True)
         complain(f"{options.file} has a backup of all groups, in which only the named ones are new")
     elif writer.replaces:

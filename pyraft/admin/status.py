@@ -232,7 +232,7 @@ def _own_problems(state: NodeState) -> Iterator[Problem]:
         )
 
 
-def _say(node: int, problems: Iterable[Problem]) -> list[str]:
+def _format_problems(node: int, problems: Iterable[Problem]) -> list[str]:
     """Format one line for each problem of a node, skipping problems whose text is already in an earlier line."""
     lines: list[str] = []
     for problem in problems:
@@ -256,7 +256,7 @@ def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary], own: _
     yield from (f"node {node.id} is {node.state}: {node.problem}" for node in nodes if node.state != "up")
     members = {node.id for node in nodes if node.state == "up" and node.groups}
     for state in states:
-        yield from _say(state.id, own.get((state.id, ""), ()))
+        yield from _format_problems(state.id, own.get((state.id, ""), ()))
         for id, peer in state.peers.items():
             if not peer.connected and {id, state.id} <= members:
                 yield f"node {state.id} cannot reach node {id}: {peer.problem or 'not connected'}"
@@ -303,9 +303,9 @@ def _problems_of(
         problems = own.get((one.node, group.name), [])
         if not group.leader:  # Already reported for the group, and without a leader every member is unhealthy.
             problems = [problem for problem in problems if problem.code not in ("no_leader", "unfit")]
-        elif reason := _why_unfit(one.node, views, group.leader):
+        elif reason := _why_unhealthy(one.node, views, group.leader):
             problems = [Problem("unfit", reason), *problems]
-        yield from _say(one.node, problems)
+        yield from _format_problems(one.node, problems)
 
 
 def _hints(groups: list[GroupSummary]) -> Iterator[str]:
@@ -320,7 +320,7 @@ def _hints(groups: list[GroupSummary]) -> Iterator[str]:
         )
 
 
-def _why_unfit(node: int, views: Mapping[int, GroupState], leader: int) -> str:
+def _why_unhealthy(node: int, views: Mapping[int, GroupState], leader: int) -> str:
     """Return why a member that did not report its own health is unhealthy, or an empty string.
 
     This covers members whose admin port was not reached, and members that run release 0.3.

@@ -171,7 +171,7 @@ class _Queue:
         while self._calls:
             done, call = next(iter(self._calls.items()))
             error = None if done.cancelled() else _error_of(call)
-            if _passes(error):
+            if _is_temporary(error):
                 return
             self._tell(done, error)
 
@@ -194,7 +194,7 @@ def _error_of(call: Callable[[], None]) -> Exception | None:
     return None
 
 
-def _passes(error: Exception | None) -> bool:
+def _is_temporary(error: Exception | None) -> bool:
     """Return True if `error` is temporary, so that the same call may succeed later."""
     if isinstance(error, ProposalDroppedError):
         return error.reason not in FINAL
@@ -233,7 +233,7 @@ class Node:
         self._is_taking = False
         """True while a task is inside `ready`."""
         self._awaits_advance = False
-        self._patience = config.election_tick
+        self._advance_warning_ticks = config.election_tick
         """Ticks that `ready` waits for `advance` before a warning is logged."""
         self._overdue = 0
         """The number of ticks for which `ready` has been blocked by a missing `advance`."""
@@ -431,7 +431,7 @@ class Node:
         """
         self._call(self._node.tick, _without_bool(count))
         if self._is_taking and self._awaits_advance:
-            if self._overdue < self._patience <= self._overdue + count:
+            if self._overdue < self._advance_warning_ticks <= self._overdue + count:
                 self._logger.warning("%x: ready() waits for advance() of the last Ready; was it forgotten?", self._id)
             self._overdue += count
 

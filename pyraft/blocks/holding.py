@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 _RETRY_SECONDS: Final = 0.05
-_LOOK_SECONDS: Final = 0.25
+_SUSPEND_CHECK_SECONDS: Final = 0.25
 """Seconds between checks for a machine suspend. asyncio's timers do not count suspended time."""
 
 
@@ -150,12 +150,12 @@ async def _timeout_or_suspend(seconds: float) -> AsyncIterator[None]:
     def look() -> None:
         nonlocal timer
         if suspended() - slept < _RETRY_SECONDS:
-            timer = loop.call_later(_LOOK_SECONDS, look)  # noqa: F821 - it is deleted after its last call
+            timer = loop.call_later(_SUSPEND_CHECK_SECONDS, look)  # noqa: F821 - it is deleted after its last call
         elif not limit.expired():
             limit.reschedule(0)
 
     async with asyncio.timeout(seconds) as limit:
-        timer = None if _has_own_time() else loop.call_later(_LOOK_SECONDS, look)
+        timer = None if _has_own_time() else loop.call_later(_SUSPEND_CHECK_SECONDS, look)
         try:
             yield
         finally:

@@ -235,7 +235,7 @@ def _verify(options: Namespace) -> int:
 
 
 def _restore(options: Namespace) -> int:
-    founders, directory, node = _founders(options.founders), options.directory, options.node
+    founders, directory, node = _initial_members(options.founders), options.directory, options.node
     new = {"cluster": options.name, "node": node, "founders": founders, "log": options.log or ""}
     if options.backup.is_dir():
         how = {"keep_voters": options.keep_voters, "unlisted": options.unlisted}
@@ -289,7 +289,7 @@ def _node(text: str) -> int | str:
     return normalize_address(typed_text(text)) if ":" in text else _id(text)
 
 
-def _founders(texts: list[str]) -> dict[int, str] | list[str]:
+def _initial_members(texts: list[str]) -> dict[int, str] | list[str]:
     """Parse the initial members, as either all ID=HOST:PORT or all HOST:PORT. Raises ValueError."""
     items = [item for text in texts for item in typed_list(text)]
     if items and not any("=" in item for item in items):

@@ -239,7 +239,7 @@ def restore_all(
 def _options_of(cluster: str, node: int | str, founders: Mapping[int, str] | Sequence[str], log: str) -> HostOptions:
     """Build the HostOptions of the restored node. Raises ValueError if no node could start with them."""
     if not isinstance(founders, Mapping):
-        address = _founding_replica(node, founders)
+        address = _bootstrap_replica(node, founders)
         # A new id gives a new cluster id too, so that replicas from an earlier restore of this file are refused.
         node = drawn_id(secrets.randbits(62))
         founders = {node: address}
@@ -251,7 +251,7 @@ def _options_of(cluster: str, node: int | str, founders: Mapping[int, str] | Seq
     return options
 
 
-def _founding_replica(node: int | str, listed: Sequence[str]) -> str:
+def _bootstrap_replica(node: int | str, listed: Sequence[str]) -> str:
     """Return the first address in sorted order, the only replica that is restored. Raises ValueError unless it is
     `node`.
     """

@@ -197,7 +197,7 @@ class Client:
         self._waiting: dict[int, _Request] = {}
         """All unanswered requests by number, in ascending order."""
         self._unsent: deque[_Request] = deque()
-        self._under_way: dict[int, _Request] = {}
+        self._in_flight: dict[int, _Request] = {}
         """The requests in flight to the current node, by number, in the order in which they were sent."""
         self._waits: dict[int, asyncio.Future[bytes | None]] = {}
         """The futures of pending long polls (`wait`), by number. They end when the connection does."""
@@ -345,7 +345,7 @@ class Client:
         self._is_due = False
         self._bytes = 0
         self._end_waits()
-        for requests in (self._waiting, self._unsent, self._under_way, self._open_ones, self._tried):
+        for requests in (self._waiting, self._unsent, self._in_flight, self._open_ones, self._tried):
             requests.clear()
 
     async def __aenter__(self) -> Client:
@@ -383,7 +383,7 @@ class Client:
     def _give_up(self, request: _Request, reason: str, kind: type[NotServedError] = NotServedError) -> None:
         """Fail `request` with an error whose `may_still_happen` says whether it may have been applied."""
         del self._waiting[request.number]
-        may_happen = request.is_doubtful or (request.kind is Ask.PROPOSE and request.number in self._under_way)
+        may_happen = request.is_doubtful or (request.kind is Ask.PROPOSE and request.number in self._in_flight)
         if not request.done.done():
             request.done.set_exception(kind(reason, may_still_happen=may_happen))
 
@@ -401,7 +401,7 @@ class Client:
             self._give_up(request, f"no answer within {self._seconds} s: {self.problem}", kind)
         if self._waiting:
             self._keep_running(loop)
-        if self._connection is not None and (self._under_way or self._waits):
+        if self._connection is not None and (self._in_flight or self._waits):
             self._watch_node(self._connection, now)
         self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting or self._waits else None
 
@@ -412,7 +412,7 @@ class Client:
         if self._silent_sweeps == _PING_SWEEPS:
             connection.write(encode_frame(Kind.PING))
         sending = self._bytes / self._limits.least_snapshot_bytes_per_second
-        oldest = next(iter(self._under_way.values()), None)
+        oldest = next(iter(self._in_flight.values()), None)
         waited = 0.0 if oldest is None else now - max(oldest.sent_at, self._served_at)
         is_answering = connection.is_receiving and now - connection.heard < _QUICK_SECONDS
         if (silence := self._silent_sweeps * _SWEEP_SECONDS) >= _SILENT_SHARE * self._attempt_seconds + sending:
@@ -471,10 +471,10 @@ class Client:
                 self._waiting.pop(request.number, None)
             elif self._refuse(request):
                 pass
-            elif (not batch or size + len(request.data) <= BATCH_BYTES) and self._may_leave(request, low):
+            elif (not batch or size + len(request.data) <= BATCH_BYTES) and self._may_send(request, low):
                 request.sent_at = now
                 request.session = self._session
-                self._under_way[request.number] = request
+                self._in_flight[request.number] = request
                 self._bytes += len(request.data)
                 size += len(request.data)
                 batch.append(Numbered(request.number, request.kind, request.data))
@@ -496,10 +496,10 @@ class Client:
             return False
         return True
 
-    def _may_leave(self, request: _Request, low: int) -> bool:
+    def _may_send(self, request: _Request, low: int) -> bool:
         """Return True if the window has room for `request`, and the group would keep its reply."""
-        if self._under_way and (
-            len(self._under_way) >= self._room or self._bytes + len(request.data) > self._window.bytes
+        if self._in_flight and (
+            len(self._in_flight) >= self._room or self._bytes + len(request.data) > self._window.bytes
         ):
             return False
         if request.kind is not Ask.PROPOSE:
@@ -511,11 +511,11 @@ class Client:
 
     def _register(self) -> None:
         """Request a session from the node, unless such a request is already in flight."""
-        if _REGISTRATION not in self._under_way and self._connection is not None:
+        if _REGISTRATION not in self._in_flight and self._connection is not None:
             loop = asyncio.get_running_loop()
             request = _Request(_REGISTRATION, Ask.REGISTER, b"", 0.0, loop.create_future())
             request.sent_at = loop.time()
-            self._under_way[_REGISTRATION] = request
+            self._in_flight[_REGISTRATION] = request
             self._connection.write(encode_requests(0, 0, [Numbered(_REGISTRATION, Ask.REGISTER, b"")]))
 
     # -- receiving answers
@@ -543,7 +543,7 @@ class Client:
         """Raise the in-flight limit by `count` answers, and reset the per-node timeout if the node answers promptly."""
         self._answered_at = asyncio.get_running_loop().time()
         self._room = min(self._room + count, self._window.requests)
-        oldest = next(iter(self._under_way.values()), None)
+        oldest = next(iter(self._in_flight.values()), None)
         if oldest is not None and self._answered_at - oldest.sent_at < _ATTEMPT_SECONDS / 2 and not self._tried:
             self._attempt_seconds = _ATTEMPT_SECONDS
 
@@ -553,7 +553,7 @@ class Client:
             if not wait.done():
                 wait.set_result(data if code == Code.DONE else None)
             return
-        request = self._under_way.pop(number, None)
+        request = self._in_flight.pop(number, None)
         if request is None:
             raise FrameError(f"expected an answer to a request under way, got one to {number}")
         self._bytes -= len(request.data)
@@ -578,10 +578,10 @@ class Client:
         elif code in (Code.NOT_SERVED, Code.UNKNOWN):
             request.is_doubtful |= code == Code.UNKNOWN and request.kind is Ask.PROPOSE
             self.problem = text
-            if self._is_useless(request):
+            if self._should_switch_node(request):
                 self._leave(text)
             else:
-                self._room = max(1, len(self._under_way))
+                self._room = max(1, len(self._in_flight))
                 self._try_later()
         elif request.kind is Ask.REGISTER:
             self._leave(f"it gives no session: {text}")
@@ -593,14 +593,14 @@ class Client:
             self._session = 0 if request.session == self._session else self._session
             self._try_later()
 
-    def _is_useless(self, refused: _Request) -> bool:
+    def _should_switch_node(self, refused: _Request) -> bool:
         """Return True if, after refusing a request, this node should be abandoned for another.
 
         A node that is merely busy is kept, because switching would resend everything that it has accepted.
         """
         if self._answered_at - refused.sent_at >= _QUICK_SECONDS:
             return self._served_at <= refused.sent_at
-        oldest = next(iter(self._under_way.values()), refused)
+        oldest = next(iter(self._in_flight.values()), refused)
         return self._delay >= _LAST_DELAY_SECONDS and oldest.sent_at >= refused.sent_at
 
     def _fail_invalid(self, request: _Request, error: Exception) -> None:
@@ -647,7 +647,7 @@ class Client:
             self._again.cancel()
             self._again = None
         self._unsent = deque()
-        for request in [one for one in self._waiting.values() if one.number not in self._under_way]:
+        for request in [one for one in self._waiting.values() if one.number not in self._in_flight]:
             if request.done.done():  # it was cancelled
                 del self._waiting[request.number]
             else:
@@ -679,9 +679,9 @@ class Client:
                 self.problem = f"{address}: {describe(error)}"
                 self._is_group_unknown = is_unknown_group(error)
             finally:
-                for request in self._under_way.values():
+                for request in self._in_flight.values():
                     request.is_doubtful = request.kind is Ask.PROPOSE
-                self._under_way.clear()
+                self._in_flight.clear()
                 self._bytes = 0
                 self._send_again()
 

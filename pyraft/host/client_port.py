@@ -17,7 +17,7 @@ from pyraft.host.options import ClientLimits
 logger = logging.getLogger("pyraft.host.connected_client")  # keep this logger name: programs configure it
 
 _READING_SECONDS: Final = 0.05
-_REST_SECONDS: Final = 0.005
+_PAUSE_SECONDS: Final = 0.005
 """Seconds to pause after queries have used `_READING_SECONDS` in one go, so that the groups can do their own work."""
 
 
@@ -62,7 +62,7 @@ class ClientPort:
         finally:
             self._is_reading_due = bool(self._readers)
             if self._readers:
-                loop.call_at(clock() + _REST_SECONDS, self._read)
+                loop.call_at(clock() + _PAUSE_SECONDS, self._read)
 
     @property
     def served(self) -> int:

@@ -319,12 +319,12 @@ class ConnectedClient:
         reads = list(self._reads)
         self._reads.clear()
         try:
-            whole = self.group.driver.applier.wait_until_whole()
+            consistent = self.group.driver.applier.wait_until_whole()
         except HostError as error:
             for read in reads:
                 read.set_exception(error)
             return
-        whole.add_done_callback(partial(self._end_reads, reads, may_hold=False))
+        consistent.add_done_callback(partial(self._end_reads, reads, may_hold=False))
 
     def _flush(self) -> None:
         """Send queued answers while the connection is writable."""

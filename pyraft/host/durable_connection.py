@@ -99,7 +99,7 @@ _NO_ROWID: Final = (
 _execute: Final = sqlite3.Connection.execute
 
 
-def _lasting(name: str, keys: int) -> Any:
+def _recorded(name: str, keys: int) -> Any:
     """Wrap the connection method `name` so that its calls are recorded and replayed on a replacement connection.
 
     A call supersedes a recorded call that has the same first `keys` arguments.
@@ -425,18 +425,18 @@ class StateConnection(sqlite3.Connection):
 
     # -- for the application
 
-    create_function = _lasting("create_function", 2)
-    create_aggregate = _lasting("create_aggregate", 2)
-    create_window_function = _lasting("create_window_function", 2)
-    create_collation = _lasting("create_collation", 1)
-    set_progress_handler = _lasting("set_progress_handler", 0)
-    set_trace_callback = _lasting("set_trace_callback", 0)
-    setlimit = _lasting("setlimit", 1)
+    create_function = _recorded("create_function", 2)
+    create_aggregate = _recorded("create_aggregate", 2)
+    create_window_function = _recorded("create_window_function", 2)
+    create_collation = _recorded("create_collation", 1)
+    set_progress_handler = _recorded("set_progress_handler", 0)
+    set_trace_callback = _recorded("set_trace_callback", 0)
+    setlimit = _recorded("setlimit", 1)
     # These methods exist only in some versions and builds of Python.
     if hasattr(sqlite3.Connection, "setconfig"):
-        setconfig = _lasting("setconfig", 1)
+        setconfig = _recorded("setconfig", 1)
     if hasattr(sqlite3.Connection, "load_extension"):
-        enable_load_extension = _lasting("enable_load_extension", 0)
+        enable_load_extension = _recorded("enable_load_extension", 0)
 
         def load_extension(self, path: str, /, **options: Any) -> None:
             """Load an extension as sqlite3 does, and record the call for a replacement connection."""

@@ -117,8 +117,8 @@ class Host:
         self._store = store
         self._snapshots = snapshots
         self._group_files = GroupFiles()
-        self._figures = Figures()
-        self._log = LogWriter(store, figures=self._figures, failed=self.fail)
+        self._metrics = Figures()
+        self._log = LogWriter(store, figures=self._metrics, failed=self.fail)
         self._nodes = NodeTable(
             store.identity,
             nonce=self._nonce,
@@ -133,7 +133,7 @@ class Host:
         self._nodes.decode(store.nodes)
         self._is_saving = self._is_changed = False
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
-        self._doubts = Doubts(self._nodes, self._suspend)
+        self._identity_conflicts = Doubts(self._nodes, self._suspend)
         self._rivals = Rivals(options, self._nodes, self._groups, store.groups, self._life.scope.spawn, self._suspend)
         self._nodes.watch_other_clusters(self._rivals.note_caller)
         self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
@@ -170,14 +170,14 @@ class Host:
             offered=routing.take_offer,
             asked=routing.take_ask,
             snapshot_damaged=routing.note_damaged_snapshot,
-            verdict=self._note_verdict,
+            verdict=self._note_handshake_result,
             met=self._announcements.note_process,
             first_notes=self._announcements.first_notes,
             limits=self.options.limits,
             tls=self.options.tls,
             streams=streams,
             system=self.system,
-            figures=self._figures,
+            figures=self._metrics,
         )
 
     def _make_clock(self) -> Rest:
@@ -186,7 +186,7 @@ class Host:
         """
         groups, announcements = self._groups, self._announcements
         presence = Presence(self.peers, self._process_of, announcements)
-        rest = Rest(self.node, groups, self._send_note, presence, self._note_rest)
+        rest = Rest(self.node, groups, self._send_note, presence, self._note_quiescence)
         self._lost_leaders = LostLeaders(groups, presence, Ranking(self._levels))
         self._placement = Placement(self.node, groups, presence, self._levels, self.options.balance_leaders)
         self._clock = Clock(
@@ -198,7 +198,7 @@ class Host:
             lost_leaders=self._lost_leaders,
             placement=self._placement,
             complaints=self._complaints,
-            slowness=Slowness(self.options.tick_seconds, self._figures, self._arriving),
+            slowness=Slowness(self.options.tick_seconds, self._metrics, self._arriving),
             has_backlog=self._loads.locked,
         )
         return rest
@@ -285,7 +285,7 @@ class Host:
             self._nodes.advertise(f"{name}:{bound.rpartition(':')[2]}")
         others = [address for id, address in self.options.founders.items() if id != self.node]
         self._transport.introduce(self.options.join or others)
-        self._serve(self._clock.run(self.options.tick_seconds, self._figures, self._life.scope), "clock")
+        self._serve(self._clock.run(self.options.tick_seconds, self._metrics, self._life.scope), "clock")
         if isinstance(self._store, SegmentLog):
             self._store.is_space_low = self._snapshots.space.was_low
         if isinstance(self._store, HasFiles):
@@ -366,7 +366,7 @@ class Host:
 
     def figures(self) -> dict[str, int]:
         """Return the host's metrics by name, such as the number of disk syncs and network frames since it started."""
-        return self._figures.as_dict()
+        return self._metrics.as_dict()
 
     # -- groups
 
@@ -499,7 +499,7 @@ class Host:
             network=self._network,
             life=entry.life,
             turns=self._turns,
-            figures=self._figures,
+            figures=self._metrics,
             options=options,
             tick_seconds=self.options.tick_seconds,
             founders=founding,
@@ -898,12 +898,12 @@ class Host:
         """Return whether this node was started with `join`, and has not yet heard from a member of any group."""
         return bool(self.options.join) and not any(record.founding for record in self._store.groups.values())
 
-    def _note_verdict(self, id: int, refusal: Refusal | None) -> None:
-        self._doubts.note_verdict(id, refusal)
+    def _note_handshake_result(self, id: int, refusal: Refusal | None) -> None:
+        self._identity_conflicts.note_verdict(id, refusal)
         self._rivals.note_verdict(id, refusal)
 
     def _why_suspended(self) -> str:
-        return self._doubts.reason or self._rivals.reason
+        return self._identity_conflicts.reason or self._rivals.reason
 
     def _suspend(self) -> None:
         reason = self._why_suspended()
@@ -918,7 +918,7 @@ class Host:
         elif group == HOST:
             self._levels.note_change()
 
-    def _note_rest(self, group: int, is_resting: bool) -> None:
+    def _note_quiescence(self, group: int, is_resting: bool) -> None:
         (self._clock.remove if is_resting else self._clock.add)(group)
 
     def _arriving(self, pause: float) -> dict[int, float]:

@@ -15,7 +15,7 @@ from typing import Final, Generic, TypeVar, cast
 K = TypeVar("K")
 V = TypeVar("V")
 
-_MOVED_A_WRITE: Final = 16
+_MERGED_PER_WRITE: Final = 16
 
 
 class _Gone:
@@ -67,7 +67,7 @@ class LargeDict(MutableMapping[K, V]):
             return
         if self._changes:
             self._changes.pop(key, None)
-            self._merge(_MOVED_A_WRITE)
+            self._merge(_MERGED_PER_WRITE)
         self._pairs[key] = value
 
     def __delitem__(self, key: K) -> None:
@@ -79,7 +79,7 @@ class LargeDict(MutableMapping[K, V]):
             return
         if self._changes:
             self._changes.pop(key, None)
-            self._merge(_MOVED_A_WRITE)
+            self._merge(_MERGED_PER_WRITE)
         self._pairs.pop(key, None)
 
     def __len__(self) -> int:

@@ -196,20 +196,20 @@ class Members:
         )
         if goal.priorities is not None:
             now = replace(now, goal=replace(goal, priorities=None), priorities=goal.priorities, has_priorities=True)
-        return now._end_if_reached()._forget_strangers()
+        return now._end_if_reached()._drop_non_members()
 
     def without_goal(self, number: int, reason: str) -> Members:
         """Return this membership with change `number` abandoned for `reason`, if that change is still in progress."""
         if self.goal is None or self.goal_number != number:
             return self
         ended = (*self.ended, (number, reason))[-_ENDED_GOALS:]
-        return replace(self, goal=None, version=self.version + 1, ended=ended)._forget_strangers()
+        return replace(self, goal=None, version=self.version + 1, ended=ended)._drop_non_members()
 
     def with_configuration(self, conf_state: ConfState) -> Members:
         """Return a copy of this membership with `conf_state`, the result of a Raft configuration change."""
         before = self.ids
         now = replace(self, conf_state=conf_state, version=self.version + 1)
-        return replace(now, removed=self.removed | (before - now.ids))._end_if_reached()._forget_strangers()
+        return replace(now, removed=self.removed | (before - now.ids))._end_if_reached()._drop_non_members()
 
     def _end_if_reached(self) -> Members:
         """End the goal if it is reached, or has become unreachable."""
@@ -223,7 +223,7 @@ class Members:
             return self
         return replace(self, goal=None, ended=(*self.ended, (self.goal_number, reason))[-_ENDED_GOALS:])
 
-    def _forget_strangers(self) -> Members:
+    def _drop_non_members(self) -> Members:
         """Drop the addresses and priorities of nodes that are neither members nor in the goal."""
         known = self.ids if self.goal is None else self.ids | self.goal.voters | self.goal.learners
         return replace(

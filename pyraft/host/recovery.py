@@ -292,7 +292,7 @@ def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: in
             by_voters.setdefault(members.voters, []).append(record.name)
             if members.ids | replay.committed.ids != {node} or members.goal is not None:
                 replay.check_snapshot()
-                plans.append(_take_alone(replay, node, snapshots_in(directory).marks.of(record.group)))
+                plans.append(_plan_sole_member(replay, node, snapshots_in(directory).marks.of(record.group)))
         except SnapshotDamagedError as error:
             raise SnapshotDamagedError(
                 f"group {record.name}: {error}. Start this node beside another survivor, from which it fetches the "
@@ -334,7 +334,7 @@ def _check_member(replay: Replay, node: int, is_renamed: bool) -> None:
         )
 
 
-def _take_alone(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
+def _plan_sole_member(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
     """Plan the committed entries that end any pending membership change and remove all members but `node`.
 
     `marks` are the keys of the requests that have failed on this node.

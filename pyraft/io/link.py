@@ -18,7 +18,7 @@ from raftpb import Message
 
 _BYTES_WITHOUT_PAUSE: Final = 2**20
 """Yield to the event loop after writing this many bytes."""
-_DOUBT_SECONDS: Final = 1.0
+_PING_TIMEOUT_SECONDS: Final = 1.0
 """How long an existing connection has to answer a ping after the peer opens a new one."""
 
 
@@ -161,6 +161,6 @@ class Link:
 
 
 async def _end_if_silent(connection: Connection, heard: float) -> None:
-    await asyncio.sleep(_DOUBT_SECONDS)
+    await asyncio.sleep(_PING_TIMEOUT_SECONDS)
     if connection.heard == heard:
         connection.end(ConnectionResetError("a newer connection has taken its place"))

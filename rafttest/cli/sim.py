@@ -63,9 +63,9 @@ def simulate(one: Run, keeps_all: bool = False) -> SimResult:
 
 
 def _shrink(one: Run, law: str) -> Run:
-    return Shrinker(_law_of, _MOST_RUNS).shrink(one, law)
+    return Shrinker(_invariant_of, _MOST_RUNS).shrink(one, law)
 
 
-def _law_of(one: Run) -> str:
+def _invariant_of(one: Run) -> str:
     violation = simulate(one).violation
     return violation.law if violation is not None else ""

@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from pyraft.host import HasDigest, Request
 
-_MOST_LOOKS: Final = 500
+_MAX_STATE_CHECKS: Final = 500
 """Maximum number of state comparisons per job. Replies are compared after every request."""
 _MOST_PASSING: Final = 3
 """Maximum number of requests applied between a capture and its encoding. The number varies on purpose: if a faulty
@@ -86,7 +86,7 @@ def main(ahead: int) -> None:
 
 
 def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
-    every = 1 + len(job.requests) // _MOST_LOOKS
+    every = 1 + len(job.requests) // _MAX_STATE_CHECKS
     for number, request in enumerate(job.requests, 1):
         try:
             reply, digest = bytes(machine.apply([Request(*request)])[0]), b""

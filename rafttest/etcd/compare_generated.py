@@ -87,7 +87,7 @@ def compare_generated(seeds: range) -> int:
             for start in range(0, len(seeds), _BATCH):
                 traces = _answered(program, Path(folder), seeds[start : start + _BATCH])
                 commands += sum(len(trace.directives) for trace in traces.values())
-                ends.update(_judge(seed, trace) for seed, trace in traces.items())
+                ends.update(_classify(seed, trace) for seed, trace in traces.items())
                 print(f"{ends.total()}/{len(seeds)} scripts", file=sys.stderr, flush=True)
         except NoReferenceError as error:
             print(error)
@@ -113,7 +113,7 @@ def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
     return traces
 
 
-def _judge(seed: int, trace: Trace) -> str:
+def _classify(seed: int, trace: Trace) -> str:
     """Replay a trace and return "same" or the name of a known difference. Print any other difference and return ""."""
     try:
         found = first_difference(trace)

@@ -211,7 +211,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
         0.2 if "check" in theme else 1.0 if "replay" in theme or "absence" in faults else 0.5
     )  # The `check` theme mostly wants a long, slow replay.
     # Use long timeouts, or connections would close before delayed responses arrive.
-    is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8
+    has_long_timeouts = {"latency", "replay"} & faults.keys() and chance() < 0.8
     leases = chance() < 0.15
     options = Options(
         seed=seed,
@@ -239,9 +239,9 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
             idle_ticks=Random(f"{seed} idle").choice((2, 10)) if "silence" in faults else 0,
         ),
         limits=Limits(
-            handshake_seconds=5.0 if is_patient else 0.5,
-            write_seconds=5.0 if is_patient else 1.0,
-            ping_seconds=5.0 if is_patient else 1.0,
+            handshake_seconds=5.0 if has_long_timeouts else 0.5,
+            write_seconds=5.0 if has_long_timeouts else 1.0,
+            ping_seconds=5.0 if has_long_timeouts else 1.0,
             first_retry_seconds=0.05,
             last_retry_seconds=0.4,
             refused_retry_seconds=0.5,

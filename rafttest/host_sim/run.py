@@ -163,7 +163,7 @@ async def _play(cluster: Cluster) -> None:
     for node in cluster.nodes.values():
         sim.later(sim.soon(0.05), node.start)
     clients.begin()
-    sim.begin(_look_on(cluster))
+    sim.begin(_check_nodes(cluster))
     sim.begin(_note_states(cluster))
     Nemesis(cluster, operator, clients).start()
     await asyncio.sleep(sim.options.seconds)
@@ -177,7 +177,7 @@ async def _play(cluster: Cluster) -> None:
         sim.ended.set_result(None)
 
 
-async def _look_on(cluster: Cluster) -> None:
+async def _check_nodes(cluster: Cluster) -> None:
     """Periodically check the status that each running node reports."""
     while True:
         await asyncio.sleep(_LOOK_SECONDS)

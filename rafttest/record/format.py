@@ -237,7 +237,7 @@ def parse_segment(path: str, data: bytes) -> Segment:
     while pos < len(data):
         found = _record_at(data, pos, checksum)
         if found is None:
-            if _whole_record_after(data, pos):
+            if _intact_record_after(data, pos):
                 raise DamagedRecordingError(path, pos, "this record is damaged, but intact records follow")
             torn = Torn(pos, len(data) - pos)
             break
@@ -277,7 +277,7 @@ def _length_at(data: bytes, pos: int) -> tuple[int, int] | None:
     return None
 
 
-def _whole_record_after(data: bytes, pos: int) -> bool:
+def _intact_record_after(data: bytes, pos: int) -> bool:
     """Return True if an intact record follows the damaged record at `pos`."""
 
     def is_whole(at: int) -> bool:

@@ -102,7 +102,7 @@ class Journal:
         self._max_entry_size = self._raw.max_entry_size
         try:
             self._config = replace(self._config, max_entry_size=self._max_entry_size)
-            self._go_on_in_next()
+            self._start_next_segment()
         except Exception as error:
             self._stop(error)
 
@@ -131,13 +131,13 @@ class Journal:
         try:
             output = encode_output(answer)
             if begun is None:  # The call cannot be encoded, so start a segment with the resulting state.
-                self._go_on_in_next()
+                self._start_next_segment()
                 return
             ring = self._ring
             ring.add(begun + self._answers.take() + output)
             ring.inputs += 1
             if ring.is_full:
-                self._go_on_in_next()
+                self._start_next_segment()
         except Exception as error:
             self._stop(error)
 
@@ -148,7 +148,7 @@ class Journal:
         try:
             self._raw.has_ready()
         except NodeFailedError as failure:
-            self._done_for_good(begun, error, failure)
+            self._end_after_failure(begun, error, failure)
             return
         except Exception as other:  # The node failed with an error that cannot be formatted.
             self._stop(other)
@@ -182,7 +182,7 @@ class Journal:
         self._numbered_count = 0
         self._ring.begin(b"".join(parts))
 
-    def _go_on_in_next(self) -> None:
+    def _start_next_segment(self) -> None:
         self._ring.add(varint(RecordKind.END) + bytes((End.CONTINUES,)))
         self._ring.flush()
         self._begin_segment()
@@ -193,7 +193,7 @@ class Journal:
         except Exception as error:
             self._stop(error)
 
-    def _done_for_good(self, begun: bytes | None, error: BaseException, failure: NodeFailedError) -> None:
+    def _end_after_failure(self, begun: bytes | None, error: BaseException, failure: NodeFailedError) -> None:
         try:
             if begun is not None:
                 self._ring.add(begun + self._answers.take() + output.of_error(error))

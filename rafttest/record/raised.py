@@ -25,7 +25,7 @@ _KNOWN: Final[dict[str, type[Exception]]] = {
         *(OSError, ValueError, TypeError, KeyError, RuntimeError, MisuseError),
     )
 }
-_ANSWERED: Final = (CompactedError, UnavailableError, SnapshotUnavailableError)
+_HANDLED_BY_CORE: Final = (CompactedError, UnavailableError, SnapshotUnavailableError)
 """The storage errors that the core catches and handles itself."""
 
 
@@ -38,7 +38,7 @@ def name_of(error: BaseException) -> str:
     name = type(error).__name__
     if name in _KNOWN:
         return name
-    return next((f"{name}:{known.__name__}" for known in _ANSWERED if isinstance(error, known)), name)
+    return next((f"{name}:{known.__name__}" for known in _HANDLED_BY_CORE if isinstance(error, known)), name)
 
 
 def named_error(recorded: str, text: str) -> Exception:

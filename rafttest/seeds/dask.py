@@ -23,8 +23,8 @@ T = TypeVar("T")
 _AHEAD: Final = 4
 """The number of seeds submitted per worker thread: enough that no thread waits for its next seed."""
 
-_LOOK_SECONDS: Final = 0.1
-_QUIET_LOOKS: Final = 100
+_POLL_SECONDS: Final = 0.1
+_QUIET_POLLS: Final = 100
 """After this many polls without a result, check whether the cluster has any workers."""
 
 
@@ -81,13 +81,13 @@ def spread_on_cluster(
 
 def _next_ended(client: Any, ended: Queue[Any], is_over: Callable[[], bool]) -> Any:
     """Wait for the next finished future. Return None if the deadline has passed and none has finished."""
-    looks, has_told = 0, False
+    polls, has_told = 0, False
     while not (is_over() and ended.empty()):
         try:
-            return ended.get(timeout=_LOOK_SECONDS)
+            return ended.get(timeout=_POLL_SECONDS)
         except Empty:
-            looks += 1
-            if not has_told and looks % _QUIET_LOOKS == 0 and not client.nthreads():
+            polls += 1
+            if not has_told and polls % _QUIET_POLLS == 0 and not client.nthreads():
                 has_told = True
                 print("waiting: the Dask cluster has no worker; start one with `dask worker ADDRESS`", file=sys.stderr)
     return None

@@ -46,8 +46,8 @@ class Reducer(Generic[R]):
     """
 
     def __init__(self, law: str, law_of: Callable[[R], str], most_runs: int) -> None:
-        self._law = law
-        self._law_of = law_of
+        self._invariant = law
+        self._invariant_of = law_of
         self._left = most_runs
 
     def try_(self, run: R) -> R | None:
@@ -55,7 +55,7 @@ class Reducer(Generic[R]):
         if self._left == 0:
             return None
         self._left -= 1
-        return run if self._law_of(run) == self._law else None
+        return run if self._invariant_of(run) == self._invariant else None
 
     def drop(self, run: R, names: Sequence[str]) -> R:
         """Disable as many of `names` as the failure allows, trying halves first and single names last."""

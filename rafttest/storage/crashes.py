@@ -145,7 +145,7 @@ class Fault:
     at: int = 0
 
 
-def _draw_fault(size: Size, chance: random.Random) -> Fault:
+def _random_fault(size: Size, chance: random.Random) -> Fault:
     """Return a random fault, or none, for a process run of about this size. About half strike while the store opens."""
     if chance.random() < 0.4:
         return Fault()
@@ -183,7 +183,7 @@ class _Explorer:
             portion = self._portion
             faults = [Fault()]
             if number > 1:
-                faults = [_draw_fault(self._size, chance) for _ in range(1 + chance.randrange(3))]
+                faults = [_random_fault(self._size, chance) for _ in range(1 + chance.randrange(3))]
         moments = self._record(start, faults, 3 + number, chance)
         self.report.histories += 1
         if portion == _FEW:

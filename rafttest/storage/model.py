@@ -163,8 +163,8 @@ def read_log(record: GroupRecord, storage: Storage) -> GroupState:
     first, last = storage.first_index(), storage.last_index()
     entries = storage.entries(first, last + 1, NO_LIMIT) if first <= last else []
     indexes = [entry.index for entry in entries]
-    is_whole = len(indexes) == last + 1 - first and indexes == list(range(first, last + 1))
-    demand("entries", is_whole, f"expected the entries {first}..{last}, got {len(indexes)}: {indexes[:20]}")
+    is_complete = len(indexes) == last + 1 - first and indexes == list(range(first, last + 1))
+    demand("entries", is_complete, f"expected the entries {first}..{last}, got {len(indexes)}: {indexes[:20]}")
     wrong = [entry.index for entry in entries if storage.term(entry.index) != entry.term]
     demand("entries", not wrong, f"term() differs from the term of the entry at {wrong[:20]}")
     hard_state, conf_state = storage.initial_state()

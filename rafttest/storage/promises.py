@@ -79,7 +79,7 @@ class Promises:
 
     def judge(self, identity: Identity, state: StoreState) -> None:
         """Raise BrokenLawError unless a store's identity and contents after a crash meet the guarantees."""
-        self._judge_identity(identity)
+        self._check_identity(identity)
         if self.identity is None:
             law, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
             demand(law, not state.groups, f"a store whose first open never completed has {found}")
@@ -106,7 +106,7 @@ class Promises:
             missing = ", ".join(_name(part) for part in changed if max(possible[part]) < batch)
             demand("whole batches", not (there and missing), f"commit {batch}: {there} is there, and {missing} is not")
 
-    def _judge_identity(self, found: Identity) -> None:
+    def _check_identity(self, found: Identity) -> None:
         old = self.identity
         if old is None or old == NO_IDENTITY:
             return
@@ -126,7 +126,7 @@ class Promises:
         found = value(state, part)
         possible = [owed + position for position, one in enumerate(allowed) if one == found]
         if not possible:
-            law = "whole batches" if self._is_half(part, found) else _law_of(part, found, allowed)
+            law = "whole batches" if self._is_half(part, found) else _invariant_of(part, found, allowed)
             if law == "groups" and self.identity == NO_IDENTITY:
                 law = "hard state"  # A Storage has no groups: it is wrongly empty or wrongly non-empty.
             expected = " or ".join(_brief(one) for one in allowed)
@@ -197,7 +197,7 @@ def _name(part: Part) -> str:
     return f"group {part}" if isinstance(part, int) else part
 
 
-def _law_of(part: Part, found: object, allowed: Sequence[object]) -> str:
+def _invariant_of(part: Part, found: object, allowed: Sequence[object]) -> str:
     """Return the name of the violated invariant, going by the first field of `found` that matches no allowed value."""
     if not isinstance(part, int):
         return "nodes" if part == "nodes" else "identity"

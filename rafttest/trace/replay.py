@@ -194,7 +194,7 @@ def _run(trace: Trace, environment: Environment, directive: Directive) -> Outcom
     except CommandError as error:
         raise MalformedTraceError(trace.path, directive.line, str(error)) from None
     except (RaftError, RestlessError) as error:
-        last_words = f"{type(error).__name__}: {error}\n"
+        error_output = f"{type(error).__name__}: {error}\n"
     except Exception:
-        last_words = traceback.format_exc()
-    return Outcome(directive, environment.output.text() + last_words, crashed=True)
+        error_output = traceback.format_exc()
+    return Outcome(directive, environment.output.text() + error_output, crashed=True)

@@ -23,7 +23,7 @@ import pyraft
 HERE = Path(__file__).parent
 
 ON_PUBLIC_NAMES = ("pyraft.admin", "pyraft.blocks", "pyraft.service", "pyraft.__main__", "rafttest", "examples")
-"""These reach compiled code only through the calls that are tried; `test_import_law.py` holds the first three to it."""
+"""These reach compiled code only through the calls that are tried; `test_import_rules.py` checks the first three."""
 
 NOT_TRIED = {
     "It reads an attribute of the host, and calls no compiled code.": "disk_space",

@@ -43,7 +43,7 @@ def numbered(number: int) -> Write:
 
 
 def last_of(storage: WritableStorage) -> int:
-    """The last number in a log; raises if one before it is missing or is corrupt."""
+    """The last number in a log; raises if one before it is missing or corrupt."""
     last = int(storage.last_index())
     first = int(storage.first_index())
     if first <= last:

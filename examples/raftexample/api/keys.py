@@ -75,7 +75,7 @@ class KeysApi:
             await self._group.read(max_age=asked.max_age, forward=asked.flag("forward", True))
             return as_response(self._found(key, headers))
         if asked.method == "PUT":
-            _check_whole(headers)
+            _refuse_partial_body(headers)
             change = kv.put(key, await asked.body(MAX_VALUE_BYTES))
         elif asked.method == "DELETE":
             change = kv.delete(key)
@@ -191,7 +191,7 @@ class KeysApi:
         """Apply several writes atomically."""
         if any(name in asked.request.headers for name in ("If-Match", "If-None-Match")):
             raise bad_request("the conditions of a transaction stand in its body")
-        _check_whole(asked.request.headers)
+        _refuse_partial_body(asked.request.headers)
         command = transaction_in(await asked.body(MAX_VALUE_BYTES))
         try:
             return answer_json({"revision": await self._write(asked, command)})
@@ -269,7 +269,7 @@ def _problem(error: Exception) -> web.Response:
 def key_of_put(path: str, headers: Mapping[str, str], length: int) -> bytes:
     """Return the key of a PUT with a `length`-byte body. Raises ProblemError if no such body would be accepted."""
     key = _key_in(path)
-    _check_whole(headers)
+    _refuse_partial_body(headers)
     if length > MAX_VALUE_BYTES:
         raise too_large()
     return key
@@ -323,7 +323,7 @@ def _condition_failed(place: int, key: bytes, revision: int) -> ProblemError:
     return ProblemError(HTTPStatus.PRECONDITION_FAILED, reason, "condition_failed", failed=place, revision=revision)
 
 
-def _check_whole(headers: Mapping[str, str]) -> None:
+def _refuse_partial_body(headers: Mapping[str, str]) -> None:
     """Raise ProblemError for a partial body, which would be stored as the whole value (RFC 9110, section 14.5)."""
     if "Content-Range" in headers:
         raise bad_request("a value is written as a whole: send all of it, without Content-Range")

@@ -115,7 +115,7 @@ class Rivals(Background):
         self._nodes = nodes
         self._rng = rng
         self._is_ending = False
-        self._judged = 0
+        self._checked = 0
         self._values = 0
 
     def begin(self, clients: int) -> None:
@@ -130,9 +130,9 @@ class Rivals(Background):
         for task in self._tasks:
             if task.done():
                 task.result()
-        if self._judged + KEYS < len(self.contests) and not self.contests[self._judged].busy:
-            self._judged += 1
-            return judge(self.contests[self._judged - 1])
+        if self._checked + KEYS < len(self.contests) and not self.contests[self._checked].busy:
+            self._checked += 1
+            return judge(self.contests[self._checked - 1])
         return ""
 
     async def end(self, nodes: list[int]) -> str:
@@ -177,7 +177,7 @@ class Rivals(Background):
         """Run one operation and record its result in the history."""
         nodes = self._nodes()
         node = nodes[number % len(nodes)]
-        call = self._draw(contest)
+        call = self._random_call(contest)
         began = time.monotonic()
         try:
             result = await self._ask(node, call)
@@ -198,7 +198,7 @@ class Rivals(Background):
         elif isinstance(call, Write) and result > 0:
             contest.last = State(call.value, result if call.value is not None else 0)
 
-    def _draw(self, contest: Contest) -> Read | Write:
+    def _random_call(self, contest: Contest) -> Read | Write:
         kind = self._rng.choices(["read", "put", "cas", "delete"], [45, 20, 25, 10])[0]
         if kind == "read":
             return Read(contest.key)

@@ -87,7 +87,7 @@ class Run:
                 self._is_over.set()
                 while not all(task.done() for task in tasks[1:]):
                     await self._look_on(tasks)
-                await self._come_to_rest(tasks[:1])
+                await self._settle_down(tasks[:1])
             finally:
                 for task in tasks:
                     task.cancel()
@@ -161,7 +161,7 @@ class Run:
         if wrong := self._rivals.check():
             raise FailedError(wrong)
 
-    async def _come_to_rest(self, judging: Sequence[asyncio.Task[None]]) -> None:
+    async def _settle_down(self, judging: Sequence[asyncio.Task[None]]) -> None:
         """Stop the load, then check that all nodes have converged and no data is missing."""
         scene, load, books, rivals = self._scene, self._load, self._books, self._rivals
         leader = await scene.cluster.wait_for_leader(scene.client, REST_SECONDS)

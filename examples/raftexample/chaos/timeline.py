@@ -145,8 +145,8 @@ def _rows(spans: Iterable[Span]) -> dict[int, int]:
     """Assign each node the first row (from 0) that is free when the node appears."""
     lives: dict[int, list[float]] = {}
     for span in spans:
-        life = lives.setdefault(span.id, [span.begin, span.end])
-        life[1] = max(life[1], span.end)
+        lifetime = lives.setdefault(span.id, [span.begin, span.end])
+        lifetime[1] = max(lifetime[1], span.end)
     rows: dict[int, int] = {}
     ends: list[float] = []
     for id, (begin, end) in sorted(lives.items(), key=lambda one: (one[1][0], one[0])):

@@ -100,7 +100,7 @@ class DurableShard(BaseShard):
         """Slots that the current batch of requests may have changed."""
         self._discarded: dict[bytes, bytes] = {}
         """Maps each row prefix awaiting deletion to the key at which deletion resumes."""
-        self._stored_level = 1
+        self._stored_protocol_version = 1
         self._load()
 
     def _load(self) -> None:
@@ -111,8 +111,8 @@ class DurableShard(BaseShard):
             slots[number] = Slot(SlotStatus(status), epoch, peer, self._records(number, row[_SLOT.size :]))
         prefixes = [key[len(_DISCARDED) :] for key, _ in database.items(_DISCARDED, after(_DISCARDED))]
         self._discarded = {prefix: prefix for prefix in prefixes}
-        self._stored_level = LEVELS.check(int(database.get(_LEVEL) or b"1"), "a state of")
-        self._take(self._stored_level, slots)
+        self._stored_protocol_version = LEVELS.check(int(database.get(_LEVEL) or b"1"), "a state of")
+        self._take(self._stored_protocol_version, slots)
 
     def _records(self, number: int, figures: bytes = b"") -> StoredRecords:
         return StoredRecords(self._table, self._discard, number, figures)
@@ -148,9 +148,9 @@ class DurableShard(BaseShard):
         for number in self._changed:
             self._table.put(*_slot_row(number, self._slots[number]))
         self._changed.clear()
-        if self.version != self._stored_level:
+        if self.version != self._stored_protocol_version:
             self._table.put(_LEVEL, b"%d" % self.version)
-            self._stored_level = self.version
+            self._stored_protocol_version = self.version
         self._sweep()
         self._table.flush()
 

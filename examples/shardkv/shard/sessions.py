@@ -34,7 +34,7 @@ _SLOT_SHIFT: Final = 48
 """A session number's bits above this position hold its slot. So a client that uses a session in the wrong slot is
 refused, and cannot use up another client's request numbers.
 """
-_DRAWN: Final = 1 << _SLOT_SHIFT - 1
+_FROM_NONCE: Final = 1 << _SLOT_SHIFT - 1
 """Flag bit of session numbers derived from a nonce. Sequential numbers never reach it."""
 _HEAD: Final = Struct(">QQ")
 _REPLY: Final = Struct(">QI")
@@ -104,8 +104,8 @@ def open_session(records: BaseRecords, slot: int, nonce: bytes = b"") -> int:
     count = opened(records) + 1
     number = slot << _SLOT_SHIFT | count
     if nonce:
-        drawn = int.from_bytes(blake2b(count.to_bytes(_NUMBER_BYTES) + nonce, digest_size=_NUMBER_BYTES).digest())
-        number = slot << _SLOT_SHIFT | _DRAWN | drawn % _DRAWN
+        hashed = int.from_bytes(blake2b(count.to_bytes(_NUMBER_BYTES) + nonce, digest_size=_NUMBER_BYTES).digest())
+        number = slot << _SLOT_SHIFT | _FROM_NONCE | hashed % _FROM_NONCE
     records.put(_OPENED, count.to_bytes(_NUMBER_BYTES))
     save(records, number, Session(count))
     rows = list(records.range(_PREFIX, _AFTER))

@@ -11,7 +11,7 @@ from .table import CachedTable, after
 
 PREFIX: Final = Struct(">HQ")
 """Prefix of each record's key: the slot, and its generation (how often this replica has emptied it)."""
-_FIGURES: Final = Struct(">QQQ")
+_COUNTS: Final = Struct(">QQQ")
 
 
 class StoredRecords(BaseRecords):
@@ -24,11 +24,11 @@ class StoredRecords(BaseRecords):
         self._table = table
         self._discard = discard
         self._slot = slot
-        figures = figures.ljust(_FIGURES.size + BUCKETS * SUM_BYTES, b"\0")
+        figures = figures.ljust(_COUNTS.size + BUCKETS * SUM_BYTES, b"\0")
         self._generation: int
         self._count: int
-        self._generation, self._count, self.size = _FIGURES.unpack_from(figures)
-        self._sums = bytearray(figures[_FIGURES.size :])
+        self._generation, self._count, self.size = _COUNTS.unpack_from(figures)
+        self._sums = bytearray(figures[_COUNTS.size :])
         self.prefix = PREFIX.pack(slot, self._generation)
         self.is_shared = False
 
@@ -37,7 +37,7 @@ class StoredRecords(BaseRecords):
 
     def figures(self) -> bytes:
         """Encode the generation, count, size and sums, to be stored with the changed rows."""
-        return _FIGURES.pack(self._generation, self._count, self.size) + self._sums
+        return _COUNTS.pack(self._generation, self._count, self.size) + self._sums
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
@@ -79,4 +79,4 @@ class StoredRecords(BaseRecords):
         if not self._count:
             return self
         self._discard(self.prefix)
-        return StoredRecords(self._table, self._discard, self._slot, _FIGURES.pack(self._generation + 1, 0, 0))
+        return StoredRecords(self._table, self._discard, self._slot, _COUNTS.pack(self._generation + 1, 0, 0))

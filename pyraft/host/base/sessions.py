@@ -31,7 +31,7 @@ MAX_REPLY_BYTES: Final = 64 << 20
 evicted.
 """
 
-_LOOSE: Final = 64
+_SESSIONS_PER_YIELD: Final = 64
 """A decoding thread releases the GIL after this many sessions, since compiled code would block the event loop."""
 
 _COUNT: Final = struct.Struct(">I")
@@ -176,7 +176,7 @@ class Sessions:
             (count,) = _COUNT.unpack_from(data, position)
             position += _COUNT.size
             for place in range(count):
-                if place % _LOOSE == 0:
+                if place % _SESSIONS_PER_YIELD == 0:
                     sleep(0)
                 number, session, position = _decode_session(data, position)
                 sessions._sessions[number] = session

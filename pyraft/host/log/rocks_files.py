@@ -62,7 +62,7 @@ class RocksFiles:
         """The size of the current write-ahead log after the last batch, in bytes."""
         self._older: list[int] = []
         """Descriptors of earlier write-ahead logs that may still need an fsync."""
-        self._is_named = False
+        self._is_directory_synced = False
         """True if the directory entry of the current write-ahead log has been synced."""
         self._lock = _inode(self._path / "LOCK")
         """The inode of RocksDB's LOCK file. Never open that file: closing it would release RocksDB's lock."""
@@ -103,9 +103,9 @@ class RocksFiles:
             os.close(self._older.pop(0))
         if self._wal is not None:
             sync_file(self._wal.fd)
-        if not self._is_named:
+        if not self._is_directory_synced:
             sync_directory(self._path)
-            self._is_named = True
+            self._is_directory_synced = True
 
     def close(self, database: Any) -> bool:
         """Close `database`; return False if any of its files were missing, or it was closed already. Raises OSError."""
@@ -154,7 +154,7 @@ class RocksFiles:
         if self._wal is not None:
             self._older.append(self._wal.fd)
         self._wal = _Wal(number, fd, WatchedFile.of(self._path / name, found, grows_to=1 << 62))
-        self._size, self._is_named = found.st_size, False
+        self._size, self._is_directory_synced = found.st_size, False
         for deleted in [older for older in self._older if os.fstat(older).st_nlink == 0]:  # its data is in an SST file
             self._older.remove(deleted)
             os.close(deleted)

@@ -75,7 +75,7 @@ class LogWriter:
         self.store = store
         """The log store. Others may only read its properties, at any time."""
         self._failed = failed
-        self._figures = Figures() if figures is None else figures
+        self._metrics = Figures() if figures is None else figures
         self._own = LogThread() if executor is None else None
         self._executor = executor or self._own
         self._working = threading.Lock()
@@ -249,7 +249,7 @@ class LogWriter:
             self.store.commit(records)
 
     def _count(self, records: list[Record], seconds: float) -> None:
-        figures = self._figures
+        figures = self._metrics
         if records:
             figures.log_commits += 1
             figures.log_records += len(records)

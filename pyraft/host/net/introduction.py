@@ -18,7 +18,7 @@ from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe
 from pyraft.user_input import printable
 
-_FOR_GOOD: Final = (
+_PERMANENT_REFUSALS: Final = (
     Refusal.OTHER_NAME,
     Refusal.OTHER_CLUSTER,
     Refusal.OTHER_DIRECTORY,
@@ -98,7 +98,7 @@ async def find_refusals(addresses: list[str], shared: Collaborators) -> dict[str
     return {
         address: failure.text
         for address, failure in zip(addresses, failures, strict=True)
-        if isinstance(failure, RefusedByPeerError) and failure.code in _FOR_GOOD
+        if isinstance(failure, RefusedByPeerError) and failure.code in _PERMANENT_REFUSALS
     }
 
 

@@ -35,7 +35,7 @@ class MessageLane:
         self._peer = peer
         self._reports = reports
         self._limits = limits
-        self._figures = figures
+        self._metrics = figures
         self._queue: deque[tuple[int, bytes]] = deque()
         self._notes: list[bytes] = []
         self._note_bytes = 0
@@ -94,7 +94,7 @@ class MessageLane:
         """Send a NOTE frame over the current connection, in the next loop iteration at the latest."""
         if not self._notes:
             self._loop.call_soon(self._write_notes)
-        self._figures.sent_notes += 1
+        self._metrics.sent_notes += 1
         self._notes.append(frame)
         self._note_bytes += len(frame)
         if self._note_bytes >= BATCH_BYTES:
@@ -177,10 +177,10 @@ class MessageLane:
                 batch = self._next_batch()
                 written += sum(map(len, batch))
                 pieces += encode_messages(batch)
-                self._figures.sent_frames += 1
-                self._figures.sent_messages += len(batch)
+                self._metrics.sent_frames += 1
+                self._metrics.sent_messages += len(batch)
             data = b"".join(pieces)
-            self._figures.sent_bytes += len(data)
+            self._metrics.sent_bytes += len(data)
             self._connection.write(data)
 
     def _next_batch(self) -> list[bytes]:

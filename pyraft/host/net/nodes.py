@@ -310,12 +310,12 @@ class NodeTable:
         """
         if not self.identity.cluster_id and hello.cluster == self.identity.cluster:
             self.callers.note(hello.node.id, hello.node.address, has_data=bool(hello.cluster_id))
-        self._judge_cluster(hello)
-        self._judge_node(hello)
+        self._check_cluster(hello)
+        self._check_node(hello)
         if not self.identity.cluster_id:
             await self.enter(hello.cluster_id, self._admit)
-            self._judge_cluster(hello)  # another member may have admitted this node first
-            self._judge_node(hello)
+            self._check_cluster(hello)  # another member may have admitted this node first
+            self._check_node(hello)
         heard = _normalized(hello.node)
         if heard is None or not heard.address:
             text = f"expected node {hello.node.id} to say where it listens, got {hello.node.address[:60]!a}"
@@ -332,12 +332,12 @@ class NodeTable:
         """
         known = self._nodes.get(node.id)
         if known is not None:
-            _judge_history(known, node)
+            _check_history(known, node)
         if node.id in self._removed:
             self.add(node.id)
         self._put(node)
 
-    def _judge_cluster(self, hello: Hello) -> None:
+    def _check_cluster(self, hello: Hello) -> None:
         """Raise PeerRefusedError unless both nodes belong to the same cluster, or one may join the other's."""
         mine, me, other = self.identity, self._me.id, hello.node.id
         low, high = sorted((me, other))
@@ -356,7 +356,7 @@ class NodeTable:
             raise PeerRefusedError(Refusal.WAITING, text)
         if hello.cluster_id and mine.cluster_id and hello.cluster_id != mine.cluster_id:
             both = f"nodes {low} and {high} are of two clusters that are both named {mine.cluster!a}"
-            if self._is_founded_again(hello):
+            if self._is_bootstrapped_again(hello):
                 raise PeerRefusedError(
                     Refusal.OTHER_DIRECTORY,
                     f"{both}: that of node {me} was restored, recovered or converted, and node {other} has an emptied "
@@ -371,7 +371,7 @@ class NodeTable:
                 "join, empty its directory and start it as a joiner; after a restore or recovery, stop the old one",
             )
 
-    def _is_founded_again(self, hello: Hello) -> bool:
+    def _is_bootstrapped_again(self, hello: Hello) -> bool:
         """Return True if the peer has the cluster id that an empty directory derives from this cluster's initial
         members.
 
@@ -388,7 +388,7 @@ class NodeTable:
         addresses = {node.id: node.address for node in (self._me, *self._nodes.values()) if node.address}
         return bool(directory) and hello.cluster_id == cluster_id(hello.cluster, addresses)
 
-    def _judge_node(self, hello: Hello) -> None:
+    def _check_node(self, hello: Hello) -> None:
         """Raise PeerRefusedError unless the peer's identity is acceptable and its `hello` is addressed to this node."""
         me, other = self._me, hello.node
         if other.id == me.id and other.nonce != me.nonce:
@@ -419,7 +419,7 @@ class NodeTable:
             text = f"node {other.id} is no member of cluster {hello.cluster!a} yet: {way}"
             raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if known is not None:
-            _judge_history(known, other)
+            _check_history(known, other)
             if known.incarnation and not hello.cluster_id:
                 self._tell_of_joiner(other)
 
@@ -545,7 +545,7 @@ def removed(id: int) -> PeerRefusedError:
     return PeerRefusedError(Refusal.REMOVED, text)
 
 
-def _judge_history(known: Node, other: Node) -> None:
+def _check_history(known: Node, other: Node) -> None:
     """Raise PeerRefusedError unless `other` can be the same run of the node `known`, or a later one."""
     if known.directory not in (0, other.directory):
         raise PeerRefusedError(

@@ -261,7 +261,7 @@ class _Sender:
         self._reader = reader
         self._blocks = blocks
         self._window = min(max(blocks.count // _WINDOW_SHARE, _LEAST_WINDOW), _MOST_WINDOW)
-        self._on_way: dict[int, int] = {}
+        self._in_flight: dict[int, int] = {}
         """The sizes of the unacknowledged blocks, by block number."""
         self._heard = asyncio.Event()
         """Set when a block is acknowledged or, if none is in flight, on any sign of life from the receiver."""
@@ -282,12 +282,12 @@ class _Sender:
     async def _listen(self) -> tuple[int, bytes]:
         while True:
             kind, body = await self._connection.read()
-            before = len(self._on_way)
+            before = len(self._in_flight)
             if kind == Kind.ARRIVED:
-                self.progress.add(self._on_way.pop(decode_arrived(body), 0))
+                self.progress.add(self._in_flight.pop(decode_arrived(body), 0))
             elif kind != Kind.PING:
                 return kind, body
-            if not before or len(self._on_way) < before:
+            if not before or len(self._in_flight) < before:
                 self._heard.set()
 
     async def _send(self, wanted: list[range]) -> None:
@@ -300,13 +300,13 @@ class _Sender:
                 assert reading is not None
                 data = await reading
                 reading = self._read(next) if next is not None else None
-                while len(self._on_way) >= self._window:
+                while len(self._in_flight) >= self._window:
                     await self._wait()
                 await self._send_block(number, data)
         finally:
             if reading is not None:
                 reading.cancel()
-        while self._on_way:
+        while self._in_flight:
             await self._wait()
         async with asyncio.timeout(shared.limits.block_seconds(self._reader.manifest.size)):
             while True:  # the receiver is syncing the files
@@ -321,7 +321,7 @@ class _Sender:
 
     async def _send_block(self, number: int, data: bytes) -> None:
         shared = self._shared
-        self._on_way[number] = len(data)
+        self._in_flight[number] = len(data)
         for offset in range(0, len(data), PIECE_BYTES):
             piece = data[offset : offset + PIECE_BYTES]
             await shared.rate_out.take(len(piece))

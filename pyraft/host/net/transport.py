@@ -142,12 +142,12 @@ class Transport:
         self._tell_met = met
         self._first_notes = first_notes
         self._system = System() if system is None else system
-        self._figures = Figures() if figures is None else figures
+        self._metrics = Figures() if figures is None else figures
         self._log = QuietLog(logger)
         self._refusals: Counter[Refusal] = Counter()
         self._reports = Reports(unreachable, snapshot_done, group_refused, snapshot_damaged, self._refusals)
         self._workers = Workers()
-        self._transfers = Transfers(snapshots or SnapshotStore(), self._workers, limits, self._figures)
+        self._transfers = Transfers(snapshots or SnapshotStore(), self._workers, limits, self._metrics)
         receiver = Receiver(receive, note, offered, asked)
         self._incoming = Incoming(nodes, receiver, limits, self._log, self._transfers)
         self._open_ones: dict[Connection, None] = {}
@@ -198,7 +198,7 @@ class Transport:
             self._reports,
             self._log,
             self._system.random,
-            self._figures,
+            self._metrics,
             self._transfers,
             self._verdict,
             self._first_notes,
@@ -262,7 +262,7 @@ class Transport:
         if self._introduction is not None:
             self._introduction.cancel()
         if self._members and self._shared is not None:
-            is_done = self._reaches_all if self._nodes.identity.cluster_id else self._is_let_in
+            is_done = self._reaches_all if self._nodes.identity.cluster_id else self._is_admitted
             self._introduction = self._spawn(introduce(self._members, self._shared, is_done))
 
     async def ask_all(self) -> dict[str, str]:
@@ -275,7 +275,7 @@ class Transport:
         """Return the answers of the nodes passed to `introduce` that refuse this node's directory, by address."""
         return {} if self._shared is None else await find_refusals(self._members, self._shared)
 
-    def _is_let_in(self) -> bool:
+    def _is_admitted(self) -> bool:
         return bool(self._nodes.identity.cluster_id)
 
     def _reaches_all(self) -> bool:

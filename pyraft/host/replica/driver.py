@@ -237,9 +237,9 @@ class Driver(Duties):
             return
         missed, count = count, min(count, max(1, self.options.election_ticks // 2))
         self.log.on_ticks(count)
-        for question in self.elections.on_ticks(missed, count, due, is_crowded):
+        for request in self.elections.on_ticks(missed, count, due, is_crowded):
             with suppress(StepError):
-                self.step(question)
+                self.step(request)
         self.requests.on_ticks(missed, count, self.applier.why_waiting)
         self.sender.on_tick()
         self.transfers.on_ticks(count)

@@ -48,7 +48,7 @@ class Fitness:
         """Ticks for which committed entries may stay unapplied. Longer for an async `apply`, which is slow on all
         members at once while they still serve.
         """
-        self._was_fit = False
+        self._was_healthy = False
         self._was_behind = True
         self._known = self._mark = replica.storage.initial_state()[0].commit
         """The highest known commit index, and the index that this member has been trying to apply for `_age` ticks."""
@@ -101,7 +101,7 @@ class Fitness:
     @property
     def is_catching_up(self) -> bool:
         """True from the start until this node has applied what its leader has committed."""
-        return not self._was_fit and self._is_behind()
+        return not self._was_healthy and self._is_behind()
 
     def _is_behind(self) -> bool:
         return self._was_behind and not self._has_reached()
@@ -177,7 +177,7 @@ class Fitness:
                 self._early_index = replica.node.basic_status().last_index
         if has_reached or self._age > self._lag_ticks:
             self._was_behind, self._mark, self._age = not has_reached, self._known, 0
-            self._was_fit |= has_reached
+            self._was_healthy |= has_reached
         is_unsure = (self._unsure_ticks or 0) >= _ASK_TICKS
         needs_read = is_unsure or (self._needs_prompt_read() and self._has_applied_mark())
         if has_leader and needs_read and not (replica.life.refusal or self.is_asking):

@@ -99,7 +99,7 @@ class Heir:
     ticks: int
 
 
-class _Heirs:
+class _Successors:
     """Chooses a departing leader's successor. It must be caught up, since a transfer blocks proposals."""
 
     def __init__(self, margin: int, timeout: int) -> None:
@@ -145,7 +145,7 @@ class Steps:
         self._committed_before: int | None = None
         self._goal = 0
         self._waited = 0
-        self._heirs: _Heirs | None = None
+        self._successors: _Successors | None = None
         self._name = name
         self._version = 0
         self._stood = 0
@@ -168,7 +168,7 @@ class Steps:
             return None
         if self._goal != members.goal_number:
             self._goal, self._waited = members.goal_number, 0
-            self._committed_before = self._heirs = None
+            self._committed_before = self._successors = None
             self._proposed = 0
         committed_before, self._committed_before = self._committed_before, status.commit
         caught_up = frozenset(
@@ -186,9 +186,9 @@ class Steps:
                 return f"{list_ids(step.learners)} did not catch up within {goal.patience} ticks; {end}"
             return None
         if isinstance(step, Transfer):
-            self._heirs = self._heirs or _Heirs(self._margin, self._retry_ticks)
-            fit = frozenset(id for id in step.heirs if not self._is_behind(id))
-            return self._heirs.choose(step.heirs if self._is_behind(self._node) else fit, status, ticks)
+            self._successors = self._successors or _Successors(self._margin, self._retry_ticks)
+            healthy = frozenset(id for id in step.heirs if not self._is_behind(id))
+            return self._successors.choose(step.heirs if self._is_behind(self._node) else healthy, status, ticks)
         self._since += ticks
         if not step or (self._proposed == members.version and self._since < self._retry_ticks):
             return None

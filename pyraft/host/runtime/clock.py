@@ -138,7 +138,7 @@ class Clock:
             self._look_at_nodes(ticks)
             is_free = (unfinished is None or unfinished.done()) and not self._has_to_pause(ticks, tick_seconds)
             if is_free:
-                self._let_in()
+                self._admit()
             self._now, self._due = self._now + ticks, due - tick_seconds
             if is_free and (left := self._begin_round()):
                 unfinished = scope.spawn(self._finish_round(left))
@@ -225,7 +225,7 @@ class Clock:
         del self._awake[number], self._ticked_at[number]
         return True
 
-    def _let_in(self) -> None:
+    def _admit(self) -> None:
         """Wake the queued groups that have a leader, and as many other groups as there is room for."""
         for group in self._queue.take_led():
             self._wake(group)

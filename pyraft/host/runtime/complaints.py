@@ -39,7 +39,7 @@ class Complaints:
     """Detects lasting problems in a host's groups, and logs each once."""
 
     def __init__(self, tick_seconds: float, peers: Callable[[], dict[int, PeerStatus]]) -> None:
-        self._patience = max(1, round(_SECONDS / tick_seconds))
+        self._timeout_ticks = max(1, round(_SECONDS / tick_seconds))
         self._peers = peers
         self._leaderless: dict[int, int] = {}
         """By group, ticks without a leader."""
@@ -80,7 +80,7 @@ class Complaints:
         stuck = []
         new: dict[int, int] = {}
         for number, group in groups.items():
-            if group.log.ticks_under_way >= self._patience:
+            if group.log.ticks_under_way >= self._timeout_ticks:
                 stuck.append(group.name)
             if group.leader or group.life.is_removed or group.life.suspended:  # these are logged elsewhere
                 if number in self._leaderless:
@@ -90,8 +90,10 @@ class Complaints:
                 self._leaderless[number] = self._leaderless.get(number, 0) + ticks
                 if number not in self._logged:
                     new[number] = self._leaderless[number]
-        if new and max(new.values()) >= self._patience:
-            self._log_leaderless([number for number, waited in new.items() if 2 * waited >= self._patience], groups)
+        if new and max(new.values()) >= self._timeout_ticks:
+            self._log_leaderless(
+                [number for number, waited in new.items() if 2 * waited >= self._timeout_ticks], groups
+            )
         if self._refusals:
             self._log_refusals(ticks, groups)
         if stuck and not self._is_disk_stuck:
@@ -137,9 +139,9 @@ class Complaints:
             for node, refusal in self._refusals.get(number, {}).items():
                 is_waiting = group.leader == group.id and not group.is_resting and node in group.members.ids
                 refusal.silence = refusal.silence + ticks if is_waiting else 0
-                if 2 * refusal.silence >= self._patience and not refusal.is_logged:
+                if 2 * refusal.silence >= self._timeout_ticks and not refusal.is_logged:
                     waiting.append((group, node, refusal))
-        if all(refusal.silence < self._patience for _, _, refusal in waiting):
+        if all(refusal.silence < self._timeout_ticks for _, _, refusal in waiting):
             return
         peers = self._peers()
         names: dict[tuple[int, str], list[str]] = {}

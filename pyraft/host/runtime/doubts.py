@@ -52,7 +52,7 @@ class Doubts:
             self._accusers[nodes.stale_for] = Refusal.STALE
             self.reason = self._explain(nodes.stale_for)
             logger.error("%s", self.reason)
-        nodes.watch(self._judge)
+        nodes.watch(self._update_reason)
 
     def note_verdict(self, id: int, refusal: Refusal | None) -> None:
         """Record that node `id` refused this node, or accepted it if `refusal` is None."""
@@ -60,14 +60,14 @@ class Doubts:
             self._accusers.pop(id, None)
         elif refusal in _ACCUSATIONS:
             self._accusers[id] = refusal
-        self._judge()
+        self._update_reason()
 
     def _counts(self, id: int) -> bool:
         known = self._nodes.get(id)
         is_stranger = known is None or not known.directory
         return not self._nodes.is_removed(id) and (is_stranger or self._accusers[id] is Refusal.STALE)
 
-    def _judge(self) -> None:
+    def _update_reason(self) -> None:
         accusers = sorted(filter(self._counts, self._accusers))
         self._nodes.mark_stale(next((id for id in accusers if self._accusers[id] is Refusal.STALE), 0))
         accuser = self._nodes.stale_for or min(accusers, default=0)

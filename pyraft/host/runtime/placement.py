@@ -101,9 +101,9 @@ class Placement:
     def watch_disk(self, awake: Iterable[Driver]) -> None:
         """Announce whether this node's disk is too slow for a leader."""
         suspects = dict.fromkeys([*self._slow, *(group for group in awake if group.log.ticks_under_way)])
-        unfit = [group for group in suspects if not group.life.reason and group.transfers.has_slow_disk]
-        self._slow = [group for group in suspects if group.log.ticks_under_way and not group.life.reason] + unfit
-        self._levels.announce(SLOW_DISK, bool(unfit))
+        too_slow = [group for group in suspects if not group.life.reason and group.transfers.has_slow_disk]
+        self._slow = [group for group in suspects if group.log.ticks_under_way and not group.life.reason] + too_slow
+        self._levels.announce(SLOW_DISK, bool(too_slow))
 
     def watch(self, number: int, group: Driver) -> None:
         """Check which higher-ranked voters keep up. Call this before each tick of a group that this node leads."""
@@ -111,11 +111,11 @@ class Placement:
         if not better:
             self._watches.pop(number, None)
             return
-        status, patience = group.transfers.core_status(), group.options.election_ticks // 2
+        status, grace_ticks = group.transfers.core_status(), group.options.election_ticks // 2
         watch = self._watches.get(number)
         if watch is None or watch.term != status.term:
             watch = self._watches[number] = _Watch(status.term, (status.commit, status.commit), self._now)
-        if self._now - watch.sampled_at >= patience:
+        if self._now - watch.sampled_at >= grace_ticks:
             watch.commits, watch.sampled_at = (watch.commits[1], status.commit), self._now
         since, misses = {}, {}
         for id in better:
@@ -123,7 +123,7 @@ class Placement:
             is_following = one is not None and one.recent_active and one.state is ProgressState.StateReplicate
             if one is not None and is_following and one.match >= watch.commits[0]:
                 since[id] = watch.since.get(id, self._now)
-            elif id in watch.since and watch.misses.get(id, 0) < patience:
+            elif id in watch.since and watch.misses.get(id, 0) < grace_ticks:
                 since[id], misses[id] = watch.since[id], watch.misses.get(id, 0) + 1
         watch.since, watch.misses = since, misses
 

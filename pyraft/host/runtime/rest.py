@@ -56,7 +56,7 @@ _LEAST_IDLE_TICKS: Final = 2
 
 
 @dataclass(slots=True)
-class _Question:
+class _QuiesceRequest:
     """A leader's pending quiesce request: its last index, who has confirmed, and the absent members."""
 
     last: int
@@ -101,8 +101,8 @@ class Rest:
         """For each group that this node leads, its last applied index and read time, and the ticks since they
         changed.
         """
-        self._asked: dict[int, _Question] = {}
-        self._resting: dict[int, tuple[int, ...]] = {}
+        self._asked: dict[int, _QuiesceRequest] = {}
+        self._quiescent: dict[int, tuple[int, ...]] = {}
         """By quiesced group, the nodes that it quiesced with: the followers for a leader, the leader for a follower."""
         self._shared: dict[int, _Shared] = {}
         """The shared quiesced groups, by node."""
@@ -158,7 +158,7 @@ class Rest:
         if not others:
             self._begin(number, others, absent)
             return True
-        self._asked[number] = _Question(last, dict.fromkeys(others, False), absent)
+        self._asked[number] = _QuiesceRequest(last, dict.fromkeys(others, False), absent)
         for id in sorted(others):
             self._send_note(id, ASK, _ASK.pack(number, group.basic_status().term, last))
         return True
@@ -170,12 +170,17 @@ class Rest:
                 self._take_beat(sender, self._shared[sender], data)
         elif kind == LIST and len(data) % _WAKE.size == 0:
             for (number,) in _WAKE.iter_unpack(data):
-                if number not in self._asked and sender not in self._resting.get(number, ()):
+                if number not in self._asked and sender not in self._quiescent.get(number, ()):
                     self._send_note(sender, WAKE, _WAKE.pack(number))
         elif kind == ASK and len(data) == _ASK.size:
             number, term, last = _ASK.unpack(data)
             group = self._groups.get(number)
-            if group is None or group.leader != sender or group.basic_status().term != term or number in self._resting:
+            if (
+                group is None
+                or group.leader != sender
+                or group.basic_status().term != term
+                or number in self._quiescent
+            ):
                 return
             if group.options.idle_ticks and group.is_idle(last):
                 self._begin(number, {sender}, set())
@@ -193,14 +198,14 @@ class Rest:
             self.wake(_WAKE.unpack(data)[0], tells=False)
 
     def _begin(self, number: int, others: Iterable[int], absent: set[int]) -> None:
-        self._resting[number] = tuple(sorted(others))
+        self._quiescent[number] = tuple(sorted(others))
         self._idle.pop(number, None)
         self._groups[number].set_resting(True)
         self._changed(number, True)
         if absent:
             self._without[number] = absent
             self.note_members(number)
-        for id in self._resting[number]:
+        for id in self._quiescent[number]:
             shared = self._shared.setdefault(id, _Shared())
             shared.groups[number] = None
             shared.checksum ^= number
@@ -236,7 +241,7 @@ class Rest:
     def wake(self, number: int, tells: bool = True) -> None:
         """Wake a group, and tell the other members unless `tells` is false because one of them sent the WAKE."""
         self._asked.pop(number, None)
-        others = self._resting.pop(number, None)
+        others = self._quiescent.pop(number, None)
         if others is None:
             if not tells and number in self._groups:
                 self._changed(number, False)

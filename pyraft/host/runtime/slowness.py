@@ -32,7 +32,7 @@ class Slowness:
         self.congested: list[int] = []
         """The nodes whose frames have been arriving for a whole tick, so that their heartbeats may be late."""
         self._tick_seconds = tick_seconds
-        self._figures = figures
+        self._metrics = figures
         self._arriving = arriving
         self._log = QuietLog(logger)
         self._syncs = (0, 0)
@@ -52,7 +52,7 @@ class Slowness:
         self._look_at_disk()
 
     def _look_at_disk(self) -> None:
-        before, self._syncs = self._syncs, (self._figures.log_syncs, self._figures.log_sync_microseconds)
+        before, self._syncs = self._syncs, (self._metrics.log_syncs, self._metrics.log_sync_microseconds)
         syncs, seconds = self._syncs[0] - before[0], (self._syncs[1] - before[1]) / 1_000_000
         if syncs:
             self._slow_syncs = self._slow_syncs + syncs if seconds >= syncs * _SYNC_SECONDS else 0

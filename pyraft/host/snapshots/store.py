@@ -341,7 +341,7 @@ class SnapshotStore:
         if "/incoming-" in directory:
             with self._lock:
                 self._arrived |= {group} & self._copies.keys()
-        if self._is_whole(group, snapshot):
+        if self._is_intact(group, snapshot):
             files.sync(str(group))  # the existing snapshot's directory entry may not be durable yet
             files.remove(directory)
             return snapshot
@@ -361,7 +361,7 @@ class SnapshotStore:
             files.remove(older)
         return snapshot
 
-    def _is_whole(self, group: int, snapshot: Snapshot) -> bool:
+    def _is_intact(self, group: int, snapshot: Snapshot) -> bool:
         """Read and verify a whole snapshot; return False if it is damaged or missing."""
         try:
             with self.open(group, snapshot) as reader:

@@ -47,7 +47,7 @@ class Template:
         self._group = group
         self._machine = machine
         self._listed = settings.listed
-        self._may_found = settings.new_cluster
+        self._may_bootstrap = settings.new_cluster
         self._answers: dict[str, str] | None = None
         """By address, the listed replicas not found waiting to join in the last poll, and why; None before any poll."""
         self._refusals: dict[str, str] | None = None
@@ -93,7 +93,7 @@ class Template:
         earliest = clock() + _LISTEN_TICKS * tick
         while not host.cluster_id:
             self._answers = await host.ask_to_join()
-            is_founder = self._may_found and host.address == self._listed[0]
+            is_founder = self._may_bootstrap and host.address == self._listed[0]
             if not self._answers and is_founder and clock() >= earliest and await host.found():
                 logger.info("all listed replicas are empty: this one has bootstrapped a new cluster")
             elif not host.cluster_id:
@@ -204,7 +204,7 @@ class Template:
         """Return this replica's progress in joining the cluster."""
         return Standing(
             listed=self._listed,
-            may_found=self._may_found,
+            may_found=self._may_bootstrap,
             answers=self._answers,
             refusals=self._refusals,
             has_role=self._has_role,

@@ -334,7 +334,7 @@ def _address(text: str) -> str:
     return normalize_address(text)
 
 
-def _founders(text: str) -> dict[int, str] | list[str]:
+def _initial_members(text: str) -> dict[int, str] | list[str]:
     return typed_members(text) if "=" in text else typed_list(text) or typed_members(text)
 
 
@@ -361,7 +361,7 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "NODE": _whole,
     "DATA_DIR": typed_path,
     "LOG": typed_text,
-    "FOUNDERS": _founders,
+    "FOUNDERS": _initial_members,
     "NEW_CLUSTER": _switch,
     "JOIN": _addresses,
     "ACCEPT_JOINERS": _switch,

@@ -181,10 +181,10 @@ class Locks:
         """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
         if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
             return
-        patience = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.seconds_left)
+        wait_seconds = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.seconds_left)
         release = self._give_up(held, renewal, outcome)
-        if patience > 0:
-            await asyncio.wait([release], timeout=patience)
+        if wait_seconds > 0:
+            await asyncio.wait([release], timeout=wait_seconds)
 
     @asynccontextmanager
     async def _pass_gate(self, name: str, owner: Holder, waits: bool) -> AsyncIterator[None]:

@@ -165,7 +165,7 @@ class Sources:
     def _continue(self, write: Written, part: Part, source: Stored | None, *, is_certain: bool = True) -> None:
         """Record `source` for `part` and visit its fields. Unless `is_certain`, nested records are matched anew."""
         if source is not None:
-            _check_no_doubt(write, source)
+            _check_unambiguous(write, source)
             _check_twins_unchanged(write, part, source)
             write.sources[part] = source
             self._continued.add(source)
@@ -176,7 +176,7 @@ class Sources:
         """Match a collection's items. Positions can shift, so only unchanged items are paired with stored ones."""
         unchanged: dict[Hashable, list[Stored]] = {}
         if replaced is not None:
-            _check_no_doubt(write, replaced)
+            _check_unambiguous(write, replaced)
             for stored in replaced.items:
                 if stored not in self._written_as_objects:
                     unchanged.setdefault(stored.part.signature, []).append(stored)
@@ -287,7 +287,7 @@ def _differ(records: list[Stored]) -> bool:
     return any(unknown_in(one) != unknown_in(records[0]) for one in records[1:])
 
 
-def _check_no_doubt(write: Written, source: Stored) -> None:
+def _check_unambiguous(write: Written, source: Stored) -> None:
     if source.doubt is not None:
         names, problem = source.doubt
         way_out = f"Use a class that has them to write it, or to read it first in this transaction; or {_DROP}"

@@ -67,7 +67,7 @@ class Port:
         self._gate = gate
         self._is_ready = is_ready
         self._waiters = waiters
-        self._is_founding = is_founding
+        self._is_bootstrapping = is_founding
         self._numbers = count()
         self._held: dict[int, tuple[asyncio.TimerHandle, Callable[[], None], Callable[[], None]]] = {}
         """Pending long polls by number: (timeout handle, function to unregister the waiter, function to answer)."""
@@ -92,7 +92,7 @@ class Port:
                 raise RequestRefusedError("argument", str(error)) from None
 
     def _is_early(self, request: bytes) -> bool:
-        if self._machine.format_level > 1 or not self._is_founding():
+        if self._machine.format_level > 1 or not self._is_bootstrapping():
             return False
         methods = self._machine.schema.by_head.items()
         return any(method.name in OF_TABLES and request.startswith(head) for head, method in methods)

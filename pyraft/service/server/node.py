@@ -59,11 +59,11 @@ FORKED: Final = f"the service was started before this process was forked. {ONE_P
 _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
 _DRAIN_SECONDS: Final = 2.0
-_FOUNDING_SECONDS: Final = 30.0
+_BOOTSTRAP_SECONDS: Final = 30.0
 _EPOCHS_SKIPPED: Final = 1_000_000
 _LISTINGS: Final = ("parts.scan", "parts.page")
 _LARGE_BYTES: Final = 64 << 10
-_REST_SECONDS: Final = 0.002
+_LISTING_PAUSE_SECONDS: Final = 0.002
 """Pause after a large key listing, so that the Raft group gets time on the event loop."""
 
 
@@ -97,7 +97,7 @@ class Node(AsyncParts):
         self._version = 0
         """An application version known to be active; 0 until the state is known to be initialized in this cluster."""
         self._known_cluster = ""
-        self._is_founding = host.node in host.options.founders and not host.founding_of(GROUP)
+        self._is_bootstrapping = host.node in host.options.founders and not host.founding_of(GROUP)
         """True on an initial member that started empty, until the new cluster's protocol version is settled."""
         self._template: Template | None = None
         self._tls = host.options.tls if isinstance(settings.tls, Secret) else settings.tls
@@ -183,7 +183,7 @@ class Node(AsyncParts):
         async with self._listing:
             reply = self.machine.answer(request)
             if len(reply) > _LARGE_BYTES:
-                await asyncio.sleep(_REST_SECONDS)
+                await asyncio.sleep(_LISTING_PAUSE_SECONDS)
         return reply
 
     async def call_in_term(
@@ -304,13 +304,13 @@ class Node(AsyncParts):
         except VersionError:
             await self._look_up_version()  # this node may just be lagging
             if method.name in OF_TABLES:
-                await self._wait_for_founders(method.level)
+                await self._wait_for_initial_members(method.level)
             self._gate.check(method, request)
 
-    async def _wait_for_founders(self, level: int) -> None:
+    async def _wait_for_initial_members(self, level: int) -> None:
         """Wait for the last initial member, so that a new cluster reaches protocol `level`. Raises NotServedError."""
-        end = self._loop.time() + _FOUNDING_SECONDS
-        while self._is_founding and self.level < level:
+        end = self._loop.time() + _BOOTSTRAP_SECONDS
+        while self._is_bootstrapping and self.level < level:
             if self._loop.time() > end:
                 raise NotServedError(
                     "the cluster is new, and waits for its last initial member", may_still_happen=False
@@ -327,8 +327,8 @@ class Node(AsyncParts):
                 raise NotServedError(reason, may_still_happen=False) from error
             raise
         try:
-            if self._is_founding and await raise_at_founding(self.group):
-                self._is_founding = False
+            if self._is_bootstrapping and await raise_at_founding(self.group):
+                self._is_bootstrapping = False
             if self._template is not None and not self._may_serve():
                 await self._template.allow_serving(self._has_begun)
             if not self._has_begun():
@@ -386,9 +386,9 @@ class Node(AsyncParts):
             epoch = self.machine.epoch + 1 + clock % _EPOCHS_SKIPPED
         return begin(self._cluster(), epoch, version)
 
-    async def _finish_founding(self) -> None:
+    async def _finish_bootstrap(self) -> None:
         """Raise a new cluster's protocol version when the last initial member connects, even without any calls."""
-        while self._is_founding:
+        while self._is_bootstrapping:
             await asyncio.sleep(self.settings.tick_seconds)
             if self.group.leader and self.group.supported(self.machine.versions.name):
                 try:
@@ -462,7 +462,7 @@ class Node(AsyncParts):
         self.waiters.follow_snapshot()
         if settings.listed:
             self._template = Template(self.host, self.group, self.machine, settings)
-        self._check_founders()
+        self._check_initial_members()
         self._gate = Gate(self.host, self.group, self.machine)
         if settings.client_port:
             self._port = port = Port(
@@ -472,7 +472,7 @@ class Node(AsyncParts):
                 self._gate,
                 lambda: bool(self._term) and self._may_serve(),
                 self.waiters,
-                lambda: self._is_founding,
+                lambda: self._is_bootstrapping,
             )
             clients = ClientServer(ClientLimits(connections=settings.max_clients), self.host.system)
             query = port.query if self._template is None else lambda one: port.query(one) if self._may_serve() else b""
@@ -483,7 +483,7 @@ class Node(AsyncParts):
         if settings.admin_listen:
             await self._serve_admin()
         self._is_serving = True
-        self._spawn(self._finish_founding())
+        self._spawn(self._finish_bootstrap())
         self._spawn(self.waiters.drop_unused_feeds())
         self._spawn(self._gate.keep_logged())
         if settings.accept_joiners:
@@ -497,7 +497,7 @@ class Node(AsyncParts):
             self._spawn(log_problems(self.host, lambda: self.why_not_ready))
         self._start_new_tasks()
 
-    def _check_founders(self) -> None:
+    def _check_initial_members(self) -> None:
         """Raise SettingsError if this is a single-node cluster whose listed peers would bootstrap a second one."""
         options, members = self.host.options, self.group.members
         strangers = sorted(options.founders.keys() - members.ids - members.removed)

@@ -19,8 +19,8 @@ from pyraft.service.statemachine.method import Method
 
 _COMPLETE: Final = "service.calls"
 """Announced last, to mark the Bloom filter as complete. The filter's words have this name plus a number."""
-_LEVELS: Final = 32
-_LEVEL_BITS: Final = 63
+_FILTER_WORDS: Final = 32
+_WORD_BITS: Final = 63
 _HASHES: Final = 3
 
 
@@ -96,5 +96,5 @@ def _places(form: bytes) -> Iterator[tuple[str, int]]:
     """Yield (announcement name, bit mask) for each Bloom filter bit of `form`."""
     number = int.from_bytes(blake2b(form, digest_size=8).digest())
     for _ in range(_HASHES):
-        number, place = divmod(number, _LEVELS * _LEVEL_BITS)
-        yield f"{_COMPLETE}.{place // _LEVEL_BITS}", 1 << place % _LEVEL_BITS
+        number, place = divmod(number, _FILTER_WORDS * _WORD_BITS)
+        yield f"{_COMPLETE}.{place // _WORD_BITS}", 1 << place % _WORD_BITS

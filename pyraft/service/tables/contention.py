@@ -42,13 +42,13 @@ class Queues:
         self.caller = locks.caller
         self.locks = HotLocks(locks)
         self.in_process = KeyedLock()
-        self._has_level = False
+        self._has_protocol_version = False
 
     async def check_level(self) -> None:
         """Raise VersionError unless the service has tables."""
-        if not self._has_level:
+        if not self._has_protocol_version:
             await find(self.caller)
-            self._has_level = True
+            self._has_protocol_version = True
 
     def __bool__(self) -> bool:
         return bool(self.in_process)

@@ -24,7 +24,7 @@ from rafttest.sim.core.checker import oracle
 
 FEWEST_VOTERS: Final = 3
 """Minimum number of voters, because a sole etcd/raft voter answers reads at once, even right after a restart."""
-_MOST_UNDER_WAY: Final = 300
+_MAX_IN_FLIGHT: Final = 300
 _MOST_PIECES: Final = 2000
 """Maximum number of work and delivery steps in one call of `tick_all`."""
 _KEPT_EVENTS: Final = 40
@@ -118,7 +118,7 @@ class Group:
                 self.wire.append((id, m.to, data))
             if m.snapshot is not None and m.to not in oracle.members_of(m.snapshot.metadata.conf_state):
                 self.owed.add(id)  # The receiver will ignore this snapshot, so a newer one is needed.
-        while len(self.wire) > _MOST_UNDER_WAY:
+        while len(self.wire) > _MAX_IN_FLIGHT:
             self._lose(self.random.randrange(len(self.wire)))
 
     def _count_answer(self, library: str, answer: Answer, before: Answer | None) -> None:
@@ -180,12 +180,12 @@ class Group:
 
     def happen(self) -> None:
         """Run one randomly chosen event."""
-        self._pay_snapshots()
-        kinds, weights = zip(*(_WITH_LEASES if self.has_leases else _HAPPENINGS), strict=True)
+        self._take_pending_snapshots()
+        kinds, weights = zip(*(_WITH_LEASES if self.has_leases else _EVENTS), strict=True)
         kind: Callable[[Group], None] = self.random.choices(kinds, weights)[0]
         kind(self)
 
-    def _pay_snapshots(self) -> None:
+    def _take_pending_snapshots(self) -> None:
         for id in sorted(self.owed):
             self.make_snapshot(id)
         self.owed.clear()
@@ -369,14 +369,14 @@ class Group:
             busy = self._busy()
             for id in busy:
                 self.work_once(id)
-            self._pay_snapshots()
+            self._take_pending_snapshots()
             if self.wire:
                 self.deliver()
             elif not busy:
                 return
 
 
-_HAPPENINGS: Final[tuple[tuple[Callable[[Group], None], float], ...]] = (
+_EVENTS: Final[tuple[tuple[Callable[[Group], None], float], ...]] = (
     (Group.deliver, 100),
     (Group.work, 60),
     (Group.tick, 30),

@@ -143,7 +143,7 @@ class PythonNode:
                 answer.messages.append(encode_message(m))
         if not self._settings.is_asynchronous:
             self._persist(answer, ready.snapshot, ready.entries, ready.hard_state)
-            self._carry_out(answer, ready.committed_entries)
+            self._apply_entries(answer, ready.committed_entries)
             self._raw.advance()
         return self._shown(answer)
 
@@ -157,7 +157,7 @@ class PythonNode:
 
     def apply(self) -> Answer:
         answer, m = Answer(), self._apply.popleft()
-        self._carry_out(answer, m.entries)
+        self._apply_entries(answer, m.entries)
         self._respond(answer, m)
         return self._shown(answer)
 
@@ -171,7 +171,7 @@ class PythonNode:
             self._storage.set_hard_state(hard_state)
         answer.snapshot, answer.entries, answer.hard_state = snapshot, list(entries), hard_state
 
-    def _carry_out(self, answer: Answer, entries: list[Entry]) -> None:
+    def _apply_entries(self, answer: Answer, entries: list[Entry]) -> None:
         for entry in entries:
             answer.committed.append(entry)
             if entry.type is ENTRY_NORMAL:

@@ -56,7 +56,7 @@ def run(process: GoProcess, seed: int) -> MixedResult:
         GoProcessError: The Go process has failed.
     """
     random = Random(seed)
-    group, broken = _drawn(process, random), ""
+    group, broken = _random_group(process, random), ""
     try:
         process.seed(seed)
         group.found()
@@ -72,7 +72,7 @@ def run(process: GoProcess, seed: int) -> MixedResult:
     return MixedResult(seed, group.events, group.trace_hash(), counts, broken, tuple(group.recent))
 
 
-def _drawn(process: GoProcess, random: Random) -> Group:
+def _random_group(process: GoProcess, random: Random) -> Group:
     size, voters = random.choice(((3, 3), (4, 3), (5, 3), (5, 4), (5, 5)))
     ids = random.choice(((1, 2, 3, 4, 5), (1, 127, 300, 1 << 40, MAX_INTEGER)))[:size]
     go_nodes = set(random.sample(ids, random.randrange(1, size)))
@@ -121,21 +121,21 @@ def come_to_rest(group: Group) -> None:
     Raises LawError.
     """
     group.calm_down()
-    if _until_rest(group, are_strangers_stopped=False):
+    if _until_quiescent(group, are_strangers_stopped=False):
         return
     # Retry with non-members stopped. A removed node can disrupt a group without CheckQuorum forever, or stay leader and
     # answer no forwarded reads.
-    if not _until_rest(group, are_strangers_stopped=True):
+    if not _until_quiescent(group, are_strangers_stopped=True):
         shown = {id: (one.role, one.term, one.commit, one.applied, one.last) for id, one in group.shown.items()}
         raise LawError("liveness", f"no rest in {group.laws.conf}: {shown}, reads answered by {group.answered}")
     group.count("groups that come to rest once the removed are stopped")
 
 
-def _until_rest(group: Group, are_strangers_stopped: bool) -> bool:
+def _until_quiescent(group: Group, are_strangers_stopped: bool) -> bool:
     for _ in range(_ROUNDS):
         if are_strangers_stopped:
             group.stop_strangers()
-        if _is_at_rest(group):
+        if _is_quiescent(group):
             return True
         if leader := group.latest_leader():
             if group.laws.conf.voters_outgoing and not group.laws.conf.auto_leave:
@@ -145,10 +145,10 @@ def _until_rest(group: Group, are_strangers_stopped: bool) -> bool:
             if id not in group.answered:
                 group.read_at(id)
         group.tick_all()
-    return _is_at_rest(group)
+    return _is_quiescent(group)
 
 
-def _is_at_rest(group: Group) -> bool:
+def _is_quiescent(group: Group) -> bool:
     """Return True if the group has converged.
 
     That is: the leader has committed its entire log, including `LAST_WRITE`, all members have applied the same entries,

@@ -25,7 +25,7 @@ async def use_client(turn: Turn) -> int:
     seconds = choose.rarely(3.0, 1e-9, 0.1, 15.0)
     rounds = [[ask_write], [ask_read]]
     rounds += [[choose.pick((ask_write, ask_read))] * choose.rarely(1, 3) for _ in range(choose.below(6))]
-    patience = choose.rarely(None, 0.0, 0.001, 0.004, 0.03, 0.3)
+    lifetime = choose.rarely(None, 0.0, 0.001, 0.004, 0.03, 0.3)
 
     async def ask(client: Client) -> int:
         answers = 0
@@ -41,7 +41,7 @@ async def use_client(turn: Turn) -> int:
         client = Client(addresses, group=turn.name, seconds=seconds, tls=world.client_tls, limits=limits, random=random)
         async with client:
             asking = asyncio.create_task(ask(client), name=OWN_TASK)
-            await asyncio.wait([asking], timeout=None if patience is None else patience * (1 + choose.below(8)) / 4)
+            await asyncio.wait([asking], timeout=None if lifetime is None else lifetime * (1 + choose.below(8)) / 4)
             world.count("clients closed while they were busy", int(not asking.done()))
             with suppress(CallFailedError):
                 await turn.watch(client.close, seconds=1.0)

@@ -20,7 +20,7 @@ _STRANGER: Final = 999
 async def change(turn: Turn) -> None:
     """Request a random membership change, then retire the nodes that no group needs any more."""
     if turn.name in turn.site.handles and turn.world.allows_changes and turn.facts.members.ids:
-        await change_to(turn, *_draw_wish(turn))
+        await change_to(turn, *_random_change(turn))
 
 
 async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], remove: list[int]) -> None:
@@ -61,7 +61,7 @@ async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], r
             world.retire(id)
 
 
-def _draw_wish(turn: Turn) -> tuple[dict[int, str], dict[int, str], list[int]]:
+def _random_change(turn: Turn) -> tuple[dict[int, str], dict[int, str], list[int]]:
     """Return random `add`, `learners` and `remove` arguments for `Group.change`."""
     world, choose, members = turn.world, turn.choose, turn.facts.members
     add: dict[int, str] = {}

@@ -15,7 +15,7 @@ _REFUSED: Final = (*NOT_SERVED, ValueError)
 _ATTEMPTS: Final = 4
 
 
-def _draw_term(turn: Turn) -> int:
+def _random_term(turn: Turn) -> int:
     term = turn.group.term
     return turn.choose.rarely(0, term, term, term + 1, max(1, term - 1), 2**64 - 1)
 
@@ -27,7 +27,7 @@ def _check_term(turn: Turn, proposal: Proposal, term: int) -> None:
 
 
 async def propose(turn: Turn) -> None:
-    group, term, forward = turn.group, _draw_term(turn), turn.choose.rarely(True, False)
+    group, term, forward = turn.group, _random_term(turn), turn.choose.rarely(True, False)
     with Proposal(turn) as one:
         one.take(
             await turn.call(lambda: group.propose(one.data, term=term, forward=forward), _REFUSED, turn.request_seconds)
@@ -37,7 +37,7 @@ async def propose(turn: Turn) -> None:
 
 async def propose_all(turn: Turn) -> None:
     """Propose several requests at once, and check that they are applied in order."""
-    group, term = turn.group, _draw_term(turn)
+    group, term = turn.group, _random_term(turn)
     with ExitStack() as stack:
         proposals = [stack.enter_context(Proposal(turn)) for _ in range(turn.choose.pick((2, 3, 4, 0, 1)))]
         data = [one.data for one in proposals]

@@ -15,7 +15,7 @@ from rafttest.host_sim.simulation import GROUP
 
 _PAUSE: Final = {"load": 0.12, "client": 0.3}
 """Mean seconds between two test actions of a client, by kind of action."""
-_PATIENCE: Final = 0.2
+_ANSWER_TIMEOUT_SECONDS: Final = 0.2
 """Seconds that a client waits for an action to finish before it moves on to the next."""
 _SILENT: Final = 4.0
 """Seconds without requests under the `silence` fault."""
@@ -41,7 +41,7 @@ class Clients:
                 await asyncio.sleep(_SILENT - since)
             if sim.is_calm:
                 return
-            await asyncio.wait([self._cluster.play(kind)], timeout=_PATIENCE)
+            await asyncio.wait([self._cluster.play(kind)], timeout=_ANSWER_TIMEOUT_SECONDS)
 
     async def read(self, node: Node, name: str = GROUP) -> bool:
         """Read on `node` with default arguments, and return True if the read succeeded."""

@@ -34,7 +34,7 @@ _LOOK_SECONDS: Final = 0.05
 _IDLE_LOOK_SECONDS: Final = 0.25
 _SLOW_SECONDS: Final = 3.0
 """How long state machines stay slow after the faults end, while nodes start and catch up."""
-_REST_SECONDS: Final = 2.5
+_QUIESCE_SECONDS: Final = 2.5
 
 
 def _majorities(members: Members) -> list[tuple[int, ...]]:
@@ -51,7 +51,7 @@ class LivenessPhase:
         self._cluster = cluster
         self._clients = clients
         self._sim = cluster.sim
-        self._law = "H10"
+        self._invariant = "H10"
         self._closed: set[tuple[int, str]] = set()
         """The (node id, group) pairs kept closed on running nodes."""
 
@@ -72,9 +72,9 @@ class LivenessPhase:
             await self._close_minority()
         sim.loses_notes = False
         if down or self._closed:
-            self._law = "H16"
+            self._invariant = "H16"
             sim.count("groups that served beside a minority that was down", await self._check_service())
-            self._law = "H10"
+            self._invariant = "H10"
             sim.note("all start")
             self._closed.clear()
             for site in self._cluster.sites():
@@ -90,7 +90,7 @@ class LivenessPhase:
             digests = {
                 id: one.inner.digest() for id, one in machines.items() if one and isinstance(one.inner, HasDigest)
             }
-            if self._is_owed(name) and len(set(digests.values())) > 1:
+            if self._must_serve(name) and len(set(digests.values())) > 1:
                 sim.report("H7", f"all members of {name} have applied the same, and their states differ: {digests}")
         await self._check_idle()
         if "stuck-apply" in sim.options.faults:
@@ -112,9 +112,9 @@ class LivenessPhase:
                 sim.report("H24", f"after {_SECONDS:g} s, the check says {problems}: {cluster.describe(names[0])}")
             await asyncio.sleep(_IDLE_LOOK_SECONDS)
         end = sim.loop.now + _SECONDS
-        for name in filter(self._is_owed, list(cluster.groups)):
+        for name in filter(self._must_serve, list(cluster.groups)):
             for id in self._members_of(name):
-                while self._is_owed(name) and (excess := cluster.nodes[id].find_excess(name)):
+                while self._must_serve(name) and (excess := cluster.nodes[id].find_excess(name)):
                     if sim.loop.now > end:
                         sim.report("H25", f"after {_SECONDS:g} idle seconds, node {id} keeps of group {name} {excess}")
                     await asyncio.sleep(_IDLE_LOOK_SECONDS)
@@ -139,9 +139,9 @@ class LivenessPhase:
         for program in programs:
             sim.note(f"stuck {program.id} group={name}")
             program.stuck.add(name)
-        self._law = "H33"
+        self._invariant = "H33"
         await self._retry(name, f"serves no Client while nodes {ids} are stuck", partial(serves, cluster, name, None))
-        self._law = "H10"
+        self._invariant = "H10"
         for program in programs:
             program.stuck.remove(name)
         await self._until(name, "has members that lag after they were stuck", partial(self._agree, name))
@@ -181,7 +181,7 @@ class LivenessPhase:
     async def _close_minority(self) -> None:
         """Let one group quiesce, then close it on as many nodes as its quorum allows, starting with its leader."""
         cluster, random = self._cluster, self._sim.random
-        await asyncio.sleep(_REST_SECONDS if "silence" in self._sim.options.faults else 0.0)
+        await asyncio.sleep(_QUIESCE_SECONDS if "silence" in self._sim.options.faults else 0.0)
         name = random.choice(list(cluster.groups))
         leader = cluster.leader_of(name)
         for site in sorted(cluster.sites(), key=lambda site: leader is None or site.id != leader.id):
@@ -199,7 +199,7 @@ class LivenessPhase:
     def _is_lost(self, id: int) -> bool:
         return self._cluster.nodes[id].is_mistaken or self._cluster.nodes[id].is_retired
 
-    def _able(self, name: str) -> set[int]:
+    def _available(self, name: str) -> set[int]:
         """Return the nodes available to a group: running or about to start, with the group not destroyed or kept
         closed.
         """
@@ -207,13 +207,13 @@ class LivenessPhase:
         return {id for id in ids if (id, name) not in self._closed} - self._cluster.groups[name].destroyed
 
     def _members_of(self, name: str) -> list[int]:
-        return sorted(self._able(name) & self._cluster.groups[name].members.ids)
+        return sorted(self._available(name) & self._cluster.groups[name].members.ids)
 
     def _has_quorum(self, name: str) -> bool:
         """Return True if a quorum is available in the newest configuration and in each one that an available member
         still uses.
         """
-        facts, able = self._cluster.groups[name], self._able(name)
+        facts, able = self._cluster.groups[name], self._available(name)
         sets = _majorities(facts.members) if facts.members.version > len(facts.founders) else [facts.founders]
         for id in self._members_of(name):
             if (host := self._cluster.nodes[id].host) is not None and name in host.groups:
@@ -221,17 +221,19 @@ class LivenessPhase:
                 sets += _majorities(members) if members.version > len(facts.founders) else [facts.founders]
         return all(2 * len(able.intersection(voters)) > len(voters) for voters in sets)
 
-    def _is_whole(self, name: str) -> bool:
+    def _has_all_members(self, name: str) -> bool:
         """Return True if all current and prospective members of the group are available."""
-        return self._cluster.groups[name].needed <= self._able(name)
+        return self._cluster.groups[name].needed <= self._available(name)
 
-    def _is_owed(self, name: str) -> bool:
-        return self._is_whole(name) or self._has_quorum(name)
+    def _must_serve(self, name: str) -> bool:
+        return self._has_all_members(name) or self._has_quorum(name)
 
     def _healthy(self) -> list[str]:
         """Return the groups whose current and prospective members are all available."""
         groups = self._cluster.groups
-        return [name for name in groups if self._is_whole(name) and groups[name].members.ids <= self._able(name)]
+        return [
+            name for name in groups if self._has_all_members(name) and groups[name].members.ids <= self._available(name)
+        ]
 
     # -- the steps
 
@@ -245,7 +247,7 @@ class LivenessPhase:
         for name in list(cluster.groups):
             for id in self._members_of(name):
                 await self._retry(name, f"is not served by node {id}", partial(self._is_served_by, name, id))
-        return sum(map(self._is_owed, cluster.groups))
+        return sum(map(self._must_serve, cluster.groups))
 
     def _has_leader(self, name: str) -> bool:
         return self._cluster.leader_of(name) is not None
@@ -258,7 +260,7 @@ class LivenessPhase:
 
     def _agree(self, name: str) -> bool:
         members, applied = self._cluster.groups[name].members, len(self._sim.history(name).applied)
-        if self._is_whole(name) and (members.goal is not None or members.is_joint):
+        if self._has_all_members(name) and (members.goal is not None or members.is_joint):
             return False
         machines = [self._cluster.nodes[id].machine(name) for id in self._members_of(name)]
         return all(machine is not None and machine.place == applied for machine in machines)
@@ -273,7 +275,9 @@ class LivenessPhase:
         """Retry `attempt` until it succeeds or the group has no quorum. Report a violation after `_SECONDS`."""
         sim = self._sim
         end = sim.loop.now + _SECONDS
-        while self._is_owed(name) and not await attempt():
+        while self._must_serve(name) and not await attempt():
             if sim.loop.now > end:
-                sim.report(self._law, f"after {_SECONDS:g} s, group {name} {complaint}: {self._cluster.describe(name)}")
+                sim.report(
+                    self._invariant, f"after {_SECONDS:g} s, group {name} {complaint}: {self._cluster.describe(name)}"
+                )
             await asyncio.sleep(_LOOK_SECONDS)

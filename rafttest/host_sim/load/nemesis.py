@@ -71,7 +71,7 @@ class Nemesis(FaultLoop):
     def start(self) -> None:
         """Start injecting faults, which continues until the liveness phase."""
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
-            self._mistake_founders()
+            self._misconfigure_initial_members()
         elif "many" in self._sim.options.faults:
             # Opening each group waits out a lease promise, so use fewer groups if promises can be long.
             has_long_promises = {"timings", "options"} & self._sim.options.faults.keys()
@@ -250,7 +250,7 @@ class Nemesis(FaultLoop):
             self._sim.count("addresses changed")
             node.kill()
 
-    def _mistake_founders(self) -> None:
+    def _misconfigure_initial_members(self) -> None:
         """Start one initial member with a different member list. Later, wipe its directory and correct the list."""
         sim, node = self._sim, self._random.choice(list(self._cluster.nodes.values()))
         right = node.given

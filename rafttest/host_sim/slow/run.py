@@ -114,8 +114,8 @@ class _Run:
         self.loop = BusyLoop()
         self._random = Random(f"{plan.seed} hosts")
         self._network = self.loop.network = ShapedNetwork(self.loop, self._random, self._random.uniform(0.0002, 0.01))
-        self._founders = {id: f"10.0.0.{id}:7000" for id in range(1, plan.nodes + 1)}
-        self._vms = {id: VirtualMachine(self._network, id) for id in (*self._founders, _CLIENT)}
+        self._initial_members = {id: f"10.0.0.{id}:7000" for id in range(1, plan.nodes + 1)}
+        self._vms = {id: VirtualMachine(self._network, id) for id in (*self._initial_members, _CLIENT)}
         self._names = [f"group {number}" for number in range(plan.groups)]
         self._hosts: dict[int, Host] = {}
         self._machines: dict[tuple[int, str], _Names] = {}
@@ -145,7 +145,7 @@ class _Run:
         return self._vms[id].run(work)
 
     async def _on_all(self, work: Callable[[int], Coroutine[Any, Any, None]]) -> None:
-        await asyncio.gather(*(self._on(id, work(id)) for id in self._founders))
+        await asyncio.gather(*(self._on(id, work(id)) for id in self._initial_members))
 
     def _terms(self) -> dict[str, int]:
         return {name: max(host.groups[name].term for host in self._hosts.values()) for name in self._names}
@@ -156,7 +156,7 @@ class _Run:
     # -- the nodes
 
     async def _start(self, id: int) -> None:
-        plan, founders = self.plan, self._founders
+        plan, founders = self.plan, self._initial_members
         await asyncio.sleep(self._random.uniform(0.0, 0.1))
         store = _Log(cluster="c", cluster_id=cluster_id("c", founders), node=id, random=lambda _: id)
         store.watch = partial(self._commit, id)
@@ -228,7 +228,7 @@ class _Run:
             self._note(f"node {id} has its replies; terms {self._terms()}")
 
     async def _use_client(self) -> None:
-        addresses = [f"10.0.0.{id}:8000" for id in self._founders]
+        addresses = [f"10.0.0.{id}:8000" for id in self._initial_members]
         async with Client(addresses, seconds=_WAIT_SECONDS, random=self._random.random) as client:
             for _ in range(self.plan.rounds):
                 await self._burst({self._names[0]: client.propose})

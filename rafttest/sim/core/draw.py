@@ -41,10 +41,10 @@ _IN_PARTS: Final = 0.25
 _OLDER_NODES: Final = 0.15
 """The fraction of seeds in which some nodes may run without `commit_in_votes`."""
 
-_KNOB_OFF: Final = 0.08
+_OPTION_OFF: Final = 0.08
 """The fraction of seeds that turn off one safety option."""
 
-_LEASE_KNOB_OFF: Final = 0.2
+_LEASE_OPTION_OFF: Final = 0.2
 """The fraction of the seeds with lease-based reads that turn off one lease safety option."""
 
 
@@ -63,7 +63,7 @@ def draw(seed: int) -> Options:
         options = replace(options, applies_in_parts=True)
     if more.random() >= _LEASES:
         return replace(options, ask_quorum=())
-    if knobs.random() < _LEASE_KNOB_OFF:
+    if knobs.random() < _LEASE_OPTION_OFF:
         options = replace(options, knob_off=knobs.choice(tuple(LEASE_KNOBS_OFF)))
     options = with_leases(options, more)
     return with_stalls(options) if pauses.random() < _STALLS else options
@@ -140,7 +140,7 @@ def _without_leases(seed: int, more: Random, knobs: Random) -> Options:
         batch_append=knobs.random() < 0.3,
         promise_lease=knobs.random() < 0.1,
         ask_quorum=tuple(id + 1 for id in nodes if knobs.random() < 0.3) if knobs.random() < 0.3 else (),
-        knob_off=knobs.choice(tuple(KNOBS_OFF)) if knobs.random() < _KNOB_OFF else "",
+        knob_off=knobs.choice(tuple(KNOBS_OFF)) if knobs.random() < _OPTION_OFF else "",
         skip_bcast_commit=knobs.random() < 0.15,
     )
 

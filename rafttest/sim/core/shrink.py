@@ -60,12 +60,12 @@ class Shrinker:
     """Shrinks a failing run in at most `most_runs` attempts. `law_of` returns a run's violated invariant, or ""."""
 
     def __init__(self, law_of: Callable[[Run], str], most_runs: int) -> None:
-        self._law_of = law_of
+        self._invariant_of = law_of
         self._most_runs = most_runs
 
     def shrink(self, run: Run, law: str) -> Run:
         """Return the smallest variant of `run` that still violates the invariant `law`."""
-        reducer = Reducer(law, self._law_of, self._most_runs)
+        reducer = Reducer(law, self._invariant_of, self._most_runs)
         run = reducer.drop(run, [name for name in faults_of(run.options()) if name not in _CLIENTS])
         for spares in range(run.options().spares):
             if (fewer := reducer.try_(replace(run, spares=spares))) is not None:

@@ -24,7 +24,7 @@ class Deploys:
     def __init__(self, site: Site, random: Random) -> None:
         self._site = site
         self._cluster = site.cluster
-        self._judge = site.judge
+        self._checker = site.judge
         self._random = random
         self._version = random.randrange(len(VERSIONS))
         self._cluster.set_service(Service(VERSIONS[self._version]))
@@ -38,7 +38,7 @@ class Deploys:
                 with suppress(ValueError):
                     await self._random.choice(self._cluster.all).call(Orders.order, self._random.randrange(2))
                 if len({one.node.machine.schema.classes[""] for one in self._cluster.all if one.is_up}) > 1:
-                    self._judge.note("order", "calls among mixed versions")
+                    self._checker.note("order", "calls among mixed versions")
 
     async def _deploy_among_faults(self) -> None:
         """Roll out another version during faults. If the rollout stalls, the rest get it at their next start."""
@@ -60,7 +60,7 @@ class Deploys:
         self._version = self._random.choice([one for one in range(len(VERSIONS)) if one != before])
         state = VERSIONS[self._version]
         point = "versions rolled out" if self._version > before else "versions rolled back"
-        self._judge.note(f"deploy {state.__name__}", point)
+        self._checker.note(f"deploy {state.__name__}", point)
         self._cluster.set_service(Service(state))
 
     async def _restart(self, replica: Replica) -> None:
@@ -68,7 +68,7 @@ class Deploys:
             with suppress(HostError, TimeoutError):
                 async with asyncio.timeout(1.0):
                     await replica.run(replica.node.group.snapshot())
-                self._judge.note(f"snapshot of {replica}", "snapshots during deploys")
+                self._checker.note(f"snapshot of {replica}", "snapshots during deploys")
         await self._site.roll_out([replica])
         await asyncio.sleep(self._random.uniform(0.0, 1.0))
 
@@ -79,15 +79,15 @@ class Deploys:
         if not spare:
             return
         wrong = self._random.choice(spare)
-        self._judge.note(f"damage the state of {wrong}")
-        self._judge.wrong.add(wrong.id)
+        self._checker.note(f"damage the state of {wrong}")
+        self._checker.wrong.add(wrong.id)
         wrong.state(VERSIONS[self._version]).orders += 1
 
         async def is_noticed() -> bool:
             return all(wrong.id in one.node.group.status().differing for one in self._site.others(wrong))
 
         if await holds_within(_NOTICE_SECONDS, is_noticed):
-            self._judge.note(f"all others differ from {wrong}", "wrong states noticed")
+            self._checker.note(f"all others differ from {wrong}", "wrong states noticed")
         await asyncio.sleep(_WRONG_SECONDS)
         await expect_one_ready(self._site)
         await self._site.empty([wrong])

@@ -23,18 +23,18 @@ async def inspect(site: Site, load: Load) -> bool:
     cluster = site.cluster
     for _ in range(round(_NOTICE_SECONDS / TICK_SECONDS / 5)):
         green = [one for one in cluster.all if not await admin.check(cluster, one)]
-        falsehoods = [found for one in green if (found := await _find_falsehood(site, one, green))]
-        if not falsehoods:
+        violations = [found for one in green if (found := await _find_violation(site, one, green))]
+        if not violations:
             break
         await asyncio.sleep(5 * TICK_SECONDS)
     else:
-        site.judge.report(*falsehoods[0])
+        site.judge.report(*violations[0])
     if green:
         await _stop_one(site, load, site.random.choice(green))
     return bool(green)
 
 
-async def _find_falsehood(site: Site, asked: Replica, green: list[Replica]) -> tuple[str, str] | None:
+async def _find_violation(site: Site, asked: Replica, green: list[Replica]) -> tuple[str, str] | None:
     """Return the invariant that the passing check at `asked` violates and a description, or None if there is none."""
     said = f"the check is green at {asked}, and"
     for other in green:

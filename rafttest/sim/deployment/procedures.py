@@ -25,7 +25,7 @@ class Procedures:
     def __init__(self, site: Site, is_careless: bool) -> None:
         self._site = site
         self._cluster = site.cluster
-        self._judge = site.judge
+        self._checker = site.judge
         self._random = site.random
         self._is_careless = is_careless
         self._backup: tuple[bytes, dict[int, int]] | None = None
@@ -41,7 +41,7 @@ class Procedures:
     async def _is_healthy(self) -> bool:
         """Return True if the cluster has served a call, and all replicas become ready within a few probes."""
         for _ in range(_TRIES // 4):
-            if self._judge.serving and await admin.are_ready(self._cluster.all):
+            if self._checker.serving and await admin.are_ready(self._cluster.all):
                 return True
             await asyncio.sleep(2 * TICK_SECONDS)
         return False
@@ -81,7 +81,7 @@ class Procedures:
                 cluster_id = others[0].cluster_id
                 if not self._is_careless and not has_quorum(self._cluster, cluster_id):
                     members = self._cluster.members(cluster_id)
-                    self._judge.report("T4", f"without the volume of {replica} there is no quorum of {members}")
+                    self._checker.report("T4", f"without the volume of {replica} there is no quorum of {members}")
                 await site.nemesis.restart(replica)
                 return replica
         return None
@@ -118,7 +118,7 @@ class Procedures:
                     await asyncio.sleep(self._random.uniform(0.2, 0.6))
                 if replica.cluster_id:  # It was admitted after all, so the manual requires checking the others again.
                     return
-                self._judge.note(f"{replica} has asked only {member}", "requests overtaken")
+                self._checker.note(f"{replica} has asked only {member}", "requests overtaken")
                 site.exchange(replica, None)
                 later.enter_context(nemesis.separate(member, [replica]))
                 await nemesis.restart(replica)
@@ -155,7 +155,7 @@ class Procedures:
         if cluster.listed > 1 and self._random.random() < 0.6:
             await self._shorten_list()
         elif cluster.listed < MOST_REPLICAS:
-            self._judge.note("lengthen the list", "lists lengthened")
+            self._checker.note("lengthen the list", "lists lengthened")
             await self._roll_out_list(min(MOST_REPLICAS, cluster.listed + self._random.randint(1, 2)))
             while len(cluster) < cluster.listed:
                 await self._site.scale_up()
@@ -166,7 +166,7 @@ class Procedures:
         while len(cluster) > cluster.listed:
             await self._drop_learner()
         last = cluster.all[-1]
-        self._judge.note(f"remove {last}", "lists shortened")
+        self._checker.note(f"remove {last}", "lists shortened")
         await self._wait(self._remove(last))
         if self._random.random() < 0.5:  # A slow operator leaves the removed replica running.
             await site.nemesis.wait(2.0)
@@ -174,7 +174,7 @@ class Procedures:
         await site.scale_down()
         site.shelf.pop(last.number, None)
         if len(cluster) < 3:
-            self._judge.note(f"{len(cluster)} voters are left", "lists below three")
+            self._checker.note(f"{len(cluster)} voters are left", "lists below three")
         await self._roll_out_list(len(cluster))
 
     async def _roll_out_list(self, listed: int) -> None:
@@ -211,7 +211,7 @@ class Procedures:
             for replica in cluster.all:
                 site.exchange(replica, None)
             volume = directories.restore(cluster._loop, archive, first.settings)
-            self._judge.see_successor(volume, writes)
+            self._checker.see_successor(volume, writes)
             site.mount(first, volume, "restores")
         await self._wait(site.until_ready(cluster.all))
 
@@ -220,8 +220,8 @@ class Procedures:
             return b"".join([piece async for piece in replica.node.group.backup()])
 
         cluster_id = replica.cluster_id
-        writes = dict(self._judge.acknowledged[cluster_id])
+        writes = dict(self._checker.acknowledged[cluster_id])
         with suppress(HostError):
             archive = await replica.run(read())
-            self._backup = archive, {} if cluster_id in self._judge.with_old_copy else writes
-            self._judge.note(f"backup of {replica}")
+            self._backup = archive, {} if cluster_id in self._checker.with_old_copy else writes
+            self._checker.note(f"backup of {replica}")

@@ -20,7 +20,7 @@ from rafttest.sim.deployment.options import TICK_SECONDS
 _READY_SECONDS: Final = 15.0
 _REFUSED_SECONDS: Final = 50.0
 """The readiness timeout while a removed node's volume is mounted. Without a log, it learns of that only after 30 s."""
-_PATIENT_SECONDS: Final = 3.0
+_GRACE_SECONDS: Final = 3.0
 """How long the operator waits before taking a step that the replicas have not asked for."""
 _MOST_STEPS: Final = 30
 
@@ -31,7 +31,7 @@ class Repair:
     def __init__(self, site: Site, is_careless: bool) -> None:
         self._site = site
         self._cluster = site.cluster
-        self._judge = site.judge
+        self._checker = site.judge
         self._is_careless = is_careless
         self._kept = ""
         """The ID of the cluster that the operator has chosen to keep, or empty if there is none."""
@@ -47,7 +47,7 @@ class Repair:
                 self._choose_cluster()
                 if await self._is_healthy():
                     return True
-                if await self._take_step(is_patient=clock() < start + _PATIENT_SECONDS):
+                if await self._take_step(is_patient=clock() < start + _GRACE_SECONDS):
                     break
                 if any(one.id in self._cluster.members(self._kept).removed for one in self._cluster.all):
                     seconds = _REFUSED_SECONDS
@@ -55,7 +55,7 @@ class Repair:
             else:
                 break
         await explain(self._site)
-        self._judge.report("T5", "after the operator's last step, the replicas do not get ready in their roles")
+        self._checker.report("T5", "after the operator's last step, the replicas do not get ready in their roles")
         return False
 
     async def _correct_lists(self) -> None:
@@ -74,13 +74,13 @@ class Repair:
     async def _is_healthy(self) -> bool:
         cluster, members = self._cluster, self._cluster.members(self._kept)
         has_roles = members.voters == {one.id for one in cluster.all if one.is_listed} and members.goal is None
-        if not has_roles or members.ids != {one.id for one in cluster.all} or self._kept in self._judge.with_old_copy:
+        if not has_roles or members.ids != {one.id for one in cluster.all} or self._kept in self._checker.with_old_copy:
             return False
         return await admin.are_ready(cluster.all) and not await admin.check(cluster, cluster.all[0])
 
     async def _take_step(self, is_patient: bool) -> bool:
         """Take the next repair step, and return True if there was one. With `is_patient`, take only urgent steps."""
-        if self._kept in self._judge.with_old_copy:
+        if self._kept in self._checker.with_old_copy:
             return await self._recover()
         if await self._empty_refused():
             return True
@@ -93,7 +93,7 @@ class Repair:
         if not self._kept:
             return False
         if not has_quorum(self._cluster, self._kept):
-            self._judge.note(f"no quorum of {self._cluster.members(self._kept)}", "quorums lost")
+            self._checker.note(f"no quorum of {self._cluster.members(self._kept)}", "quorums lost")
             return await self._bring_volumes_back() or await self._recover()
         return await self._remove_members()
 
@@ -122,7 +122,7 @@ class Repair:
             is_named = str(id) in problems or address in problems or goal is not None
             if (is_absent or is_unlisted) and is_named and await self._site.remove(id, asked):
                 if is_absent:
-                    self._judge.exempt(Exemption.ABSENT_REPLICA, f"node {id}")
+                    self._checker.exempt(Exemption.ABSENT_REPLICA, f"node {id}")
                 return True
         return False
 

@@ -21,7 +21,7 @@ class Copies:
         self.old: list[VirtualDisk] = []
         """The stale volumes: each was started after a different volume with the same node ID had run."""
         self._cluster = cluster
-        self._judge = judge
+        self._checker = judge
         self._last_started: dict[tuple[str, int], VirtualDisk] = {}
         self._of_sole_voters: list[VirtualDisk] = []
 
@@ -41,9 +41,13 @@ class Copies:
                 self.old.append(volume)
             self._last_started[key] = volume
         for one in self._cluster.all:
-            if one.volume in self.old and one.cluster_id not in self._judge.with_old_copy and not self._is_noticed(one):
-                self._judge.with_old_copy.add(one.cluster_id)
-                self._judge.exempt(Exemption.OLD_COPY, str(one))
+            if (
+                one.volume in self.old
+                and one.cluster_id not in self._checker.with_old_copy
+                and not self._is_noticed(one)
+            ):
+                self._checker.with_old_copy.add(one.cluster_id)
+                self._checker.exempt(Exemption.OLD_COPY, str(one))
 
     def _is_noticed(self, copy: Replica) -> bool:
         if "stale" in json.loads(copy.volume.nodes or "{}"):  # A volume that was refused once stays refused.

@@ -35,7 +35,7 @@ class Load:
 
     def __init__(self, cluster: Replicas, judge: Judge) -> None:
         self._cluster = cluster
-        self._judge = judge
+        self._checker = judge
         self._values = count()
 
     async def call_at_random(self, random: Random) -> None:
@@ -56,33 +56,33 @@ class Load:
         node, value = replica.node, next(self._values)
         await replica.call(Numbers.add, value)
         self._see_answer(replica, node)
-        self._judge.acknowledged[node.host.cluster_id][value] = node.group.status().applied
-        self._judge.note(f"write {value} on replica {replica.number}", "writes acknowledged")
+        self._checker.acknowledged[node.host.cluster_id][value] = node.group.status().applied
+        self._checker.note(f"write {value} on replica {replica.number}", "writes acknowledged")
 
     async def read(self, replica: Replica) -> None:
         """Read all numbers through `replica`, and check that no acknowledged write is missing."""
         node = replica.node
-        known = [*self._judge.acknowledged[node.host.cluster_id]]
+        known = [*self._checker.acknowledged[node.host.cluster_id]]
         values = await replica.call(Numbers.read)
         self._see_answer(replica, node)
-        self._judge.see_read(replica, node.host.cluster_id, values, known)
+        self._checker.see_read(replica, node.host.cluster_id, values, known)
 
     async def _lock(self, replica: Replica, name: str) -> None:
         node = replica.node
         async with node.lock(name, ttl=2.0, timeout=1.0) as held:
             self._see_answer(replica, node)
-            self._judge.see_token(replica, held.token)
+            self._checker.see_token(replica, held.token)
 
     def _see_answer(self, replica: Replica, node: Node) -> None:
-        self._judge.see_answer(replica, node.host.cluster_id, node.group.members)
+        self._checker.see_answer(replica, node.host.cluster_id, node.group.members)
 
     async def probe(self) -> None:
         """Until cancelled, show the checker the membership, and each process when it first becomes ready."""
         seen: dict[Replica, Node] = {}
         while True:
             await asyncio.sleep(TICK_SECONDS / 2)
-            self._judge.see_members(self._cluster)
+            self._checker.see_members(self._cluster)
             for replica in self._cluster.all:
                 if replica.is_up and seen.get(replica) is not replica.node and not replica.node.why_not_ready:
                     seen[replica] = replica.node
-                    self._judge.see_ready(replica)
+                    self._checker.see_ready(replica)

@@ -58,7 +58,7 @@ _ROOM: Final = 1 << 20
 _SHOWN: Final = 40
 
 
-class _Judge(AbstractContextManager[None]):
+class _Checker(AbstractContextManager[None]):
     """A context manager around a check. It suppresses a Violation if `forgive` returns True for it."""
 
     def __init__(self, forgive: Callable[[Violation], bool]) -> None:
@@ -110,7 +110,7 @@ class DirectedSchedule(Mailbox):
         self.refused: list[StepError] = []
         """The errors with which nodes have rejected messages."""
         self.checker = self._checker()
-        self._judge = _Judge(self.forgive)
+        self._judge = _Checker(self.forgive)
         self._paused: set[int] = set()
         self._nodes: dict[int, ManualNode] = {}
         for id in range(1, voters + learners + spares + 1):

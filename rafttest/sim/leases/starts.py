@@ -14,7 +14,7 @@ from raftpb.message import ConfState, Snapshot, SnapshotMetadata
 from rafttest.sim.leases import clock
 from rafttest.sim.leases.group import IDS, Budget, GroupState, Move, Setting, act, decoded, first_part
 
-_NO_MATTER: Final = Budget(9, 9, 9, 9, 9, 9)
+_UNUSED_BUDGET: Final = Budget(9, 9, 9, 9, 9, 9)
 
 Knobs = dict[str, object]
 LEASES: Final[Knobs] = {"read_only_option": LEASE_BASED}
@@ -44,11 +44,11 @@ class StartBuilder:
     def __init__(self, setting: Setting) -> None:
         self.setting = setting
         parts = tuple(first_part(setting, id) for id in IDS)
-        self.state = GroupState(parts, (), clock.begin(setting.election_tick), _NO_MATTER)
+        self.state = GroupState(parts, (), clock.begin(setting.election_tick), _UNUSED_BUDGET)
 
     def do(self, kind: str, node: int, message: bytes = b"", target: int = 0) -> None:
         """Do one event. Raises ValueError if the node refuses it."""
-        after = act(self.setting, self.state, node, Move(kind, node, _NO_MATTER, message, target))
+        after = act(self.setting, self.state, node, Move(kind, node, _UNUSED_BUDGET, message, target))
         if after is None:
             raise ValueError(f"{kind} {node} is refused")
         self.state = after

@@ -25,15 +25,15 @@ from rafttest.sim.service.options import Options
 from rafttest.virtual.process import Process
 
 _SPARE_SECONDS: Final = 0.5
-_LEASE_WAYS: Final = 8
+_LEASE_HOPS: Final = 8
 """One-way delays allowed for a lease: two round trips to start, and two to end (a pending clock update and the
 next).
 """
-_TURN_WAYS: Final = _LEASE_WAYS + 4
+_TURN_HOPS: Final = _LEASE_HOPS + 4
 """One-way delays allowed for a job's run: the leader also requests the job's lock, and claims the turn."""
-_STEP_WAYS: Final = 2
+_STEP_HOPS: Final = 2
 _RECOVERY_TICKS: Final = 3
-_RECOVERY_WAYS: Final = 6
+_RECOVERY_HOPS: Final = 6
 _RETRY_SECONDS: Final = 1.0
 """The delay before a job retries a failed claim."""
 
@@ -61,7 +61,7 @@ class Deadlines:
     def __init__(self, judge: Judge, options: Options) -> None:
         self.latency = options.latency
         """The network's one-way latency in seconds at the last poll."""
-        self._judge = judge
+        self._checker = judge
         self._options = options
         self._latencies: deque[tuple[float, float]] = deque()
         """For each recent poll, the time by which messages sent then have arrived, and the latency at that poll."""
@@ -87,15 +87,15 @@ class Deadlines:
 
         what = f"the expiry of {write.key} (revision {write.revision}, ttl {ttl:g} s)"
         point = "long leases timed" if ttl == self._options.long_lease else ""
-        self._leases.append(_Deadline("P10", what, point, is_over, virtual_loop().now, ttl, _LEASE_WAYS, self._way))
+        self._leases.append(_Deadline("P10", what, point, is_over, virtual_loop().now, ttl, _LEASE_HOPS, self._way))
 
     def note_turn(self, turn: Turn, every: float) -> None:
         """Set the deadline for a job's next run. The current process, a leader, has just begun `turn`."""
         name = turn.lock.name
         if name in self._turns and not self._turns[name][0].excused:
-            self._judge.note(f"timed {name}", "turns timed")
+            self._checker.note(f"timed {name}", "turns timed")
         what = f"turn {turn.number + 1} of {name} (every {every:g} s)"
-        deadline = _Deadline("P11", what, "", lambda _: False, virtual_loop().now, every, _TURN_WAYS, self._way)
+        deadline = _Deadline("P11", what, "", lambda _: False, virtual_loop().now, every, _TURN_HOPS, self._way)
         self._turns[name] = (deadline, every, turn.lock, running_process())
 
     def _note_death(self, held: Held) -> None:
@@ -105,7 +105,7 @@ class Deadlines:
         self._dead.add(held.token)
         what, ttl = f"the release of {held.name} (token {held.token}, whose holder is dead)", self._options.ttl
         now = virtual_loop().now
-        self._leases.append(_Deadline("P12", what, "dead holders timed", is_over, now, ttl, _LEASE_WAYS, self._way))
+        self._leases.append(_Deadline("P12", what, "dead holders timed", is_over, now, ttl, _LEASE_HOPS, self._way))
 
     async def enforce(self, cluster: SimulatedCluster) -> None:
         """Report every missed deadline as a violation, until cancelled."""
@@ -113,7 +113,7 @@ class Deadlines:
         while True:
             await asyncio.sleep(tick / 2)
             self._note_latency(cluster.latency)
-            for held, process in self._judge.holders.values():
+            for held, process in self._checker.holders.values():
                 if held.until and not process.is_alive and held.token not in self._dead:
                     self._note_death(held)
             self._note_running([one.node for one in cluster.members if one.is_up])
@@ -121,7 +121,7 @@ class Deadlines:
             self._note_working(working)
             if working and self._has_quorum(working[0]):
                 self._put_off_turns(is_excused=False)
-                self._excuse(self._count_costly_steps(working[0]) * _STEP_WAYS * self._way)
+                self._excuse(self._count_costly_steps(working[0]) * _STEP_HOPS * self._way)
                 self._check(working[0].state(PartsState), is_member_away=len(working) < len(cluster.members))
             else:
                 self._put_off_turns(is_excused=True)
@@ -129,7 +129,7 @@ class Deadlines:
                 self._steps = None
 
     def _note_working(self, working: list[Node]) -> None:
-        soonest = virtual_loop().now + _RECOVERY_TICKS * self._options.tick + _RECOVERY_WAYS * self._way
+        soonest = virtual_loop().now + _RECOVERY_TICKS * self._options.tick + _RECOVERY_HOPS * self._way
         keys = [(node, node.group.term) for node in working]
         self._recovered_at = {key: self._recovered_at.get(key, soonest) for key in keys}
 
@@ -145,7 +145,7 @@ class Deadlines:
         steps = 0 if self._steps is None else state.leases.steps - self._steps
         is_behind = state.leases.is_behind() or state.holds.is_behind()
         if is_behind and leader.level > 1:
-            self._judge.note("behind", "steps that left leases to the next")
+            self._checker.note("behind", "steps that left leases to the next")
         self._steps = state.leases.steps if is_behind or leader.level == 1 else None
         return steps
 
@@ -182,14 +182,14 @@ class Deadlines:
         """
         now, ttl = virtual_loop().now, self._options.ttl
         for deadline, every, held, process in self._turns.values():
-            if is_excused or ttl < _LEASE_WAYS * self._way:
+            if is_excused or ttl < _LEASE_HOPS * self._way:
                 deadline.begin, deadline.length = now, max(every, ttl) + _RETRY_SECONDS
                 deadline.excused = self._options.tick / 2
             elif held.until and process.is_alive:
                 deadline.length = max(deadline.length, now - deadline.begin + self._options.tick / 2)
 
     def _check(self, state: PartsState, is_member_away: bool) -> None:
-        now, judge = virtual_loop().now, self._judge
+        now, judge = virtual_loop().now, self._checker
         for deadline in self._all():
             if deadline.is_over(state):
                 self._leases.remove(deadline)

@@ -73,7 +73,7 @@ def _ledger(service: Service) -> Any:
     return service.schema.classes[""]
 
 
-def _awaits_verdict(node: ClusterNode) -> bool:
+def _awaits_decision(node: ClusterNode) -> bool:
     return bool(node.node.group.driver.applier.why_waiting)
 
 
@@ -105,7 +105,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
     ) -> None:
         super().__init__(cluster, judge, tasks, random)
         self._cluster = cluster
-        self._judge = judge
+        self._checker = judge
         self._faults = options.faults
         self._numbers = count(1)
         self._applied: set[int] = set()
@@ -117,15 +117,15 @@ class _FailingRun(NodeFaults[ClusterNode]):
     async def play(self) -> None:
         cluster = self._cluster
         for node in cluster:
-            node.service = self._draw_program(always_fails=True)
+            node.service = self._random_program(always_fails=True)
         await asyncio.gather(*(node.restart() for node in cluster))
         level = 1 if "level" in self._faults else LEVELS.newest
         await cluster.until(lambda: all(one.node.machine.cluster and one.node.level == level for one in cluster))
-        await self._skip_in_peace()
+        await self._skip_without_faults()
         self.add("stop", self._deploy, _MEAN_SECONDS)
         self.add("snapshot", self._snapshot, _MEAN_SECONDS)
         self.add("members", self._join, _MEAN_SECONDS)
-        self.add("level", self._raise_level, _MEAN_SECONDS)
+        self.add("level", self._raise_protocol_version, _MEAN_SECONDS)
         self.begin(self._faults, mean_seconds={"pause": 1.0, "cut": 1.5})
         if "crash" in self._faults:
             self.repeat(self._crash_during_a_skip, _MEAN_SECONDS)
@@ -141,7 +141,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             await self._crash_all_after_an_answer()
         await self._correct_and_compare(_program(_CORRECT))
 
-    def _draw_program(self, *, always_fails: bool = False) -> Service:
+    def _random_program(self, *, always_fails: bool = False) -> Service:
         if not self._is_mixed:
             return _program(frozenset({_EVERYWHERE}))
         failing = {kind for kind in _KINDS if self._random.random() < (0.8 if kind == _EVERYWHERE else 0.4)}
@@ -149,7 +149,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
 
     # -- calls
 
-    async def _skip_in_peace(self) -> None:
+    async def _skip_without_faults(self) -> None:
         """Check that, without faults, a command that fails on all members is skipped within a few round trips."""
         node, number = self._cluster[1], next(self._numbers)
         if node.node.level == 1:
@@ -158,7 +158,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             async with asyncio.timeout(_SKIP_SECONDS):
                 await self._pay(node, _ledger(node.service), number, _EVERYWHERE)
         if number not in self._skipped or any(one.failure for one in self._cluster):
-            self._judge.report("P28", f"call {number} has failed on all members, and was not skipped in time")
+            self._checker.report("P28", f"call {number} has failed on all members, and was not skipped in time")
 
     async def _call(self) -> None:
         node = self._random.choice(list(self._cluster))
@@ -176,18 +176,18 @@ class _FailingRun(NodeFaults[ClusterNode]):
         try:
             await caller.call(ledger.pay, number, kind)
         except CommandError:
-            self._judge.note(f"skipped {number}", "commands skipped")
+            self._checker.note(f"skipped {number}", "commands skipped")
             self._skipped.add(number)
         else:
-            self._judge.note(f"paid {number}")
+            self._checker.note(f"paid {number}")
             self._applied.add(number)
 
     def _see(self, node: ClusterNode, calls: list[int]) -> None:
         if calls[1::2] != [-number for number in calls[::2]]:
-            self._judge.report("P26", f"node {node.id} has a part of a call: {calls}")
+            self._checker.report("P26", f"node {node.id} has a part of a call: {calls}")
         self._applied.update(calls[::2])
         if both := sorted(self._applied & self._skipped):
-            self._judge.report("P26", f"the calls {both} were reported as skipped, and were applied")
+            self._checker.report("P26", f"the calls {both} were reported as skipped, and were applied")
 
     # -- faults
 
@@ -196,7 +196,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
 
     def weight(self, node: ClusterNode) -> int:
         """Make faults prefer a node on which a failed command awaits the decision whether to skip it."""
-        return 4 if _awaits_verdict(node) else 1
+        return 4 if _awaits_decision(node) else 1
 
     def check(self, node: ClusterNode) -> None:
         """Raise the error that stopped the node, unless it is the expected `PlantedError`."""
@@ -206,14 +206,14 @@ class _FailingRun(NodeFaults[ClusterNode]):
     async def restart(self, node: ClusterNode) -> None:
         """Restart the node after a delay, half of the time with a newly chosen random program."""
         await self.wait(0.5)
-        await self._start(node, self._draw_program() if self._random.random() < 0.5 else node.service)
+        await self._start(node, self._random_program() if self._random.random() < 0.5 else node.service)
 
     async def _with_some_node(self, what: str, work: Callable[[ClusterNode], Awaitable[object]]) -> None:
         if not self.free_nodes():  # All nodes may have stopped permanently, so do not wait for a free node.
             return
         async with self.take() as node:
-            point = "faults while a command waits for its verdict" if _awaits_verdict(node) else ""
-            self._judge.note(f"{what} {node.id}", point)
+            point = "faults while a command waits for its verdict" if _awaits_decision(node) else ""
+            self._checker.note(f"{what} {node.id}", point)
             with suppress(HostError):
                 await work(node)
 
@@ -221,14 +221,14 @@ class _FailingRun(NodeFaults[ClusterNode]):
         try:
             await node.restart(service)
         except PlantedError:
-            self._judge.note(f"no start {node.id}")
+            self._checker.note(f"no start {node.id}")
 
     async def _crash_during_a_skip(self) -> None:
         """Kill a node while it is skipping a failed command. Randomly timed crashes rarely hit that window."""
 
         async def crash(node: ClusterNode) -> None:
             for _ in range(500):
-                if self.is_over() or _awaits_verdict(node):
+                if self.is_over() or _awaits_decision(node):
                     break
                 await asyncio.sleep(0.002)
             await asyncio.sleep(self._random.choice((0.0, 0.002, 0.02, 0.06)) * self._random.random())
@@ -240,14 +240,14 @@ class _FailingRun(NodeFaults[ClusterNode]):
     async def _deploy(self) -> None:
         async def deploy(node: ClusterNode) -> None:
             await node.stop()
-            await self._start(node, self._draw_program())
+            await self._start(node, self._random_program())
 
         await self._with_some_node("deploy", deploy)
 
     async def _snapshot(self) -> None:
         await self._with_some_node("snapshot", lambda node: node.run(node.node.group.snapshot(seconds=0.5)))
 
-    async def _raise_level(self) -> None:
+    async def _raise_protocol_version(self) -> None:
         await self._with_some_node("upgrade", lambda node: node.upgrade())
 
     async def _join(self) -> None:
@@ -257,7 +257,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             id, addresses = len(cluster) + 1, [one.settings.listen for one in cluster]
             node = cluster._nodes[id] = ClusterNode(cluster, _program(_CORRECT), cluster._settings(id, join=addresses))
             self.reserve(node)
-            self._judge.note(f"join {id}")
+            self._checker.note(f"join {id}")
             await node.restart()
             self.release(node)
 
@@ -271,13 +271,13 @@ class _FailingRun(NodeFaults[ClusterNode]):
                     # once a snapshot covers the failing command, the bug can be deployed again
                     with suppress(HostError):
                         await node.run(node.node.group.snapshot(seconds=0.5))
-                        await self._start(node, self._draw_program(always_fails=True))
+                        await self._start(node, self._random_program(always_fails=True))
                 self.release(node)
 
     def _has_stopped(self, node: ClusterNode) -> bool:
         self.check(node)
         if node.failure is not None:
-            self._judge.note(f"stopped {node.id}", "nodes stopped by a command that could not be skipped")
+            self._checker.note(f"stopped {node.id}", "nodes stopped by a command that could not be skipped")
         return node.failure is not None
 
     # -- the end
@@ -328,7 +328,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             try:
                 return list(node.state(ledger).calls)
             except HostError as error:
-                self._judge.report("P26", f"node {node.id} has let a reader in, and says: {error}")
+                self._checker.report("P26", f"node {node.id} has let a reader in, and says: {error}")
                 return []
 
         way = self._random.choice(("node", "client", "client", "read", "changed", "stale"))
@@ -350,7 +350,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
         with suppress(HostError):
             await self._pay(node, _ledger(node.service), number, _BEFORE_BLACKOUT)
         await asyncio.sleep(random.choice((0.0, 0.0, _BLACKOUT_SECONDS)) * random.random())
-        self._judge.note("blackout", "crashes of all members just after an answer" if number in self._applied else "")
+        self._checker.note("blackout", "crashes of all members just after an answer" if number in self._applied else "")
         for node in cluster:
             self._has_stopped(node)
             node.kill(loses_power="power" in self._faults)
@@ -363,7 +363,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
         cluster = self._cluster
         for node in cluster:
             self._has_stopped(node)
-            self._judge_differences(node)
+            self._check_differences(node)
             await node.restart(correct)
         states: list[list[int]] = []
         try:
@@ -375,16 +375,16 @@ class _FailingRun(NodeFaults[ClusterNode]):
                     await asyncio.sleep(0.1)
         except TimeoutError:
             why = {node.id: node.node.group.why_unfit() for node in cluster}
-            self._judge.report("P28", f"all programs are corrected, and the service does not answer: {why}")
+            self._checker.report("P28", f"all programs are corrected, and the service does not answer: {why}")
         known = set(self._applied)
         for node, calls in zip(cluster, states, strict=False):
             if lost := sorted(known - set(calls)):
-                self._judge.report("P25", f"node {node.id} lacks the calls {lost}, which were applied")
+                self._checker.report("P25", f"node {node.id} lacks the calls {lost}, which were applied")
             self._see(node, calls)
             # one list may be longer, by a late call
             if any(one != other for one, other in zip(calls, states[0], strict=False)):
-                self._judge.report("P27", f"node {node.id} has {calls}, and node 1 {states[0]}")
+                self._checker.report("P27", f"node {node.id} has {calls}, and node 1 {states[0]}")
 
-    def _judge_differences(self, node: ClusterNode) -> None:
+    def _check_differences(self, node: ClusterNode) -> None:
         if node.is_up and (differing := node.node.group.status().differing):
-            self._judge.report("P27", f"the state of node {node.id} differs from that of {sorted(differing)}")
+            self._checker.report("P27", f"the state of node {node.id} differs from that of {sorted(differing)}")

@@ -59,7 +59,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         """Give each node a random clock rate and start it, then start the clients and the faults."""
         cluster = self._cluster
         for node in cluster:
-            node.clock_rate = self._draw_rate()
+            node.clock_rate = self._random_clock_rate()
         await cluster.start()
         level = 1 if "level" in self._faults else LEVELS.newest
         await self.until(lambda: all(node.node.machine.cluster and node.node.level == level for node in cluster))
@@ -76,7 +76,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             "late": self._delay_answers,
             "members": self._change_members,
             "restore": self._restore,
-            "level": self._raise_level,
+            "level": self._raise_protocol_version,
             "away": self._stay_away,
             "reload": self._reload,
         }
@@ -102,7 +102,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         """Make faults choose the leader twice as often as other nodes."""
         return 2 if node.node.group.leader == node.id else 1
 
-    def _draw_rate(self) -> float:
+    def _random_clock_rate(self) -> float:
         return 1 + self._random.choice((-1, 0, 1)) * self._judge.drift
 
     def _holders(self) -> list[Process]:
@@ -197,7 +197,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             except HostError:
                 return
 
-    async def _raise_level(self) -> None:
+    async def _raise_protocol_version(self) -> None:
         async with self._some_node("attempts to raise the level") as node:
             if node.node.level == LEVELS.newest:
                 return
@@ -261,7 +261,7 @@ class Nemesis(NodeFaults[ClusterNode]):
     async def _add(self) -> None:
         node = self._cluster.new_joiner(self._workload.services[2])
         self._judge.note(f"join {node.id}")
-        node.clock_rate = self._draw_rate()
+        node.clock_rate = self._random_clock_rate()
         self.reserve(node)
         await node.restart()
         self.release(node)
@@ -320,7 +320,7 @@ class Nemesis(NodeFaults[ClusterNode]):
 
     def _start_client(self, machine: VirtualMachine) -> None:
         """Start a client on `machine`, replacing any client that runs there."""
-        machine.clock_rate = self._draw_rate()
+        machine.clock_rate = self._random_clock_rate()
         machine.start()
         client = self._cluster.client(self._workload.services[1], seconds=3.0 * self._options.pace)
         machine.run(self._workload.use(client))

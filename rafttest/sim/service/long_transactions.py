@@ -45,7 +45,7 @@ class _Plan:
     has_expiry: bool
 
 
-def _draw_plan(random: Random) -> _Plan:
+def _random_plan(random: Random) -> _Plan:
     return _Plan(
         nodes=random.choice((1, 1, 3)),
         clients=random.choice((0, 1, 3)),
@@ -61,7 +61,7 @@ def _draw_plan(random: Random) -> _Plan:
 
 
 async def play_reports(judge: Judge, random: Random) -> None:
-    plan = _draw_plan(random)
+    plan = _random_plan(random)
     judge.note(str(plan))
     cast(_Loop, virtual_loop()).latency = lambda *_: _LATENCY
     options = GroupOptions(request_seconds=_TIMEOUT)
@@ -75,7 +75,7 @@ class _ReportRun:
     """One run in three phases: writers alone, writers with reports, and writers alone again."""
 
     def __init__(self, judge: Judge, random: Random, plan: _Plan, callers: list[AsyncParts]) -> None:
-        self._judge = judge
+        self._checker = judge
         self._random = random
         self._plan = plan
         self._callers = callers
@@ -100,7 +100,7 @@ class _ReportRun:
             await asyncio.sleep(_SPARE_SECONDS)
             after = await self._count_commits()
             if before == 0 or after < 0.7 * before:
-                self._judge.report("P32", f"writers made {before} commits before the reports, and {after} after them")
+                self._checker.report("P32", f"writers made {before} commits before the reports, and {after} after them")
             for began in self._began.values():
                 self._check_wait(began)
             for task in load:
@@ -130,14 +130,14 @@ class _ReportRun:
                 await caller.transact(write)
                 self._commits += 1
             except ContentionError:
-                self._judge.note(f"writer {number} gives up")
+                self._checker.note(f"writer {number} gives up")
             self._check_wait(self._began.pop(number))
             await asyncio.sleep(_LATENCY)  # A single node responds in zero virtual time.
 
     def _check_wait(self, began: float) -> None:
         waited = virtual_loop().now - began
         if waited > self._longest_wait:
-            self._judge.report("P31", f"a writer waits {waited:.2f} s for reports of {self._plan.run_seconds} s")
+            self._checker.report("P31", f"a writer waits {waited:.2f} s for reports of {self._plan.run_seconds} s")
 
     async def _visit(self) -> None:
         """Keep writing keys that soon expire. Writes through `kv` are not blocked by the reports' locks."""
@@ -161,13 +161,13 @@ class _ReportRun:
         await asyncio.sleep(self._random.random() * plan.run_seconds)
         try:
             await self._random.choice(self._callers).transact(report)
-            self._judge.note(f"report {number}", "reports beside writers")
+            self._checker.note(f"report {number}", "reports beside writers")
         except ContentionError as error:
             if not plan.has_expiry:
-                self._judge.report("P30", f"a report of {plan.run_seconds} s does not commit: {error}")
-            self._judge.note(f"report {number} gives up", "reports that expiry has defeated")
+                self._checker.report("P30", f"a report of {plan.run_seconds} s does not commit: {error}")
+            self._checker.note(f"report {number} gives up", "reports that expiry has defeated")
 
     async def _read_pages(self) -> None:
         caller = self._random.choice(self._callers)
         for _ in range(3):
-            await caller.transact(read_pages, self._judge, self._random)
+            await caller.transact(read_pages, self._checker, self._random)

@@ -85,7 +85,7 @@ def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with slow transactions (reports). It has no faults."""
     judge, random = Judge(0.0), Random(f"{one.seed} reports")
     play = partial(play_reports, judge, random)
-    return run_judged(play, judge, one.options(), law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+    return run_judged(play, judge, one.options(), law_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
@@ -94,17 +94,17 @@ def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
     thresholds = draw_thresholds(random) | draw_short_history(random)
     play = partial(play_rivals, judge, random)
     with lowered(thresholds if "thresholds" in options.faults else {}):
-        return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+        return run_judged(play, judge, options, law_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
     options = one.options()
     stays_at_level_1 = patch("pyraft.service.server.node.raise_at_founding", AsyncMock(return_value=True))
     with stays_at_level_1 if "level" in options.faults else nullcontext():
-        return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+        return run_judged(play, judge, options, law_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
-def _law_of(error: BaseException) -> str:
+def _invariant_of(error: BaseException) -> str:
     return "P6" if isinstance(error, NewerVersionError) else "P9"
 
 

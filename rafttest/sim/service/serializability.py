@@ -67,7 +67,7 @@ class Ledger:
     """Records each transaction's reads, writes and outcome, and checks them against the log."""
 
     def __init__(self, judge: Judge, read_log: Callable[[], LogReader]) -> None:
-        self._judge = judge
+        self._checker = judge
         self._read_log = read_log
         self._log = read_log()
         self._attempts: list[Attempt] = []
@@ -95,17 +95,17 @@ class Ledger:
         for number in reversed(range(len(self._states))):
             if all(one.of(self._states[number][1]) == one.got for one in attempt.reads):
                 if number < attempt.call.oldest:
-                    self._judge.report("P22", f"{attempt} misses a commit that was acknowledged before: {read}")
+                    self._checker.report("P22", f"{attempt} misses a commit that was acknowledged before: {read}")
                 return
-        self._judge.report("P18", f"the tables never held what {attempt} has read: {attempt.reads}")
+        self._checker.report("P18", f"the tables never held what {attempt} has read: {attempt.reads}")
 
     def acknowledge(self, call: Call, number: int) -> None:
         """Record and check that `transact` returned the result of attempt `number`."""
         self.catch_up()
         attempt = self._attempts[number]
-        self._judge.note(f"returned {attempt}", "transactions")
+        self._checker.note(f"returned {attempt}", "transactions")
         if attempt.call is not call or (attempt.writes and not attempt.state):
-            self._judge.report("P22", f"{call.name} has returned the result of {attempt}, which is not in the log")
+            self._checker.report("P22", f"{call.name} has returned the result of {attempt}, which is not in the log")
         self._acknowledged = max(self._acknowledged, attempt.state)
 
     def refuse(self, call: Call, error: Exception) -> None:
@@ -116,7 +116,7 @@ class Ledger:
 
     def _check_refusal(self, call: Call) -> None:
         if call.refusal and call.applied_at:
-            self._judge.report("P21", f"{call.name} is applied at index {call.applied_at}, but raised {call.refusal}")
+            self._checker.report("P21", f"{call.name} is applied at index {call.applied_at}, but raised {call.refusal}")
 
     # -- what the log says
 
@@ -137,7 +137,7 @@ class Ledger:
         self._states.append((index, tables))
 
     def _check_commit(self, attempt: Attempt, step: Step, before: dict[str, Cell]) -> None:
-        call, report = attempt.call, self._judge.report
+        call, report = attempt.call, self._checker.report
         if call.applied_at:
             report("P19", f"{call.name} is applied at index {call.applied_at}, and as {attempt} at {step.index}")
         call.applied_at, attempt.state = step.index, len(self._states) - 1
@@ -157,9 +157,9 @@ class Ledger:
         for key in sorted({*expected, *after}):
             due, got = expected.get(key), after.get(key)
             if got is None and due is not None and due.expiry is not None and due.expiry <= virtual_loop().now:
-                self._judge.note(f"expired {key}", "records expired")
+                self._checker.note(f"expired {key}", "records expired")
             elif got != due:
-                self._judge.report("P20", f"after index {index}, {key} has {got}; expected {due}")
+                self._checker.report("P20", f"after index {index}, {key} has {got}; expected {due}")
 
     def restore(self, index: int) -> None:
         """Record that a restore discarded the log entries after `index`. Call `catch_up` before the restore."""

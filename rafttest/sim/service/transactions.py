@@ -107,7 +107,7 @@ class Transactions:
     ) -> None:
         self._cluster = cluster
         self._workload = workload
-        self._judge = judge
+        self._checker = judge
         self._random = random
         self._options = options
         self._has_race = random.random() < _RACE_SHARE and options.latency <= _RACE_LATENCY
@@ -127,16 +127,16 @@ class Transactions:
             try:
                 await (self._transact(caller, body) if body else self._use_lock(caller))
             except (NotServedError, SessionExpiredError, LockTimeoutError, LockLostError, ContentionError) as error:
-                self._judge.note(f"transaction: {type(error).__name__}")
+                self._checker.note(f"transaction: {type(error).__name__}")
             except _DeclinedError:
-                self._judge.note("declined")
+                self._checker.note("declined")
             except Exception as error:
                 if isinstance(error, RemovedError) and running_process().machine in self._workload.leaving:
                     return
                 if isinstance(error, VersionError) and "level" in self._options.faults:
-                    self._judge.note("too early", "transactions refused for the level")
+                    self._checker.note("too early", "transactions refused for the level")
                 else:
-                    self._judge.report("P9", f"{type(error).__name__}: {error}")
+                    self._checker.report("P9", f"{type(error).__name__}: {error}")
 
     async def _transact(self, caller: AsyncParts, body: _Body, name: str = "") -> None:
         ledger, runs = self._ledger, count()
@@ -144,7 +144,7 @@ class Transactions:
 
         async def function(tx: Transaction) -> int:
             attempt = ledger.begin_attempt(call)
-            self._judge.note(f"begin {attempt}", "transactions run again" if next(runs) else "")
+            self._checker.note(f"begin {attempt}", "transactions run again" if next(runs) else "")
             await body(_Recorder(tx, attempt, ledger))
             return attempt.number
 
@@ -152,7 +152,7 @@ class Transactions:
             number = await caller.transact(function)
         except NotServedError as error:
             if error.may_still_happen:
-                self._judge.note(f"unknown {call.name}", "commits with an unknown outcome")
+                self._checker.note(f"unknown {call.name}", "commits with an unknown outcome")
             else:
                 ledger.refuse(call, error)
             raise
@@ -192,7 +192,7 @@ class Transactions:
             tx.set("left")
         else:
             ttl = random.choice((None, None, self._options.pace))
-            tx.set(random.choice(_GUESTS), ttl, self._judge.value(ttl))
+            tx.set(random.choice(_GUESTS), ttl, self._checker.value(ttl))
         if random.random() < 0.3:
             await tx.items("g/", limit=random.choice((None, 2)))
 
@@ -228,7 +228,7 @@ class Transactions:
         try:
             await self._transact(caller, partial(write, replace(held, until=math.inf)), "fenced too late")
         except LockLostError:
-            self._judge.note("fenced off", "commits fenced off")
+            self._checker.note("fenced off", "commits fenced off")
 
     # -- the end
 
@@ -243,7 +243,7 @@ class Transactions:
         attempt.
         """
         attempts, has_read, has_written = count(1), asyncio.Event(), asyncio.Event()
-        patience = 0.1 + 12 * (self._options.latency + 2 * self._options.thread_seconds)
+        wait_seconds = 0.1 + 12 * (self._options.latency + 2 * self._options.thread_seconds)
 
         async def quick(tx: _Recorder) -> None:
             await tx.get(_HOT)
@@ -256,7 +256,7 @@ class Transactions:
             has_written.clear()
             has_read.set()
             with suppress(TimeoutError):
-                async with asyncio.timeout(patience):
+                async with asyncio.timeout(wait_seconds):
                     await has_written.wait()
             tx.set(_HOT)
 
@@ -271,8 +271,8 @@ class Transactions:
         try:
             await self._start_client(_RACE_MACHINES[1], partial(self._transact, body=slow))
         except (ContentionError, _DeclinedError) as error:
-            self._judge.report("P24", f"a slow transaction starves for {virtual_loop().now - began:.2f} s: {error}")
-        self._judge.note("race", "slow transactions on a hot key")
+            self._checker.report("P24", f"a slow transaction starves for {virtual_loop().now - began:.2f} s: {error}")
+        self._checker.note("race", "slow transactions on a hot key")
         if not rival.cancel():
             rival.result()
 

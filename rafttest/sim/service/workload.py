@@ -83,7 +83,7 @@ class Workload:
         """The IDs of the nodes whose removal was requested."""
         self.others: list[Callable[[AsyncParts], Awaitable[None]]] = []
         """Additional coroutine functions that each node and client runs when it starts."""
-        self._judge = judge
+        self._checker = judge
         self._random = random
         self._deadlines = deadlines
         self._options = options
@@ -96,13 +96,13 @@ class Workload:
         service = Service(state)
 
         async def run(every: float, turn: Turn) -> None:
-            self._judge.take(turn, every)
+            self._checker.take(turn, every)
             self._deadlines.note_turn(turn, every)
             node = service.node
             try:
                 await self._stay(turn.lock, lambda: node.group.leader == node.id)
             except asyncio.CancelledError:
-                self._judge.note("cancelled", "jobs cancelled" if node.group.leader != node.id else "")
+                self._checker.note("cancelled", "jobs cancelled" if node.group.leader != node.id else "")
                 raise
 
         service.singleton(name="report", every=self._every, ttl=self._ttl)(partial(run, self._every))
@@ -128,28 +128,28 @@ class Workload:
                 try:
                     await action(caller)
                 except LockLostError:
-                    self._judge.note("lost", "locks lost")
+                    self._checker.note("lost", "locks lost")
                 except (NotServedError, SessionExpiredError, LockTimeoutError) as error:
-                    self._judge.note(type(error).__name__)
+                    self._checker.note(type(error).__name__)
                 except Exception as error:
                     if isinstance(error, RemovedError) and running_process().machine in self.leaving:
                         return
-                    self._judge.report("P9", f"{type(error).__name__}: {error}")
+                    self._checker.report("P9", f"{type(error).__name__}: {error}")
 
         await asyncio.gather(*map(repeat, actions), *(other(caller) for other in self.others))
 
     async def _lock(self, caller: AsyncParts) -> None:
         name, timeout = self._random.choice("aab"), self._random.choice((None, None, 0, 0.5))
         async with caller.lock(name, ttl=self._ttl, timeout=timeout) as held:
-            self._judge.hold(held)
+            self._checker.hold(held)
             if self._deadlines.latency >= 0.5:
-                self._judge.note("slow", "locks held at a high latency")
+                self._checker.note("slow", "locks held at a high latency")
             await self._stay(held)
 
     async def _take_turn(self, caller: AsyncParts) -> None:
         async with caller.turn("tidy", every=self._every, ttl=self._ttl) as turn:
-            self._judge.note("tidy", "turns of clients")
-            self._judge.take(turn, self._every)
+            self._checker.note("tidy", "turns of clients")
+            self._checker.take(turn, self._every)
             await self._stay(turn.lock)
 
     async def _stay(self, held: Held, may_run: Callable[[], bool] = lambda: True) -> None:
@@ -160,7 +160,7 @@ class Workload:
             await asyncio.sleep(self._look)
             late += not (held.is_held and may_run())
             if late == _MOST_LOOKS:
-                self._judge.report("P7", f"the holder of {held} goes on; is held: {held.is_held}, leads: {may_run()}")
+                self._checker.report("P7", f"the holder of {held} goes on; is held: {held.is_held}, leads: {may_run()}")
 
     async def _write(self, caller: AsyncParts) -> None:
         key, ttl = self._random.choice(_KEYS), self._random.choice((None, 0.05, 0.3, self._options.pace))
@@ -172,7 +172,7 @@ class Workload:
         try:
             await self._set(caller, key, ttl, revision)
         except ConflictError:
-            self._judge.note(f"conflict {key}", "conflicts")
+            self._checker.note(f"conflict {key}", "conflicts")
 
     async def _write_heavily(self, node: AsyncParts) -> None:
         """Write a key with a long lease, then many with short ones, without waiting for each answer."""
@@ -192,18 +192,18 @@ class Workload:
 
     async def _set(self, caller: AsyncParts, key: str, ttl: float | None, if_revision: int | None = None) -> None:
         if not self.is_calm:
-            value = self._judge.value(ttl)
+            value = self._checker.value(ttl)
             write = Change(key, value, await caller.kv.set(key, value, ttl=ttl, if_revision=if_revision))
-            self._judge.acknowledge(write)
+            self._checker.acknowledge(write)
             if ttl is not None:
                 self._deadlines.note_key(write, ttl)
 
     async def _watch(self, caller: AsyncParts) -> None:
-        watched = self._judge.begin_watch(self._random.choice(("", "", "a/")), self._random.randrange(50))
+        watched = self._checker.begin_watch(self._random.choice(("", "", "a/")), self._random.randrange(50))
         try:
             await self._follow(caller, watched)
         except HistoryLostError:
-            self._judge.lose_history(watched)
+            self._checker.lose_history(watched)
         finally:
             watched.is_open = False
 
@@ -211,7 +211,7 @@ class Workload:
         watch = caller.kv.watch(watched.prefix, after=watched.after)
         while True:
             try:
-                self._judge.see(watched, await anext(watch))
+                self._checker.see(watched, await anext(watch))
             except NotServedError:  # retry with the same watch
                 await asyncio.sleep(self._look)
 
@@ -224,8 +224,8 @@ class Workload:
             try:
                 await node.call(SignedSum.subtract, number)
             except VersionError:
-                self._judge.note("too early", "commands refused for their version")
+                self._checker.note("too early", "commands refused for their version")
                 return
             if self.runs_old_version(node):
-                self._judge.report("P6", "a command of version 2 was applied while a member has version 1")
-        self._judge.compare(node.id, node.state(Sum).changes, node.state(Sum).total)
+                self._checker.report("P6", "a command of version 2 was applied while a member has version 1")
+        self._checker.compare(node.id, node.state(Sum).changes, node.state(Sum).total)

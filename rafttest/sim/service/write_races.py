@@ -25,7 +25,7 @@ _MANY: Final = 20
 _KEYS: Final = "abcd"
 _WRITE_SECONDS: Final = 0.008
 """The approximate duration of a transaction."""
-_PATIENCE_SECONDS: Final = 1.0
+_WATCH_TIMEOUT_SECONDS: Final = 1.0
 
 
 @dataclass
@@ -50,16 +50,16 @@ _Write = tuple[str, int | None]
 
 async def play_rivals(judge: Judge, random: Random) -> None:
     cluster = await start_cluster(Service(), random.choice((1, 3)), replay=False)
-    await _RivalRun(judge, random, cluster).play()
+    await _ConflictingRun(judge, random, cluster).play()
 
 
-class _RivalRun:
+class _ConflictingRun:
     """Runs a caller against a competing writer, the rival. Only the rival writes `_NUMBERS`, so its contents are
     known.
     """
 
     def __init__(self, judge: Judge, random: Random, cluster: Cluster) -> None:
-        self._judge = judge
+        self._checker = judge
         self._random = random
         self._cluster = cluster
         callers: list[AsyncParts] = [cluster.client(), cluster.client(), *(node.node for node in cluster)]
@@ -100,9 +100,9 @@ class _RivalRun:
             if not page.more:
                 break
             if len(page) < limit:
-                self._judge.note(f"short page to {after}", "pages cut by their size")
+                self._checker.note(f"short page to {after}", "pages cut by their size")
         if page.more or listed != sorted(self._stored.items()):
-            self._judge.report("P35", f"pages of {limit} keys give {listed}; the table has {self._stored}")
+            self._checker.report("P35", f"pages of {limit} keys give {listed}; the table has {self._stored}")
 
     async def _read_around_a_change(self) -> None:
         """Check that a page agrees with the keys that the same transaction reads after a competing write."""
@@ -120,9 +120,11 @@ class _RivalRun:
                 await asyncio.create_task(change, context=outside)
             values = await asyncio.gather(*(tx.get(_NUMBERS, key) for key in _KEYS))
             pairs = [(key, value) for key, value in zip(_KEYS, values, strict=True) if value and key > (after or "")]
-            self._judge.note(f"page {page} of {pairs}", "pages around a rival's change")
+            self._checker.note(f"page {page} of {pairs}", "pages around a rival's change")
             if list(page.items()) != pairs[: len(page)] or page.more != (len(pairs) > len(page)):
-                self._judge.report("P18", f"one attempt reads the page {page} with more={page.more}, and then {pairs}")
+                self._checker.report(
+                    "P18", f"one attempt reads the page {page} with more={page.more}, and then {pairs}"
+                )
 
         await self._caller.transact(read)
 
@@ -151,15 +153,15 @@ class _RivalRun:
 
         await asyncio.gather(write_old(), write_new())
         record = await self._rival.table(_NEW).get(key)
-        self._judge.note(f"record {record}", "writes beside a newer model")
+        self._checker.note(f"record {record}", "writes beside a newer model")
         if record is None or record.stamp != stamp:
-            self._judge.report("P34", f"after an older program's write ({way}), {record} lacks the stamp {stamp}")
+            self._checker.report("P34", f"after an older program's write ({way}), {record} lacks the stamp {stamp}")
 
     # -- watches
 
     async def _watch_with_pauses(self) -> None:
         """Check that a watch that is read only after bursts of writes delivers whole transactions in its batches."""
-        table, judge = self._caller.table(_NUMBERS), self._judge
+        table, judge = self._caller.table(_NUMBERS), self._checker
         reached = (await table.items()).revision
         batches = table.watch(after=reached).batches()
         for _ in range(_ROUNDS):
@@ -167,7 +169,7 @@ class _RivalRun:
             is_forgotten = any(node.state(PartsState).keys.history.oldest > reached + 1 for node in self._cluster)
             try:
                 while commits:
-                    async with asyncio.timeout(_PATIENCE_SECONDS):
+                    async with asyncio.timeout(_WATCH_TIMEOUT_SECONDS):
                         batch = await anext(batches)
                     self._take_commits(commits, [(change.key, change.value) for change in batch])
                     reached = batch[-1].revision
@@ -198,9 +200,9 @@ class _RivalRun:
         while commits and len(due) < len(batch):
             due += commits.pop(0)
         if batch != due:
-            self._judge.report("P5", f"a watch brings the batch {batch}; expected {due}")
+            self._checker.report("P5", f"a watch brings the batch {batch}; expected {due}")
         if len(batch) > key_queries._CHANGES_AT_ONCE:
-            self._judge.note(f"batch of {len(batch)}", "batches of several answers")
+            self._checker.note(f"batch of {len(batch)}", "batches of several answers")
 
 
 async def _write(tx: Transaction, table: Table[int], writes: list[_Write]) -> None:

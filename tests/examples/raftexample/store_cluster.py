@@ -26,7 +26,7 @@ class StoreCluster:
         self._directory = directory
         self._options = options
         ports = free_ports(size)
-        self._founders = ",".join(f"127.0.0.1:{port}" for port in ports)
+        self._initial_members = ",".join(f"127.0.0.1:{port}" for port in ports)
         self._size = size
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
@@ -68,7 +68,7 @@ class StoreCluster:
     def join(self, id: int) -> str:
         """Start a node that is no member yet; return where it listens for nodes."""
         (port,) = free_ports(1)
-        self.run(self._begin(id, "--join", self._founders, "--listen", f"127.0.0.1:{port}"))
+        self.run(self._begin(id, "--join", self._initial_members, "--listen", f"127.0.0.1:{port}"))
         return f"http://127.0.0.1:{port}"
 
     def leader(self) -> int:
@@ -95,7 +95,7 @@ class StoreCluster:
         self.run(transfer())
 
     async def _start(self) -> None:
-        await asyncio.gather(*(self._begin(id, "--cluster", self._founders) for id in range(1, self._size + 1)))
+        await asyncio.gather(*(self._begin(id, "--cluster", self._initial_members) for id in range(1, self._size + 1)))
 
     async def _begin(self, id: int, *arguments: str) -> None:
         (port,) = free_ports(1)

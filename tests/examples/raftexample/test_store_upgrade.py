@@ -233,7 +233,7 @@ def test_the_founders_decide_the_format(tmp_path: Path, monkeypatch: pytest.Monk
                 await asyncio.gather(start(1), start(2))
                 await write(1)
             for one in nodes.values():
-                one._is_founder = False
+                one._is_initial_member = False
             await start(3)
             await write(3)
             while nodes[3].group.leader != 3:

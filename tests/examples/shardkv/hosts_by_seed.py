@@ -354,11 +354,11 @@ class Run:
         """
         while True:
             with suppress(NotServedError):  # a leader is being elected
-                if not (await routes.refresh()).moves and self._is_at_rest(routes):
+                if not (await routes.refresh()).moves and self._is_quiescent(routes):
                     return
             await asyncio.sleep(0.1)
 
-    def _is_at_rest(self, routes: Routes) -> bool:
+    def _is_quiescent(self, routes: Routes) -> bool:
         """Tell whether each node carries what the map says, in the state that it says."""
         groups = routes.map.groups
         shards: list[tuple[int, BaseShard]] = []

@@ -429,7 +429,7 @@ class TestLoad:
                 await until(lambda: len(two.received) == 10_000)
                 assert two.received == [(term, heartbeat(1, 2, term)) for term in range(1, 10_001)]
                 longest_write = max(connection._longest_write for connection in one.transport._open_ones)
-                assert longest_write == one.transport._figures.sent_bytes, "a quarter of a MiB in one write"
+                assert longest_write == one.transport._metrics.sent_bytes, "a quarter of a MiB in one write"
                 assert one.unreachable == []
 
         run(test())

@@ -93,8 +93,8 @@ def test_a_transfer_that_was_cut_off_goes_on_where_it_was() -> None:
             one.send(0, snapshot)
             await until(lambda: one.snapshots == [(0, 2, True)])
             assert two.holds(snapshot)
-            assert one.transport._figures.snapshot_sent_bytes == SIZE - 3 * BLOCK_BYTES
-            assert two.transport._figures.snapshot_resumed_bytes == 3 * BLOCK_BYTES
+            assert one.transport._metrics.snapshot_sent_bytes == SIZE - 3 * BLOCK_BYTES
+            assert two.transport._metrics.snapshot_resumed_bytes == 3 * BLOCK_BYTES
 
     run(test())
 
@@ -119,7 +119,7 @@ def test_little_is_sent_in_vain() -> None:
             one.send(0, one.snap(2, 20 * BLOCK_BYTES))
             await until(lambda: one.snapshots == [(0, 2, False)])
             assert sent == [[0, 1, 2]]
-            assert one.transport._figures.snapshot_sent_bytes <= (3 + 4) * BLOCK_BYTES
+            assert one.transport._metrics.snapshot_sent_bytes <= (3 + 4) * BLOCK_BYTES
 
     run(test())
 
@@ -163,7 +163,7 @@ def test_a_byte_that_changes_on_its_way_is_found_and_its_block_sent_again() -> N
             one.send(0, snapshot)
             await until(lambda: one.snapshots == [(0, 2, False), (0, 2, True)])
             assert two.holds(snapshot)
-            assert two.transport._figures.snapshot_resumed_bytes >= 2 * BLOCK_BYTES
+            assert two.transport._metrics.snapshot_resumed_bytes >= 2 * BLOCK_BYTES
 
     run(test())
 
@@ -239,7 +239,7 @@ def test_a_snapshot_may_become_unwanted_on_its_way() -> None:
             two.unwanted = StepError("there is a new leader")
             await until(lambda: one.snapshots == [(0, 2, False)])
             assert two.received == []
-            assert one.transport._figures.snapshot_sent_bytes < 3 * SIZE
+            assert one.transport._metrics.snapshot_sent_bytes < 3 * SIZE
 
     run(test())
 

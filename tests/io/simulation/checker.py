@@ -19,7 +19,7 @@ class Checker:
         self.conf_state = ConfState()
         """The configuration that belongs to `newest`."""
         self.acknowledged: set[int] = set()
-        self._founders = founders
+        self._initial_members = founders
         self._history: dict[int, tuple[int, list[list[int]]]] = {}
         self._votes: dict[int, tuple[int, int]] = {}
         """By node, the term and the candidate of the last vote that it has sent."""
@@ -33,7 +33,7 @@ class Checker:
         """Check a state that node `id` has applied, restored or started with."""
         roles = (conf_state.voters, conf_state.learners, conf_state.voters_outgoing, conf_state.learners_next)
         # After `bootstrap` a founder has all founders at once, while other nodes get one with each entry.
-        found = (state.digest, [sorted(ids) for ids in roles] if state.index >= self._founders else [])
+        found = (state.digest, [sorted(ids) for ids in roles] if state.index >= self._initial_members else [])
         expected = self._history.setdefault(state.index, found)
         if found != expected:
             raise Violation("equal-states", f"node {id} has {found} at index {state.index}; another had {expected}")

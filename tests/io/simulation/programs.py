@@ -52,7 +52,7 @@ class Aio(Tutorial):
             return aio.Node(config, super()._make_node(config))
         if self._log.last_index() or self._log.initial_state()[0].term:
             return aio.restart_node(config)
-        return aio.start_node(config, self._founders()) if self._founders() else aio.join_node(config)
+        return aio.start_node(config, self._initial_members()) if self._initial_members() else aio.join_node(config)
 
     async def _request(self, call: Callable[[], Any]) -> None:
         with suppress(ProposalDroppedError, TimeoutError):

@@ -98,15 +98,15 @@ class Tutorial:
     def _config(self, **more: Any) -> Config:
         return Config(id=self.id, storage=self._log, random=Random(self._world.random.random()), **more)
 
-    def _founders(self) -> list[Peer]:
+    def _initial_members(self) -> list[Peer]:
         """Return the list for `bootstrap`; it is empty on a node that joins."""
         count = self._options.founders
         return [Peer(id) for id in range(1, count + 1)] if self.id <= count else []
 
     def _make_node(self, config: Config) -> Any:
         node = RawNode(config) if self._recorder is None else self._recorder.make_node(config)
-        if self._founders() and self._log.last_index() == 0:
-            node.bootstrap(self._founders())
+        if self._initial_members() and self._log.last_index() == 0:
+            node.bootstrap(self._initial_members())
         return node
 
     def _driven(self) -> Any:
@@ -253,7 +253,7 @@ class Tutorial:
 
     def _restore(self, snapshot: Snapshot) -> None:
         self._world.count("snapshots restored")
-        if self.state.index == 0 and not self._founders():
+        if self.state.index == 0 and not self._initial_members():
             self._world.count("joiners that began with a snapshot")
         if self._options.snapshot_bytes:
             self._world.count("snapshots in several pieces")

@@ -81,7 +81,7 @@ class Chain:
             used.path.rename(path)
             segment = Segment(number, salt, path, used.fd, used.size, 0)
         try:
-            self._go_on_in(segment, head)
+            self._continue_in(segment, head)
         except BaseException:
             segment.close()
             raise
@@ -93,7 +93,7 @@ class Chain:
     def _watch(self, segment: Segment, *, is_last: bool) -> None:
         self.watch.add(segment.path.name, fd=segment.fd, grows_to=1 << 62 if is_last else 0)
 
-    def _go_on_in(self, segment: Segment, head: Sequence[Item]) -> None:
+    def _continue_in(self, segment: Segment, head: Sequence[Item]) -> None:
         sync_directory(self._directory)
         header = frames.encode_header(segment.number, segment.salt)
         sequence = self.sequence + (2 if self.segments else 1)

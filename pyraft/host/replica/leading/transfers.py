@@ -216,8 +216,8 @@ class Transfers:
     def _give_way_for_disk(self) -> None:
         replica, status = self._replica, self.core_status()
         own = status.progress[replica.id].match if replica.id in status.progress else 0
-        fit = [id for id in status.progress if id != replica.id and not replica.is_behind(id)]
-        target = best_voter(fit, status.progress)
+        healthy = [id for id in status.progress if id != replica.id and not replica.is_behind(id)]
+        target = best_voter(healthy, status.progress)
         if status.commit > own and target is not None and self.want(Reason.SLOW_DISK, target):
             self._slow_until = self._clock() + _SLOW_DISK_WAITS * self.back_off(target).doubled(self._timeout)
             text = "group %s: the disk is slow: a write has taken %.1f s so far; node %d is faster, and is to lead"
@@ -234,9 +234,9 @@ class Transfers:
     def _best_other_voter(self) -> int | None:
         replica, progress = self._replica, self.core_status().progress
         others = progress.keys() - {replica.id}
-        fit = [id for id in others if not replica.is_behind(id)]
-        staying = [id for id in fit if not replica.host_announces(id, DRAINING)]
-        return best_voter(staying, progress) or best_voter(fit, progress) or best_voter(others, progress)
+        healthy = [id for id in others if not replica.is_behind(id)]
+        staying = [id for id in healthy if not replica.host_announces(id, DRAINING)]
+        return best_voter(staying, progress) or best_voter(healthy, progress) or best_voter(others, progress)
 
 
 def best_voter(ids: Collection[int], progress: Mapping[int, Progress]) -> int | None:

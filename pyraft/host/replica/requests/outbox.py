@@ -129,7 +129,7 @@ class Outbox:
         """All pending requests by number, in ascending order of both number and deadline."""
         self._unsent: list[Pending[Any]] = []
         self._create_future: Callable[[], asyncio.Future[bytes]] | None = None
-        self._patience = patience
+        self._timeout_ticks = patience
         self._latencies = latencies
         self._clock = 0
         self._bytes = 0
@@ -173,7 +173,7 @@ class Outbox:
         """Age in ticks of the oldest pending request that has a deadline. Valid after `give_up_late`."""
         for pending in self._waiting.values():
             if pending.deadline and not pending.done.done():
-                return self._clock + self._patience - pending.deadline
+                return self._clock + self._timeout_ticks - pending.deadline
         return 0
 
     def limit(self, room: int, overload: str) -> None:
@@ -227,7 +227,7 @@ class Outbox:
         if is_full and self._waiting:
             self.has_refused = True
             raise NotServedError(self.overload or "too many requests are waiting here", may_still_happen=False)
-        pending = Pending(Item(self._next, data, kind, term, client, follows), done, self._clock + self._patience)
+        pending = Pending(Item(self._next, data, kind, term, client, follows), done, self._clock + self._timeout_ticks)
         self._next += 1
         self._waiting[pending.item.number] = pending
         self._unsent.append(pending)

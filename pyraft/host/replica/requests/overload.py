@@ -55,7 +55,7 @@ class OverloadControl:
         self._node = node
         self._state = state
         self._outbox = outbox
-        self._patience = patience
+        self._timeout_ticks = patience
         self._quiet_until = 0
         self._clock = 0
         self._committed = 0
@@ -84,7 +84,7 @@ class OverloadControl:
         if outbox.has_refused and outbox.overload:
             if self._clock >= self._quiet_until:
                 logger.warning(_REFUSING, self._name, outbox.overload)
-            self._quiet_until = self._clock + _QUIET * self._patience
+            self._quiet_until = self._clock + _QUIET * self._timeout_ticks
         outbox.limit(room, reason)
 
     def _room_by_applying(self) -> int | None:
@@ -103,11 +103,11 @@ class OverloadControl:
             return None
         ticks, entries, requests = (last - first for first, last in zip(samples[0], samples[-1], strict=True))
         ahead = (status.last_index - state.index) * ticks / entries
-        return len(self._outbox) + int((_SHARE * self._patience - ahead) * max(requests, 1) / ticks)
+        return len(self._outbox) + int((_SHARE * self._timeout_ticks - ahead) * max(requests, 1) / ticks)
 
     def _room_by_answers(self) -> int | None:
         """Return a limit from the answer rate if requests time out although answers arrive; otherwise None."""
-        outbox, clock, span = self._outbox, self._clock, int(_SHARE * self._patience)
+        outbox, clock, span = self._outbox, self._clock, int(_SHARE * self._timeout_ticks)
         if self._answers is None:
             self._answers = deque([(clock, outbox.answers)])
             self._answering_since, self._abandoned = clock, 0
@@ -124,7 +124,7 @@ class OverloadControl:
         if clock - self._answered_at > span:
             self._answering_since, self._abandoned, self._late_until = clock, 0, 0
         elif timeouts and clock - self._answering_since > span:
-            self._late_until = clock + _REMEMBERED * self._patience
+            self._late_until = clock + _REMEMBERED * self._timeout_ticks
         elif not (self._abandoned or outbox.has_refused) and outbox.longest_wait < span // 2:
             self._late_until = 0
         return outbox.answers - answers[0][1] - self._abandoned if clock < self._late_until else None

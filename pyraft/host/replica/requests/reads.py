@@ -67,7 +67,7 @@ class Reads:
         self._node = node
         self._nonce = nonce
         self._max_count = max_count
-        self._patience = patience
+        self._timeout_ticks = patience
         self._latencies = latencies
         self._clock = 0
         self._deadlines: deque[tuple[int, asyncio.Future[None]]] = deque()
@@ -108,7 +108,7 @@ class Reads:
         self._waiting.append(reader)
         if quorum:
             self._quorum_readers[reader] = None
-        self._deadlines.append((self._clock + self._patience, reader))
+        self._deadlines.append((self._clock + self._timeout_ticks, reader))
         return reader
 
     def defer(self) -> asyncio.Future[None]:

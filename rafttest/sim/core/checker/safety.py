@@ -41,7 +41,7 @@ class Checker(History):
         self.read_law = "S17" if reads_by_lease else "S16"
         self.once = Once()
         self.messages = MessageLaws(self)
-        self._looks = 0
+        self._observations = 0
         self._commit_of_leader: dict[int, int] = {}
         """Highest index that the leader of each term has committed."""
 
@@ -104,8 +104,8 @@ class Checker(History):
         self._check_bounds(n, status)
         if status.lead_transferee or life.transferee:
             self._watch_transfer(n, life, status)
-        self._looks += 1
-        if self._looks % _ALL_EVERY == 0:
+        self._observations += 1
+        if self._observations % _ALL_EVERY == 0:
             self.check_quorums_hold_commits()
         return elected
 

@@ -137,8 +137,8 @@ class SimDisk:
             self._salt += 1
             file = torn([record.encode() for record in self._unsynced], self._salt, self._old, random)
             self._old = file
-            whole, left_over = readable(file, self._salt)
-            found = [DiskRecord.decode(data) for data in whole]
+            intact, left_over = readable(file, self._salt)
+            found = [DiskRecord.decode(data) for data in intact]
             self.is_repaired = left_over > 0
             self._keep(found)
             return count - len(found)

@@ -77,7 +77,9 @@ class SimNetwork:
         self._count = count if count is not None else _nothing
         self._last_arrival: dict[Link, int] = {}
         self._bad = Random(f"{options.seed} damage")
-        self.streams = Streams(schedule, options.piece_bytes, self._transmit, self._whole, lost, self._count)
+        self.streams = Streams(
+            schedule, options.piece_bytes, self._transmit, self._deliver_reassembled, lost, self._count
+        )
 
     def send(self, m: Message) -> None:
         options = self.options
@@ -104,7 +106,7 @@ class SimNetwork:
                 self.copies += 1
                 self._bring(packet, self._delay(packet.from_) * random.choice((1, 1, 5, 20)))
 
-    def _whole(self, m: Message) -> None:
+    def _deliver_reassembled(self, m: Message) -> None:
         self._arrive(Envelope(m, m.to, self.schedule.now))
 
     def repeat_one_of_old(self, about: int) -> bool:

@@ -21,7 +21,7 @@ from rafttest.seeds.violation import Violation
 from rafttest.sim.core.cluster.frame import DamagedError, decode_frame, encode_frame
 from rafttest.sim.core.schedule import TICK, Schedule
 
-_PATIENCE: Final = 2 * TICK
+_RESEND_TIMEOUT: Final = 2 * TICK
 _MOST_REPEATS: Final = 12
 
 
@@ -121,7 +121,7 @@ class Streams:
         m, data = one.message, one.frame[one.offset : one.offset + self.size]
         self._transmit(Piece(number, m.from_, m.to, one.offset, len(one.frame), data))
         offset = one.offset
-        self.schedule.after(_PATIENCE, lambda: self._repeat(number, offset))
+        self.schedule.after(_RESEND_TIMEOUT, lambda: self._repeat(number, offset))
 
     def _repeat(self, number: int, offset: int) -> None:
         one = self._outgoing.get(number)

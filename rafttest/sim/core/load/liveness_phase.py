@@ -71,7 +71,7 @@ class LivenessPhase:
         """Check L1 to L6, and then L8 and L9 while the cluster is idle."""
         timeout = self.timeout
         self._end_old_transfers()
-        self.watch = Watch("L8", self._within("L1", self._patience(), liveness.no_leader), changes=1)
+        self.watch = Watch("L8", self._within("L1", self._election_deadline(), liveness.no_leader), changes=1)
         self._leave_while_idle(10 * timeout)
         self._write(10 * timeout)
         self._within("L3", 10 * timeout + 3 * self._backlog(), liveness.unsettled, self._leave_joint)
@@ -92,7 +92,7 @@ class LivenessPhase:
 
         These are a transfer in progress, and a MsgTimeoutNow that is still in flight although its transfer was aborted.
         """
-        self._within("L1", self._patience(), liveness.no_leader)
+        self._within("L1", self._election_deadline(), liveness.no_leader)
         if any(node.transferee for node in self.view().core()):
             self._within("L7", self.timeout + 1, liveness.running_transfer)
             self._pass(self.timeout)
@@ -120,7 +120,7 @@ class LivenessPhase:
 
     # -- time
 
-    def _patience(self) -> int:
+    def _election_deadline(self) -> int:
         """Return the number of ticks that an election may take.
 
         Without pre-vote, every candidate raises the term. If only one node can win, it must happen to campaign first,
@@ -280,7 +280,7 @@ class LivenessPhase:
         leader.raw.transfer_leader(target.id)
         leader.settle()
         self._within("L7", self.timeout + 1, liveness.running_transfer)
-        self._within("L1", self._patience(), liveness.no_leader)
+        self._within("L1", self._election_deadline(), liveness.no_leader)
 
     # -- partitions that the cluster must tolerate
 
@@ -332,7 +332,7 @@ class LivenessPhase:
         sim.count("leaders replaced that lost their majority", int(found is not None and found.id != leader.id))
         self._pass(5 * self.timeout, Watch("L10", view))
         self._mend(links)
-        self._within("L1", self._patience(), liveness.no_leader)
+        self._within("L1", self._election_deadline(), liveness.no_leader)
 
     def _cut(self, links: Iterable[Link]) -> None:
         self.sim.network.cut.update(links)

@@ -32,10 +32,10 @@ def play_scenario(sim: Simulation, workload: Workload) -> None:
     """Run this seed's scripted scenario, if it has one, and then heal the network."""
     if sim.options.scenario:
         sim.note(f"scenario {sim.options.scenario}")
-        patience = 10 * sim.options.election_tick * TICK
+        step_timeout = 10 * sim.options.election_tick * TICK
         scenario = _Figure8(sim, workload) if sim.options.scenario == FIGURE_8 else _SnapshotAndEntries(sim, workload)
         for reached in scenario.steps():
-            end = sim.schedule.now + patience
+            end = sim.schedule.now + step_timeout
             while not reached() and sim.schedule.now < end:
                 sim.step(sim.schedule.now + 1)
             if not reached():
