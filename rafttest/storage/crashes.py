@@ -146,7 +146,10 @@ class Fault:
 
 
 def _random_fault(size: Size, chance: random.Random) -> Fault:
-    """Return a random fault, or none, for a process run of about this size. About half strike while the store opens."""
+    """Return a random fault, or none, for a process run of about this size.
+
+    Half of the kills and full disks are aimed at the opening of the store.
+    """
     if chance.random() < 0.4:
         return Fault()
     kind = chance.choice((KILL, KILL, SYNC, FULL))

@@ -30,7 +30,7 @@ class Promises:
 
     versions: tuple[StoreState, ...] = (StoreState(),)
     batches: tuple[tuple[Record, ...], ...] = ()
-    """The committed batches: batch i leads from `versions[i]` to `versions[i + 1]`."""
+    """The batches begun since the last open: batch i leads from `versions[i]` to `versions[i + 1]`."""
     owed: Mapping[Part, int] = field(default_factory=dict)
     """For each part, the index of the oldest version that it may revert to; 0 for parts not listed."""
     acknowledged: int = 0

@@ -29,7 +29,7 @@ def significant_lines(output: str) -> list[str]:
 
 
 def unified_diff(expected: str, actual: str) -> list[str]:
-    """Return a diff of the compared lines. For long outputs, it covers only the part from the first difference."""
+    """Return a diff of the compared lines. Long outputs are cut to `_MOST_LINES` lines near the first difference."""
     old, new = significant_lines(expected), significant_lines(actual)
     notes = []
     if max(len(old), len(new)) > _MOST_LINES and old != new:

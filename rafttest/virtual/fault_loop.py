@@ -215,7 +215,7 @@ class FaultLoop(ABC):
             self._later(2 * delay + self.draw_seconds(1.5), partial(machine.slow_down_link, 0.0))
 
     def slow_disk(self) -> None:
-        """Temporarily slow down all writes to one machine's disk."""
+        """Temporarily slow down the commits to one machine's disk."""
         machine = self.choose()
         if machine is None or machine.disk is None:
             return

@@ -21,7 +21,7 @@ class Disk(Protocol):
     """The interface that a `VirtualMachine` needs from its disk."""
 
     slow_seconds: float
-    """The maximum duration of a write."""
+    """The maximum duration of a commit in seconds; 0 unless the disk is slow."""
 
     def lose_power(self) -> int:
         """Drop a random part of the unsynced writes, and return the number lost."""

@@ -106,7 +106,10 @@ class Judge(Trace):
     # -- answers
 
     def see_answer(self, replica: Replica, cluster_id: str, members: Members) -> None:
-        """Check the voters when a cluster serves its first call (T3), against the shortest list that it has had."""
+        """Check the voters when a cluster serves its first call (T3).
+
+        The cluster may have begun with a shorter list of initial members than it has now, so its shortest list counts.
+        """
         is_checked = cluster_id not in self.serving and cluster_id not in self.with_old_copy
         if is_checked and 2 * len(members.voters) <= self._shortest_list[cluster_id]:
             self.report("T3", f"{replica} has served a call with the voters {sorted(members.voters)}")
@@ -139,7 +142,10 @@ class Judge(Trace):
                     self.report("T13", f"{replica} has the right state, and is not ready: {problem.text}")
 
     def see_members(self, cluster: Replicas) -> None:
-        """Check that no member was removed without cause (T11). Skip this after mistakes: two may claim one address."""
+        """Check that no member was removed without cause (T11).
+
+        Skip this if the operator makes mistakes: two replicas may then claim one address, and either may win.
+        """
         if not self._is_careless:
             removed = {id for one in cluster.all if one.is_up for id in one.node.group.members.removed}
             for one in cluster.all:

@@ -73,7 +73,10 @@ class Deploys:
         await asyncio.sleep(self._random.uniform(0.0, 1.0))
 
     async def damage_one(self) -> None:
-        """Corrupt the state of a dispensable follower, wait for the others to detect it, and then empty its volume."""
+        """Corrupt the state of a dispensable follower, wait for the others to detect it, and then empty its volume.
+
+        The cluster must be healthy.
+        """
         followers = [one for one in self._cluster.all if one.node.group.leader != one.id]
         spare = [one for one in followers if self._cluster.listed >= 3 or not one.is_listed]
         if not spare:

@@ -58,7 +58,10 @@ class Nemesis(NodeFaults[Replica]):
         return self._cluster.all
 
     def check(self, node: Replica) -> None:
-        """Raise the node's failure, unless its cluster has an undetected old volume copy, which may stop any node."""
+        """Raise the node's failure, unless its cluster may have an undetected old volume copy.
+
+        Such a copy violates Raft's assumptions, so it may stop any node.
+        """
         if node.cluster_id not in self._judge.with_old_copy:
             super().check(node)
 

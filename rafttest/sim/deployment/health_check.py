@@ -65,7 +65,10 @@ def _members_of(site: Site, asked: Replica) -> list[Replica]:
 
 
 async def _stop_one(site: Site, load: Load, asked: Replica) -> None:
-    """Kill a member, and check that the others still serve (T10). With fewer than three voters, spare the voters."""
+    """Kill a member, and check that the others still serve (T10).
+
+    With fewer than three voters, kill only a learner, because the quorum needs every voter.
+    """
     voters, members = site.cluster.members(asked.cluster_id).voters, _members_of(site, asked)
     spare = [one for one in members if len(voters) >= 3 or one.id not in voters]
     if not spare:

@@ -42,7 +42,7 @@ class Exemption(Enum):
     ALL_VOLUMES_LOST = "Whether all volumes were lost, or this is the first start."
     """Exempts from T1: an operator's mistakes have left every listed replica empty."""
     LONE_SURVIVOR = "Whether a lone survivor has every acknowledged write."
-    """Exempts from T2: a recovered cluster may lack the writes beyond the end of the survivor's log."""
+    """Exempts from T2: a recovered cluster may lack the writes beyond the survivor's commit index."""
     ABSENT_REPLICA = "Whether an absent replica will return."
     """Exempts from T5: `status --check` may fail until the operator removes a member that has no replica."""
     OLD_COPY = "Whether a volume is an old copy of a present member's."

@@ -42,7 +42,7 @@ _SMALL: Final = {"thresholds": 1.0, "reload": 1.0}
 _APART: Final = {"deploy": 0.25, "small-disk": 0.2}
 """Faults that are each chosen by a separate random stream, so that seeds without them are unaffected."""
 FAULTS: Final = {**_USUAL, **_SMALL, **_APART}
-"""Every kind of fault, and the fraction of seeds that enable it."""
+"""Every kind of fault, and its probability among the seeds that can have it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

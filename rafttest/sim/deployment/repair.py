@@ -19,7 +19,10 @@ from rafttest.sim.deployment.options import TICK_SECONDS
 
 _READY_SECONDS: Final = 15.0
 _REFUSED_SECONDS: Final = 50.0
-"""The readiness timeout while a removed node's volume is mounted. Without a log, it learns of that only after 30 s."""
+"""The readiness timeout while a removed node's volume is mounted.
+
+A node without a log learns of its removal only after 30 s.
+"""
 _GRACE_SECONDS: Final = 3.0
 """How long the operator waits before taking a step that the replicas have not asked for."""
 _MOST_STEPS: Final = 30
@@ -127,7 +130,9 @@ class Repair:
         return False
 
     async def _bring_volumes_back(self) -> bool:
-        """Remount a missing voter's volume from `shelf` in place of a non-voter's volume. Copies are not used."""
+        """Remount a missing voter's volume from `shelf` on the replica that had it, in place of a non-voter's
+        volume.
+        """
         site, cluster = self._site, self._cluster
         voters = cluster.members(self._kept).voters
         wanted = voters - {one.id for one in cluster.all}

@@ -31,7 +31,7 @@ _FURTHER_FAULTS: Final[Mapping[str, float]] = {
 }
 """Faults chosen from a separate random stream, so that adding one changes only the seeds that select it."""
 FAULTS: Final[Mapping[str, float]] = {**_MAIN_FAULTS, **_FURTHER_FAULTS}
-"""Every fault kind, with the fraction of seeds that enable it."""
+"""Every fault kind, with its probability. Some seeds then omit the faults in `_INTERRUPTING`."""
 _INTERRUPTING: Final = (*COMMON_SHARES, "stop", "transfer", "late", "members", "restore", "reload")
 """Faults that can justify a missed deadline. Some seeds omit them, so that long leases are timed from start to end."""
 

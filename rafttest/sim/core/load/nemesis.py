@@ -218,7 +218,7 @@ class Nemesis:
         sim.count("nodes that took a place under a new id")
 
     def _invite_absent(self) -> None:
-        """Propose adding a node that never starts as a member."""
+        """Propose a membership change that adds a node that never starts."""
         leader, random = self._leader(), self.random
         absent = [id for id in self.sim.absent if id in self.sim.candidates()]
         if leader is not None and not leader.is_paused() and absent:
