@@ -73,7 +73,7 @@ LAWS: Final[Mapping[str, str]] = {
 }
 
 SHOWN: Final = ("crashes", "locks held", "turns", "keys written")
-"""The counters that are displayed while a batch of seeds runs."""
+"""The names of the counters in the summary line that a campaign prints at its end."""
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "locks lost": "a holder was interrupted",
     "leases that ran out": "a lock went to the next holder although the last had not released it",
