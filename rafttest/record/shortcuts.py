@@ -13,7 +13,10 @@ from raftpb.message import Message
 
 
 def without_old_position(node: RawNode, m: Message) -> Message:
-    """Strip an already confirmed read position from a heartbeat response. In both releases, it released no read."""
+    """Return `m`, but without its read position if it is a heartbeat response whose position is already confirmed.
+
+    Both releases ignored such a position. With `recheck_reads` off, the current core may answer a queued read for it.
+    """
     if m.type is MSG_HEARTBEAT_RESP and len(m.context) == CONTEXT_BYTES:
         if 0 < position_of(m.context) <= node._raft.reads.confirmed:
             return Message(m.type, m.to, m.from_, m.term)
@@ -21,7 +24,7 @@ def without_old_position(node: RawNode, m: Message) -> Message:
 
 
 def skip_own_acks(node: RawNode) -> None:
-    """Before `advance`, drop all but the leader's last self-acknowledgement, in the cases where release 1069777 did."""
+    """Before `advance`, drop all but the leader's last self-acknowledgement, in the cases where release 0.2 did."""
     r, own = node._raft, node._builder.self_messages
     if not own or own[-1].type is not MSG_APP_RESP or own[-1].term != r.term or r.role is not Role.StateLeader:
         return

@@ -45,7 +45,7 @@ COLLABORATORS: Final = ("storage", "random", "logger", "trace_logger")
 """The fields of a Config that hold objects rather than recordable data."""
 
 ADDED_SWITCHES: Final = ("commit_in_votes", "back_off_retries", "retry_transfer")
-"""Boolean Config options added after release 1069777. They are off if a recording does not contain them."""
+"""Boolean Config options added after release 0.2. They are off if a recording does not contain them."""
 
 
 class Fields:

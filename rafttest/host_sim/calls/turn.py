@@ -142,7 +142,7 @@ class Turn:
         return CallFailedError(error)
 
     async def expect_refusal(self, work: Callable[[], Awaitable[object]], raises: Errors) -> None:
-        """Make a call, and report a violation unless it fails with CallFailedError."""
+        """Make a call that must fail. Raise CallFailedError if it does, and report a violation if it succeeds."""
         await self.call(work, raises)
         self.report("H15", "it accepts arguments that make no sense")
 

@@ -151,9 +151,10 @@ class Checker(History):
         return index
 
     def elected(self, n: int, term: int, last: int, index: int, term_there: int | None) -> None:
-        """Check that node `n`, the new leader of `term`, has all committed entries (S8).
+        """Check that node `n`, the new leader of `term`, has the last entry that was committed in an earlier term (S8).
 
-        Its log ends at `last`. `index` comes from `index_to_show`, and `term_there` is its term (0 if compacted).
+        `index` is that entry's index, as `index_to_show` returns it. `last` is the last index of the leader's log.
+        `term_there` is the term that this log has at `index`: 0 if the entry is compacted, or None if it is missing.
         """
         right = self.truth[index].term if index > self.base else term_there
         if last < index or term_there not in {0, right}:

@@ -127,7 +127,11 @@ class SimDisk:
         return self.has_failed
 
     def crash(self, kept: str, random: Random) -> int:
-        """Discard the unsynced writes, except those that `kept` and `flush` preserve. Return how many were lost."""
+        """Discard the unsynced records, except those that `kept` and `flush` preserve. Return the number of records
+        lost.
+
+        If `kept` is `SOME` and `flush` is `FILES`, every unsynced record counts as lost, even if it was preserved.
+        """
         count, self.has_failed, self.is_repaired = len(self._unsynced), False, False
         if kept != SOME or self.flush == ORDERED:
             keep = {NOTHING: 0, EVERYTHING: count}.get(kept, random.randrange(count + 1))

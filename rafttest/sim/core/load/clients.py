@@ -210,7 +210,10 @@ class Clients:
 
 
 def offer(sim: Context, node: NodeView, data: bytes) -> bool:
-    """Propose `data` at `node`. Return False if it was dropped. The caller must then call `node.settle()`."""
+    """Propose `data` at `node`, which acknowledges it after applying it. Return False if the proposal was dropped.
+
+    The caller must then call `node.settle()`.
+    """
     checker = sim.checker
     checker.proposed.add(data)
     checker.offered(node.id, data)
