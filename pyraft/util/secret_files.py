@@ -50,7 +50,7 @@ def read_limited(file: BinaryIO) -> bytes:
 
 
 def check_secret(path: StrPath) -> None:
-    """Check the permissions of a secret file without reading it. Raises ValueError if world-writable, or OSError."""
+    """Check the permissions of a secret file that other code reads. Raises ValueError if world-writable, or OSError."""
     _check(os.fspath(path), Path(path).stat())
 
 

@@ -95,7 +95,8 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **_WAITING,
     _STUCK: (1.0, 0.6),
 }
-"""For each fault: the mean seconds between occurrences, and the fraction of seeds that enable it.
+"""For each fault: the mean seconds between occurrences, and the probability that a seed enables it. The probability
+applies only to the seeds that can have the fault, and a theme overrides it.
 
 `change`, `priority`, `transfer`, `drain`, `snapshot`, `group` and `stop` are row kinds in the table of calls. The
 following faults are either on or off for an entire run:
@@ -167,7 +168,7 @@ class Options:
     jitter: float
     """Maximum random increase of each delivery's latency, as a multiple of `latency`."""
     thread_seconds: float
-    """Maximum duration of a job in a worker thread."""
+    """Maximum duration of a job in a worker thread, unless the `threads` fault slows the job down."""
     clients: int
     remote_clients: int
     """Number of clients that connect over the network."""

@@ -287,7 +287,10 @@ class _Matching:
         )
 
     def _replaced_by(self, write: _Set) -> Stored | None:
-        """Return the record at the key before `write`: the source of an earlier write, or else the stored one."""
+        """Return the stored record that `write` replaces, or None if there is none.
+
+        If this transaction has already written the key, return the stored record from which that earlier write derives.
+        """
         if write.earlier is not None:
             return self._source_of(write.earlier)
         found = None if write.is_after_delete else self._values.get((write.key, write.codec))

@@ -108,7 +108,10 @@ def _claimant(state: PartsState, name: str, token: int) -> Claimant:
 
 
 def _seconds_left(state: PartsState, lease: tuple[int, str, int]) -> float:
-    """Return a lease's remaining time. Adds the local time since the last clock step, which can be a minute old."""
+    """Return a lease's remaining seconds.
+
+    Clock steps can be a minute apart. So once the lease has begun, the local time since the last step is subtracted.
+    """
     leases = state.leases if lease[0] == _KEY else state.holds
     passed = state.clock.measure()[0] if leases.has_begun(lease) else 0
     return max(0, leases.left(lease) - passed) / 1000

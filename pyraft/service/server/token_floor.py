@@ -37,8 +37,9 @@ def clock_hints(state: PartsState) -> list[str]:
 
 
 async def raise_floor(group: Group, machine: Machine, term: int) -> None:
-    """Raise the minimum token to the wall clock, once per term. Raises TermChangedError, NotServedError,
-    RemovedError.
+    """Log this node's wall clock as the minimum token of `term`, unless `has_floor` is already true.
+
+    Raises TermChangedError, NotServedError, RemovedError.
     """
     if has_floor(machine, term):
         return
@@ -60,7 +61,7 @@ async def raise_floor(group: Group, machine: Machine, term: int) -> None:
 async def propose_above_floor(group: Group, machine: Machine, request: bytes) -> bytes:
     """Propose a command that issues a fencing token, and return the reply. Raises as `Group.propose`.
 
-    The command takes effect only in a term whose minimum token has been raised.
+    From protocol version 3 on, the command takes effect only in a term whose minimum token has been raised.
     """
     if machine.format_level < FLOOR_LEVEL:
         return await group.propose(request)

@@ -23,7 +23,8 @@ LEVELS: Final = Versions(3, name="service.level", prefix=b"\xfflevel")
 async def raise_at_founding(group: Group) -> bool:
     """In a new cluster, activate the highest protocol version that all members have announced.
 
-    Return False while an initial member has not connected yet. Raises as `Group.propose`.
+    Call this only on an initial member that started with an empty directory. Return False while an initial member has
+    not connected yet. Raises as `Group.propose`.
     """
     levels, versions = group.level_status(), group.version_status()
     assert levels is not None

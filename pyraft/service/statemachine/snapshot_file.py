@@ -61,7 +61,7 @@ class Place:
 def read(
     open: Callable[[], IO[bytes]], size: int, streamed: Container[str]
 ) -> tuple[str, int, int, dict[str, bytes], dict[str, Place]]:
-    """Return the cluster, epoch, version, each state's bytes, and for the states in `streamed` their byte ranges.
+    """Return the cluster, epoch and version, the bytes of the states not in `streamed`, and the others' byte ranges.
 
     Raises NewerVersionError, ValueError.
     """

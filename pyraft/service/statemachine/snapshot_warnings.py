@@ -12,7 +12,10 @@ from pyraft.service.statemachine.schema import has_own_snapshot
 
 
 def foreseen_losses(state: type[State]) -> Iterator[str]:
-    """Yield a warning for each possible data loss. None is certain, so each snapshot is checked instead."""
+    """Yield a warning for each possible data loss.
+
+    No loss is certain, so the class is not refused. Each snapshot is checked instead.
+    """
     records = {} if has_own_snapshot(state) else records_in(state)
     for cls, record in records.items():
         for hook in ("__post_init__", "__attrs_post_init__"):

@@ -78,7 +78,10 @@ _IDLE: Final = 3
 
 _ENTRY_BYTES: Final = 500
 _ENDED_PER_PUT: Final = 2
-"""Leases expired by each write with a ttl. More than one, so that expiry keeps up even if clock steps are rare."""
+"""Maximum number of expired leases that a write with a ttl removes, from protocol version 2 on.
+
+It is more than one, so that expiry keeps up with writes even if clock steps are rare.
+"""
 
 
 class Place(IntEnum):

@@ -29,7 +29,10 @@ CONFLICTS_BEFORE_LOCK: Final = 3
 SLOW_RUN_SECONDS: Final = 0.1
 """If an attempt ran at least this long and then conflicted, the transaction takes locks at once."""
 _MOST_WAITS: Final = 3
-"""How often a commit waits for other transactions' locks. If still blocked, the transaction takes the locks itself."""
+"""Maximum number of times that a commit waits for other transactions' locks.
+
+A commit that is still blocked is meeting one holder after another, so its transaction takes the locks itself.
+"""
 _MOST_KEYS: Final = 4
 """A transaction that conflicts on more keys than this queues on their tables instead."""
 _MOST_NAMES: Final = 32

@@ -26,7 +26,9 @@ FEWEST_VOTERS: Final = 3
 """Minimum number of voters, because a sole etcd/raft voter answers reads at once, even right after a restart."""
 _MAX_IN_FLIGHT: Final = 300
 _MOST_PIECES: Final = 2000
-"""Maximum number of work and delivery steps in one call of `tick_all`."""
+"""Maximum number of passes in one call of `tick_all`. A pass runs one step on each busy node, and delivers one
+message.
+"""
 _KEPT_EVENTS: Final = 40
 
 
@@ -361,7 +363,9 @@ class Group:
         self.stopped = {*self.peers} - {*oracle.members_of(self.laws.conf)}
 
     def tick_all(self) -> None:
-        """Tick all running nodes, then process work and messages until none remain or `_MOST_PIECES` steps have run."""
+        """Tick all running nodes, then process work and messages until none remain or `_MOST_PIECES` passes have
+        run.
+        """
         for id, peer in self.peers.items():
             if id not in self.stopped:
                 self._take(id, "tick", peer.tick)

@@ -98,7 +98,10 @@ async def restart_port(turn: Turn) -> None:
 
 
 async def withdraw_group(turn: Turn) -> None:
-    """Briefly remove a group from the client port, redirecting its clients to a random node or refusing them."""
+    """Briefly remove a group from the client port.
+
+    Its clients are redirected to a random node, sent on to their own next node, or refused.
+    """
     where = turn.choose.pick([None, "", *(site.client_address for site in turn.world.sites())])
     await turn.do(lambda: turn.site.server.redirect(lambda _: where))
     await turn.do(lambda: turn.site.server.remove(turn.name))

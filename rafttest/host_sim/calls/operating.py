@@ -144,8 +144,9 @@ async def snapshot(turn: Turn) -> None:
 
 
 async def backup(turn: Turn) -> None:
-    """Take a backup, sometimes only its first pieces. Check that a complete one has everything applied before the
-    call.
+    """Take a backup, sometimes only its first pieces.
+
+    Check that a complete backup with a `max_age` of 0 has everything that any node applied before the call.
     """
     with suppress(CallFailedError):
         await propose(turn.at(turn.choose.pick(turn.world.sites())))
@@ -171,7 +172,7 @@ async def backup(turn: Turn) -> None:
 
 
 async def announce(turn: Turn) -> None:
-    """Announce a protocol version (level), and check that the group then reports no higher one as supported."""
+    """Announce a level of a made-up feature, and check that the group then reports no higher level as supported."""
     group, level = turn.group, turn.choose.pick((1, 0, 2, 2**63 - 1))
 
     def ask() -> None:
