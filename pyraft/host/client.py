@@ -12,8 +12,8 @@ side.
                        └──────── retried after a lost connection or a refusal
 
 After a refusal, the client keeps fewer requests in flight. It switches nodes if no request is served for 10 s, or no
-hello or ping is answered for 2 s. Both timeouts grow by 1 s for each 64 KiB in flight, and double for each further
-node, up to 16 times.
+hello or ping is answered for 2 s. Both timeouts double for each further node, up to 16 times these values. Each 64 KiB
+in flight adds 1 s.
 
 Source: thesis §6.3.
 """
@@ -484,9 +484,7 @@ class Client:
         return batch
 
     def _refuse(self, request: _Request) -> bool:
-        """Fail `request` and return True if it cannot be sent: it is too large, or may be applied in an expired
-        session.
-        """
+        """Fail `request` and return True if it is too large to send, or may have been applied in an expired session."""
         if len(request.data) > self._window.request_bytes:
             text = f"a request of {len(request.data)} bytes; the limit is {self._window.request_bytes}"
             self._fail_invalid(request, ValueError(text))

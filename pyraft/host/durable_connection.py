@@ -341,8 +341,9 @@ class StateConnection(sqlite3.Connection):
             raise RuntimeError(f"the SQLite state cannot be used until it is opened again: {self._problem}")
 
     def note_error(self, error: Exception, verb: str = "") -> None:
-        """Inspect an error before the application can catch it, and fail the state if the error is local to this node
-        or has ended the transaction.
+        """Inspect an error before the application can catch it.
+
+        During a request, fail the state if the error is local to this node or has ended the transaction.
         """
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
         if self._is_applying and not self._problem:

@@ -55,7 +55,7 @@ class ReplicaWarnings:
         """True while row changes outside a request should still be reported."""
         self.is_schema_known = False
         self.schema_version = -1
-        """SQLite's schema version at the last check; -1 before the first check."""
+        """SQLite's schema version at the last check; -1 before the first check of each database file."""
         self._tables: dict[str, str] = {}
         """The definitions of the database's ordinary tables, by their names in lower case."""
         self._logged: set[str] = set()

@@ -1,4 +1,4 @@
-"""Opt-in helpers that set up the process's event loop and garbage collector. The library itself sets up neither."""
+"""Helpers that set up the process's event loop and garbage collector. A `Host` does not call them itself."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ class Identity:
     cluster: str
     """The cluster name that the operator chose."""
     cluster_id: str
-    """A hash of the cluster's name and initial members; empty until a member has admitted a joining node."""
+    """A hash of the cluster's name and initial members. On a joining node it is empty until a member admits it."""
     node: int
     """The node id, in [1, 2^63). An id belongs to one data directory forever."""
     directory: int

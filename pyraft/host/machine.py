@@ -254,7 +254,8 @@ class HasDigest(Protocol):
     def digest(self) -> bytes:
         """Return a hash of the state, of at most 32 bytes, that members compare to detect divergence.
 
-        It is called on the event loop, about every 1,000 entries and when the group becomes idle.
+        Equal states must give equal digests, and different states different ones. It is called on the event loop, about
+        every 1,000 entries and when the group becomes idle.
 
         If it covers a different part of the state each time, set the attribute `has_partial_digest`, so that later
         matching digests do not clear a mismatch. If you change the digest of an unchanged state, increase the attribute

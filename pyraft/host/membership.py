@@ -89,7 +89,7 @@ class Members:
     conf_state: ConfState = field(default_factory=ConfState)
     """The Raft configuration."""
     addresses: Mapping[int, str] = field(default_factory=dict)
-    """The address that each member had when it joined; initial members are not listed."""
+    """Each member's address when it joined. Initial members are listed only after a restore or a conversion."""
     goal: Goal | None = None
     """The target membership that the leader works towards; None if no change is in progress."""
     goal_number: int = 0
@@ -99,7 +99,7 @@ class Members:
     removed: frozenset[int] = frozenset()
     """The ids of removed members, which can never be reused."""
     version: int = 0
-    """The number of membership changes so far."""
+    """A counter that increases with each configuration change, and when a goal is set or abandoned."""
     priorities: Mapping[int, int] = field(default_factory=dict)
     """The nonzero leader priorities, by id. Among the up-to-date voters, one with the highest priority leads."""
     has_priorities: bool = False

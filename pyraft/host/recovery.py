@@ -54,7 +54,7 @@ from raftpb import (
 
 _PAGE_BYTES: Final = 4 << 20
 _STARTS_AHEAD: Final = 1_000_000
-"""`readmit` adds this to the start count, to put the directory ahead of any other copy of it."""
+"""`readmit` adds this to the start count, since no copy of a directory is that many starts ahead of it."""
 
 
 @dataclass(frozen=True, slots=True)

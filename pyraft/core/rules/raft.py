@@ -115,7 +115,7 @@ class Raft:
         self.heartbeat_elapsed: u64 = 0
         """Ticks since this leader's last heartbeat."""
         self.randomized_election_timeout: u64 = self.election_timeout
-        """Ticks until a campaign, chosen at random from [n, 2n) on each role or term change. n is
+        """The election timeout in ticks. It is chosen at random from [n, 2n) on each role or term change, where n is
         `election_timeout`.
         """
 

@@ -72,9 +72,10 @@ _new: Final = tuple.__new__
 class Item:
     """One request of a batch.
 
-    `term` is the term that its entry must have, or 0 for any. With `follows`, it is applied only after request `number
-    - 1` has an outcome. This is a plain class because, compiled, it is constructed several times as fast as a named
-      tuple or a dataclass.
+    `term` is the term that its entry must have, or 0 for any. With `follows`, it is applied only after the request with
+    the next lower number has an outcome.
+
+    This is a plain class because, compiled, it is constructed several times as fast as a named tuple or a dataclass.
     """
 
     __slots__ = ("client", "data", "follows", "kind", "number", "term")

@@ -142,8 +142,8 @@ def _is_exiting() -> bool:
 async def outlive(work: Awaitable[T]) -> T:
     """Await `work`, and let it continue if the caller is cancelled.
 
-    This is like `asyncio.shield`, which from Python 3.14 on reports a later error to the loop's exception handler as
-    unexpected.
+    This replaces `asyncio.shield`, because from Python 3.14 on `shield` reports a later error to the loop's exception
+    handler as unexpected.
     """
     working = asyncio.ensure_future(work)
     if not working.done():

@@ -150,7 +150,10 @@ class LogPlace:
         return self._read_mark()
 
     def check(self) -> None:
-        """Raise DataDirectoryError if the log's files were deleted or replaced. Call this before each commit."""
+        """Raise DataDirectoryError if the log's files were deleted, replaced or overwritten.
+
+        Call this before each commit, since the next start would not find what is written to such files.
+        """
         self.watch.check()
         try:
             found = os.pread(self._mark_fd, len(self._marked), self._marked_at)
