@@ -4,8 +4,8 @@ While the queue of the lock `tx:NAME` contains any token, replicas refuse other 
 NAME. If every blocked writer joined that queue, it would block the next writer in turn, and the lock would never go
 away. So waiting writers announce themselves with a token in a second lock, which blocks no commit:
 
-- For a key, writers poll for up to a second while other writers are announced, and only then join the lock's queue.
-  This leaves a gap between writers.
+- For a key, writers join the queue of a held lock. While other writers are announced, they first poll for about a
+  second at most. This leaves a gap between writers.
 - For a prefix, writers wait outside the queue, so that range readers can share the lock. No new range reader starts
   while writers wait.
 """
