@@ -1,7 +1,8 @@
 """The handshake, in which two nodes identify themselves and each decides whether to accept the other.
 
 The connecting node sends HELLO and receives WELCOME or REFUSED. It checks the WELCOME and replies with NODES, or with
-REFUSED if it rejects the peer. Both sides thus know the reason, and neither keeps information from a refused handshake.
+REFUSED if it rejects the peer. Both sides thus know the reason, and neither adds to its node table from a refused
+handshake.
 """
 
 from __future__ import annotations

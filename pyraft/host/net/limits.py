@@ -48,7 +48,9 @@ class Limits:
     write_seconds: float = 10.0
     """The connection is closed if the peer reads none of its pending data for this long."""
     ping_seconds: float = 8.0
-    """Ping interval. The connection is closed if the peer stays silent for 1.5 such intervals."""
+    """Ping interval. The connecting side closes the connection after 1.5 intervals of silence, the accepting side after
+    3.
+    """
     snapshot_grace_seconds: float = 10.0
     """Extra time allowed for each 1 MiB snapshot block, on top of its time at `least_snapshot_bytes_per_second`."""
     least_snapshot_bytes_per_second: int = 64 * 2**10

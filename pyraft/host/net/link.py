@@ -97,7 +97,8 @@ class Link:
         self._nudged.set()
 
     def expect(self, process: int) -> None:
-        """Record that the peer process with this nonce has connected. A new process shortens the next connect timeouts.
+        """Record that the peer process with this nonce has connected. If the process is new and its address is a host
+        name, the next connect timeouts are shorter.
 
         A restarted pod keeps its name but gets a new IP address. Connecting to the old address would hang for the full
         timeout. The short timeouts grow, so that a slow link still connects eventually.

@@ -87,7 +87,11 @@ class Listener:
         return (id, Lane.MESSAGES) in self._connections.values()
 
     def arriving(self, pause: float) -> dict[int, float]:
-        """Return, by node, the seconds for which a frame has been arriving without a gap longer than `pause`."""
+        """Return, for each node with a partly received frame, the seconds for which its frames have been arriving
+        nonstop.
+
+        Nodes that have sent nothing for `pause` seconds are left out.
+        """
         now = asyncio.get_running_loop().time()
         seconds: dict[int, float] = {}
         for connection, (id, _) in self._connections.items():

@@ -3,8 +3,8 @@
 Two connecting nodes exchange a `Hello`, and each checks the other's by the same rules; see the table in
 docs/contributing/wire.md. A refusal has one text, worded to make sense on both sides.
 
-Invariants: a node's directory id never changes once it is known; its incarnation never decreases; nothing is recorded
-from a handshake that either side refuses.
+Invariants: a node's directory id never changes once it is known; its incarnation never decreases; no node's record is
+added or changed by a handshake that either side refuses.
 
 Source: etcd server/etcdserver/api/rafthttp, which checks cluster id and version and sends X-PeerURLs.
 """
@@ -375,7 +375,7 @@ class NodeTable:
         """Return True if the peer has the cluster id that an empty directory derives from this cluster's initial
         members.
 
-        A directory restored by commit 1069777 does not record which cluster it replaces. In that case the peer must
+        A directory restored by release 0.2 does not record which cluster it replaces. In that case the peer must
         also be known with another directory, so that a node once started with a wrong member list cannot stop the
         correct ones.
         """

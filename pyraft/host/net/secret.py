@@ -280,7 +280,9 @@ class _OfHost(_Issued):
 
 
 def tls_of_node(tls: TlsFiles, id: int) -> TlsFiles:
-    """Return the certificates of node `id`: issued from `tls` if that is a secret, otherwise `tls` itself."""
+    """Return the certificates of node `id` if `tls` is a secret or `HostOptions` derived it from one; else return
+    `tls`.
+    """
     secret = tls.secret if isinstance(tls, _OfHost) else tls
     return _OfHost(secret, f"node-{int(id)}") if isinstance(secret, Secret) else tls
 

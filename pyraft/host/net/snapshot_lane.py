@@ -18,7 +18,7 @@ from raftpb import EncodeError, Message, encode_message
 class SnapshotLane:
     """The queue of snapshots for one peer. The outcome of each is reported exactly once.
 
-    A failure is reported only after a growing back-off, because the group then retries at once.
+    A failed transfer is reported only after a growing back-off, because the group then retries at once.
     """
 
     def __init__(self, peer: int, shared: Collaborators) -> None:

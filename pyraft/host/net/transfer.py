@@ -231,7 +231,11 @@ class Transfers:
         return piece
 
     async def read(self, connection: Connection, size: int = BLOCK_BYTES) -> tuple[int, bytes]:
-        """Return the next frame other than PING. Raises TimeoutError after the time allowed for `size` bytes."""
+        """Return the next frame other than PING.
+
+        Raises TimeoutError after the time allowed for `size` bytes, or for one block if the peer does not even send
+        PING.
+        """
         async with asyncio.timeout(self.limits.block_seconds(size)):
             while True:
                 async with asyncio.timeout(self.limits.block_seconds(BLOCK_BYTES)):

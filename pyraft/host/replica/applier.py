@@ -112,7 +112,10 @@ class Applier:
         return "" if self._skipper is None else self._skipper.why_waiting
 
     def removing(self, ids: frozenset[int], force: bool) -> AbstractContextManager[None]:
-        """Return a context in which a failed request can be skipped without waiting for the learners among `ids`."""
+        """Return a context in which a failed request can be skipped without waiting for the learners among `ids`.
+
+        Entering it raises ChangeRefusedError if one of them may have acknowledged the request, unless `force` is True.
+        """
         if self._skipper is None:
             return nullcontext()
         return self._skipper.removing(ids, force)
@@ -207,7 +210,7 @@ class Applier:
             decisions = state.apply_requests(entries, CALL_REQUESTS if state.is_async else self.pace.requests)
         except (Exception, asyncio.CancelledError) as raised:
             error = as_error(raised)
-            if not isinstance(error, NewerVersionError):  # raised before the request changes anything
+            if not isinstance(error, NewerVersionError):  # NewerVersionError is raised before the request runs
                 self._requests.reads.note_torn()
             raise with_cause(self._apply_error(entries[: max(1, state.index - first + 1)], error), error) from error
         seconds = self._clock() - began
@@ -400,7 +403,9 @@ class Applier:
         self._announce_differing()
 
     def differing(self) -> dict[int, int]:
-        """Return the members whose state differs from this node's, as seen by either side, with the index of each."""
+        """Return the members whose state differs from this node's, as seen by either side, and since which log
+        index.
+        """
         replica = self._replica
         return differing_from(replica.id, self._state.members.ids, replica.announced)
 

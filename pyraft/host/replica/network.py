@@ -32,7 +32,7 @@ class Network(Protocol):
         ...
 
     def announce(self, group: int, levels: Levels) -> None:
-        """Announce this member's capabilities and status to the others, ahead of any later message."""
+        """Announce this member's capabilities, promises and status to the others, ahead of any later message."""
         ...
 
     def announced(self, group: int, id: int) -> Levels:

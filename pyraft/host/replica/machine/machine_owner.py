@@ -40,7 +40,7 @@ class Job(NamedTuple):
 
 
 class MachineOwner:
-    """Runs the jobs of one state machine. It pauses applying and blocks readers as each job requires."""
+    """Runs the jobs of one state machine. It alone pauses applying and blocks readers for these jobs."""
 
     def __init__(
         self, state: ReplicaState, scope: Scope, pause: Callable[[], None], resume: Callable[[], None]

@@ -2,7 +2,7 @@
 
 An index means nothing without its log. Two initial members with empty volumes can write a different history with the
 same cluster id, members and terms. So the owner is the data directory's random id plus the group number. It survives
-`migrate-log` and `recover`, and changes with `restore`. A state without an owner, as written by commit 1069777, gets
+`migrate-log` and `recover`, and changes with `restore`. A state without an owner, as written by release 0.2, gets
 one when it is next saved.
 """
 

@@ -383,8 +383,8 @@ class ReplicaState:
     def save(self) -> None:
         """Make a durable state machine commit the applied state. Any thread may call this while applying is paused.
 
-        Raises whatever the state machine raises, and RuntimeError on all later calls. The state machine may have rolled
-        back, so another commit would record an index that the state has not reached.
+        Raises whatever the state machine raises. After such a failure, later commits raise RuntimeError. The state
+        machine may have rolled back, so another commit would record an index that the state has not reached.
         """
         if self.durable is not None and self.index > self.saved_index:
             if self._problem:

@@ -412,7 +412,7 @@ class Outbox:
         return taken
 
     def _send_again(self, requests: Iterable[Pending[Any]]) -> None:
-        """Requeue `requests` in number order, since a request that arrives before its predecessor is not applied."""
+        """Requeue `requests` in number order: a `follows` request is not applied if it precedes its predecessor."""
         queued = {pending.item.number: pending for pending in self._unsent}
         for pending in requests:
             queued[pending.item.number] = pending

@@ -59,7 +59,7 @@ class OverloadControl:
         self._quiet_until = 0
         self._clock = 0
         self._committed = 0
-        """The commit index at the last tick on which anything was applied."""
+        """The commit index at the last tick on which the group was not idle."""
         self._index = state.index
         self._applied: list[_Applied] = []
         self._answers: deque[tuple[int, int]] | None = None
