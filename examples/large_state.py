@@ -33,7 +33,7 @@ class Words:
         return b"%d" % self.counts[words[0]] if words else b"0"
 
     def capture(self) -> CapturedWords:
-        """Capture the current counts for a snapshot, in constant time."""
+        """Capture the current counts for a snapshot. This is fast, however many counts there are."""
         return CapturedWords(self.counts.capture())
 
     def install_files(self, reader: SnapshotReader) -> None:

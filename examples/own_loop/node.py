@@ -198,7 +198,7 @@ class Node(StoreCalls):
         now = asyncio.get_running_loop().time
         deadline = now() + TIMEOUT_SECONDS
         await self.read()
-        # Wait for learner promotion: one may replace this voter.
+        # Before removing a voter, wait until the learners are promoted, because one of them may be its replacement.
         while id in self._voters() and self.learners and now() < deadline:
             await asyncio.sleep(min(TICK_SECONDS, deadline - now()))
         if self.learners and self._voters() == {id}:

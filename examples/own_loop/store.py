@@ -36,8 +36,9 @@ def make_command(key: bytes, value: bytes, request_id: bytes) -> Command:
 
 
 class Store:
-    """The replicated dictionary. Every member applies the same commands, so it must not depend on time or
-    randomness.
+    """The replicated dictionary.
+
+    Every member applies the same commands in the same order, so the result must not depend on time or randomness.
     """
 
     def __init__(self, values: dict[bytes, bytes] | None = None, request_ids: Iterable[bytes] = ()) -> None:

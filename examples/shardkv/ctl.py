@@ -130,7 +130,7 @@ async def _wait(routes: Routes, timeout: float) -> None:
 
 
 async def _pending(routes: Routes) -> str:
-    """Describe the unfinished moves and membership changes, and the nodes that are not up."""
+    """Describe the unfinished moves and membership changes, and the nodes that are down or report a warning."""
     found, seen = routes.map, await survey(routes.map, routes.tls)
     parts = [f"{len(found.moves)} slots are on their way"] if found.moves else []
     if changing := [_name(number) for number, group in found.all_groups().items() if group.change]:
@@ -184,7 +184,7 @@ async def _change(routes: Routes, given: Namespace) -> None:
 
 
 async def _wait_for_node(routes: Routes, node: int, seconds: float) -> None:
-    """Wait for a newly started node to report to the meta group."""
+    """Give a newly started node a limited time to report to the meta group. A timeout is not an error."""
     deadline = asyncio.get_running_loop().time() + min(seconds, _PROGRESS_SECONDS)
     while node not in (await routes.refresh()).levels and asyncio.get_running_loop().time() < deadline:
         await asyncio.sleep(_LOOK_SECONDS)

@@ -124,14 +124,14 @@ class HttpApi:
     def begin(self, method: str, path: str, headers: Mapping[str, str], body: bytes, answer: Answer) -> bool:
         """Start a single-key GET or PUT with no query, without creating a task; `answer` is called later.
 
-        Return False if nothing was started: `handle` must then reject or forward the request.
+        Return False if nothing was started: `handle` must then serve, forward or reject the request.
         """
         if self._is_closing:
             return False
         try:
             self._access.check(headers, needed_role(method, path, False))
             self._keys.begin(method, path, headers, body, answer)
-        except Exception:  # `handle` will hit the same error and report it
+        except Exception:  # `handle` then serves or forwards the request, or reports the error
             return False
         return True
 

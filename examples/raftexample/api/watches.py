@@ -36,7 +36,7 @@ from .answers import TEXT_HEADERS, ProblemError, bad_request, problem_of
 from .asked import Asked
 
 MAX_CHANGES: Final = 500
-"""Maximum changes sent in one batch."""
+"""Changes read from the history for one batch. More are read only to complete a revision."""
 
 MAX_CHANGE_BYTES: Final = 256 << 10
 """Maximum bytes of keys and values per batch, exceeded only to complete a revision."""

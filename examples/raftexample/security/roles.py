@@ -18,7 +18,7 @@ _WRITE: Final = Role.WRITE
 
 
 def needed_role(method: str, path: str, is_member: bool) -> Role:
-    """Return the role that a request needs. Unrecognized requests need the admin role.
+    """Return the role that a request needs. Under `/-/`, unknown requests other than GET need the admin role.
 
     `path` is the path as the API parses it. `is_member` is True if the request adds or removes a member.
     """

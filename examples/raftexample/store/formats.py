@@ -25,7 +25,7 @@ OLDEST: Final = 3
 NEWEST: Final = 6
 """The newest format that this version can read."""
 FOUNDING: Final = 4
-"""A new store's format unless all initial members announce NEWEST. Release 1069777 announces none, but reads this."""
+"""A new store's format unless all initial members announce NEWEST. Release 0.2 announces none, but reads this one."""
 
 MAX_BYTES: Final = {3: 48 << 20, 4: 256 << 20, 5: 256 << 20, 6: 256 << 20}
 """The most that a store may hold at each format: keys, values, and PAIR_BYTES for each pair."""
