@@ -4,7 +4,7 @@
 established connections, because each needs a file descriptor and a node without free descriptors cannot write its log.
 
 - A connection is unauthenticated (a *stranger*) until one of its requests passes the access check (`admit`). Strangers
-  get the slots that authenticated connections leave free, plus a few spare ones. Beyond that, the stranger that has
+  get the slots that authenticated connections leave free, but always at least a few. Beyond that, the stranger that has
   been idle longest is closed.
 - An idle authenticated connection is evicted only for another authenticated one. If all are busy, new ones wait.
 - Connections that are idle, or do not read their responses, are closed after a timeout.

@@ -2,8 +2,8 @@
 
 A majority of n voters is n // 2 + 1 of them. A joint configuration agrees when both of its halves do. Invariants: any
 two majorities of one set share a voter. An empty set agrees to everything, so a joint configuration with an empty half
-behaves like the other half alone. These functions are the plain definitions; the tracker computes the same results
-faster from its own data.
+behaves like the other half alone. Elections and reads use these functions. For the commit index, the tracker computes
+the same result faster from its own data.
 
 Source: thesis §3.4, §4.3; etcd quorum/majority.go, quorum/joint.go.
 """

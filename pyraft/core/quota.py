@@ -22,7 +22,10 @@ class UncommittedQuota:
         self.size: u64 = 0
 
     def admit(self, size: u64) -> bool:
-        """Add `size` payload bytes and return True, or add nothing and return False if that would exceed the limit."""
+        """Add `size` payload bytes and return True, or add nothing and return False if that would exceed the limit.
+
+        The limit does not apply if `size` is 0, or if no bytes are outstanding.
+        """
         if self.size > 0 and size > 0 and self.size + size > self.limit:
             return False
         self.size += size

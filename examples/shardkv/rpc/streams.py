@@ -135,7 +135,7 @@ class GrpcStreams:
             idle_seconds=limits.handshake_seconds,
         )
         if self._tls is not None:
-            self._tls.context(is_server=True)  # raises if the certificate is valid only for clients
+            self._tls.context(is_server=True)  # raises for a `Credential` or `Secret`, which only clients can use
         handlers = [grpc.method_handlers_generic_handler(_SERVICE, methods)]
         server = grpc.aio.server(handlers=handlers, options=(*_OPTIONS, *guards))
         try:

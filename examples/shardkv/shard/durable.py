@@ -54,7 +54,7 @@ class Database(Table, Protocol):
     """One of the library's durable state machines, used as a table. The host calls `saved`, `save` and `sync`."""
 
     def begin(self) -> None:
-        """Prepare for writes within the host's transaction."""
+        """Prepare for the writes of a batch of requests, which the next `save` commits."""
         ...
 
     def freeze(self) -> Frozen:
@@ -70,7 +70,7 @@ class Database(Table, Protocol):
         ...
 
     def save(self, saved: bytes) -> None:
-        """Commit the transaction together with the host's metadata `saved`."""
+        """Commit the applied changes atomically with the host's metadata `saved`."""
         ...
 
     def sync(self) -> None:
@@ -183,7 +183,7 @@ class DurableShard(BaseShard):
         return self._database.saved()
 
     def save(self, saved: bytes) -> None:
-        """Commit the transaction together with the host's metadata `saved`."""
+        """Commit the applied changes atomically with the host's metadata `saved`."""
         self._database.save(saved)
 
     def sync(self) -> None:

@@ -19,7 +19,7 @@ class RocksDatabase(RocksStateMachine):
         raise NotImplementedError
 
     def begin(self) -> None:
-        """Open the transaction by applying an empty batch."""
+        """Apply an empty batch, which checks that the database is usable and that its files are in place."""
         self.apply([])
 
     def get(self, key: bytes) -> bytes | None:

@@ -25,7 +25,7 @@ from .slot import Slot, SlotStatus, View
 from .snapshot import Head, decode_snapshot, encode_snapshot
 
 MAX_BYTES: Final = 48 << 20
-"""Size limit on client writes to a group at protocol version 1. An incoming slot may exceed it."""
+"""The most bytes that clients may store in a group at protocol version 1. An incoming slot may take it above that."""
 
 SCAN_BYTES: Final = 1 << 20
 """A scan page ends once its pairs reach this many bytes."""

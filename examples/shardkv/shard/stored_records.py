@@ -75,7 +75,10 @@ class StoredRecords(BaseRecords):
         return bytes(self._sums)
 
     def emptied(self) -> StoredRecords:
-        """Schedule these rows for deletion, and return empty records with the next generation's prefix."""
+        """Schedule these rows for deletion, and return empty records with the next generation's prefix.
+
+        If there are no rows, return `self`.
+        """
         if not self._count:
             return self
         self._discard(self.prefix)
