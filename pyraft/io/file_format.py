@@ -128,8 +128,9 @@ def _check_closed(connection: sqlite3.Connection, place: LoneFile) -> None:
 
 def _convert_old(connection: sqlite3.Connection, place: LoneFile, snapshots: SnapshotFiles, stored: StoredLog) -> None:
     """Convert a file that has data. If the disk fills up, the release that wrote the file can still open it."""
-    # With a rollback journal the database grows before the commit, and the journal's space is free after it. A commit
-    # to the write-ahead log could leave a converted file that has no space for its checkpoint.
+    # Use a rollback journal: the database then grows before the commit, so a full disk undoes the conversion. With the
+    # write-ahead log, the commit could succeed and leave no space for the checkpoint. The journal's space is freed
+    # after the commit.
     connection.execute("PRAGMA journal_mode=DELETE").fetchall()
     try:
         _convert(connection, place, snapshots, stored)

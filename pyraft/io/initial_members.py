@@ -66,7 +66,7 @@ class OwnMembers:
         self._bootstrapped: frozenset[int] = frozenset()
 
     def get(self) -> InitialMembers:
-        """Return the initial members known so far. Call this once before the node receives any message."""
+        """Return the initial members known so far. The first call must come before the node receives any message."""
         if self._is_new:
             self._is_new = False
             self._bootstrapped = self._read().ids

@@ -93,7 +93,7 @@ class SendQueue:
 
     def _put_urgent(self, m: Message) -> None:
         queued = _encode(m)
-        # a node never produces such a message that large
+        # A node never produces an urgent message that is larger than a chunk.
         if len(self._urgent) >= self._most_messages or queued.size > PIECE_BYTES:
             self._overflow(m)
         else:
@@ -113,7 +113,10 @@ class SendQueue:
         return self._has_snapshot or self._queued_bytes > PIECE_BYTES or bool(self._urgent)
 
     def _repeats_long_append(self, m: Message) -> bool:
-        """Return True if `m` repeats a long queued probe. Leaders repeat probes on each heartbeat response."""
+        """Return True if `m` repeats a long queued probe.
+
+        A leader repeats a probe on heartbeat responses, and these arrive while the long probe is still being sent.
+        """
         if m.type is not MSG_APP or not self._queue or self._queue[-1].size <= PIECE_BYTES:
             return False
         last = self._queue[-1].message

@@ -179,7 +179,8 @@ class Transport:
         self._stop()
         await self._network.close()
         if self._ready_timeouts:
-            await asyncio.sleep(0)  # a loop that is about to take a Ready gets it before this call returns
+            # Yield once, so that a `readies()` loop that is about to get a Ready gets it before `close` returns.
+            await asyncio.sleep(0)
 
     def _stop(self) -> None:
         """Stop sending messages, and end the `readies()` and `wait()` loops."""

@@ -55,8 +55,9 @@ class LostLeaders:
         self._delays.pop(number, None)
 
     def note_ended(self, id: int) -> None:
-        """Start elections in the groups that node `id` led, since its process has ended. Skip groups that use
-        leases.
+        """Start elections in the groups that node `id` led, since its process has ended.
+
+        Groups that use leases are skipped, because their followers have promised not to vote.
         """
         for number, group in self._groups.items():
             if group.leader == id and not group.elections.has_leases:

@@ -128,7 +128,7 @@ class Placement:
         watch.since, watch.misses = since, misses
 
     def on_ticks(self, ticks: int) -> None:
-        """Advance by `ticks` (0 during a drain), check the transfers in flight, and start new ones."""
+        """Advance by `ticks`, check the transfers in flight, and start new ones. `wait_drained` polls with 0 ticks."""
         self._now += ticks
         if self._draining != self._levels.draining:
             self._draining = self._levels.draining

@@ -17,7 +17,7 @@ from pyraft import NO_LIMIT, Progress, ProgressState, Storage
 LOG_PER_SNAPSHOT: Final = 4
 """With default limits, the log may grow to this multiple of the last snapshot's size."""
 REPLAY_SECONDS: Final = 5.0
-"""With default limits, a snapshot is due when reading and applying the log at startup would take this long."""
+"""Once a default limit is reached, the log grows no further if replaying it at startup would take this long."""
 _READ_SECONDS_PER_ENTRY: Final = 25e-6
 _READ_BYTES_PER_SECOND: Final = 200e6
 

@@ -73,7 +73,7 @@ class Caller(ABC):
     async def call_held(
         self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R] | None:
-        """Long-poll a built-in query: the node answers when the result changes, or after a few seconds.
+        """Long-poll a built-in query: the node answers once it has the awaited result, or after a few seconds.
 
         Return the result in a 1-tuple, or None if there was no answer; a plain `call` then reveals the cause.
         """
@@ -149,9 +149,10 @@ class Tasks:
         return task
 
     def while_leading(self, task: LeadingTask) -> LeadingTask:
-        """Run `await task(node, term)` while a node is the leader. Use it as a decorator.
+        """Run `await task(node, term)` when a node becomes the leader, and cancel it when the node steps down.
 
-        A leader may learn late that it was replaced; `node.call_in_term(term, ...)` has no effect in that case.
+        Use it as a decorator. A leader may learn late that it was replaced; `node.call_in_term(term, ...)` has no
+        effect in that case.
         """
         self.leading_tasks.append(_checked(task, "node", "term"))
         return task

@@ -33,7 +33,7 @@ _RETRY_SECONDS: Final = 0.1
 _ANSWER_SECONDS: Final = 1.0
 """How long a starting node waits for another node's clock step, and a stopping leader for its own last step."""
 _NO_STEP: Final = ASK - 1
-"""A step number that never occurs, so a step proposed after it is a no-op."""
+"""A step number that never occurs, so a step that passes it as `after` is a no-op."""
 
 
 def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:

@@ -185,7 +185,8 @@ class Settings:
         if not (self.founders or self.join) and (names := [name for name in ("FOUNDERS", "JOIN") if name in blank]):
             problem = f"{_PREFIX}{names[0]} is set but empty, so this node is a cluster of its own"
             remedy = "give it the addresses, or unset it to run alone"
-            # Only node 1 can start without a list, and no node joins a loopback address, so those cases are harmless.
+            # This is harmless with an explicit id, since only node 1 then starts without a list. It is also harmless on
+            # a loopback address, since no other node joins there.
             is_harmful = not has_id and bool(self.advertise or not is_loopback(options.own_address()))
         elif self.listed and not self.data_dir and "DATA_DIR" in blank:
             problem = f"PYRAFT_DATA_DIR is set but empty, so the data is in {options.data_dir.absolute()}"

@@ -42,7 +42,9 @@ _WINDOW_LENGTH: Final = 2048
 """Per state field, a digest samples `_WINDOW` values in `_WINDOW_COLUMNS` columns, and this much of each string."""
 _LOOSE_DEPTH: Final = 8
 _LOOSE_LENGTH: Final = 32
-"""Attributes that are not fields may refer to anything. Follow their containers only up to this average length."""
+"""Attributes that are not fields may refer to anything, so follow them only to `_LOOSE_DEPTH` levels, and their
+containers only up to this average length.
+"""
 
 
 class _NaN:

@@ -33,7 +33,8 @@ _PYDANTIC: Final = ("pydantic", "pydantic_core", "annotated_types")
 class Codec:
     """Encodes and decodes the values of one table.
 
-    Raises TypeError for a type that cannot be stored, and ValueError for a name in `removed` that is still a field.
+    Raises TypeError for a type that cannot be stored, and ValueError for a name in `removed` unless some record class
+    of the type lacks that field.
     """
 
     def __init__(self, annotation: Any, removed: Sequence[str] = (), *, is_strict: bool = False) -> None:

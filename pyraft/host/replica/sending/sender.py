@@ -95,7 +95,8 @@ class Sender:
 
     def _transmit_append(self, append: Message) -> None:
         replica = self._replica
-        if append.index < replica.state.skipped_index:  # never send a skipped entry; the node needs a snapshot
+        # a joining node would run the skipped request; it needs a snapshot
+        if append.index < replica.state.skipped_index:
             return
         if not (replica.state.members.has_priorities and self.is_too_old(append.to)):
             replica.network.send(replica.group, append)
@@ -136,7 +137,7 @@ class Sender:
             self._timer = None
 
     def send_kept(self, _: LogError | None) -> None:
-        """Send the held messages once all committed membership changes are durable."""
+        """Send the messages that waited for membership changes, if all those changes are durable."""
         if not self._replica.log.changes_under_way:
             kept, self._kept = self._kept, []
             self.send(kept)
