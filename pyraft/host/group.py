@@ -648,7 +648,7 @@ class Group:
         try:
             await self._request((0).to_bytes(8), Kind.END_GOAL)
         except NotServedError as error:
-            reason = f"the members have changed, but do not stop the removed nodes yet: {error.reason}"
+            reason = f"the members have changed, but do not switch off yet those who left: {error.reason}"
             raise NotServedError(reason, may_still_happen=True) from error.__cause__
 
     async def _reach(self, wish: Wish, number: int, seconds: float) -> None:

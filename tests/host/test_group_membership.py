@@ -360,7 +360,7 @@ def test_nobody_leaves_who_is_needed(away: int, remove: int, allowed: bool) -> N
             with pytest.raises(ChangeRefusedError, match=r"of the 2 voters that would be left only 1 can be reached"):
                 await changing
             assert leader.group.members.goal is None
-            with pytest.raises(NotServedError, match="do not stop the removed nodes yet"):  # as was to be expected
+            with pytest.raises(NotServedError, match="do not switch off yet those who left"):  # as was to be expected
                 await leader.group.change(remove=[second], force=True)
             assert leader.group.members.voters == {leader.id, first}
             await cluster.start(first)

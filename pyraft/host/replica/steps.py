@@ -85,7 +85,7 @@ def awaited(members: Members, leader: int) -> str:
     """Describe what the membership change in progress waits for, as far as any member can tell."""
     goal = members.goal
     if goal is not None and (joining := goal.voters - members.voters):
-        return f"node {list_ids(joining)} to catch up, or for a quorum. Remove a new node to cancel its change"
+        return f"node {list_ids(joining)} to catch up, or for a quorum. Removing a new node gives its change up"
     if goal is not None and leader and leader not in goal.voters:
         return f"node {leader} to transfer its leadership to node {list_ids(goal.voters)}"
     return f"a quorum of the nodes {list_ids(members.voters)}"
@@ -204,13 +204,13 @@ class Steps:
         before, self._stood = self._stood, self._stood + ticks
         if not before < limit <= self._stood:
             return
-        reason = "the proposed change is not committed"
+        reason = "what was proposed is not committed"
         if isinstance(step, Wait):
             reason = (
                 f"node {list_ids(step.learners)} has not caught up; start it and open the group there, or remove it"
             )
         elif isinstance(step, Transfer):
-            reason = f"this leader must leave, but cannot transfer its leadership to node {list_ids(step.heirs)}"
+            reason = f"this leader is to leave, and cannot transfer its leadership to node {list_ids(step.heirs)}"
         logger.warning("group %s: a membership change is not finished yet: %s", self._name, reason)
 
     def _is_near(self, one: Progress, committed: int) -> bool:

@@ -179,7 +179,7 @@ def test_a_goal_is_given_up_when_its_patience_ends() -> None:
     [
         pytest.param("vvvl", "vvvv", "node 4 has not caught up; start it", id="a learner"),
         pytest.param("vvv-", "-vv-", "cannot transfer its leadership to node 2, 3", id="the leader leaves"),
-        pytest.param("vvv-", "vvvl", "the proposed change is not committed", id="no quorum"),
+        pytest.param("vvv-", "vvvl", "what was proposed is not committed", id="no quorum"),
     ],
 )
 def test_a_change_that_does_not_go_on_is_logged_once(

@@ -372,7 +372,7 @@ class Outbox:
         if self._is_registering and self._was_overtaken:
             return  # each resend could force another snapshot, so wait for the back-off in `Retries`
         self._was_overtaken = self._is_registering
-        reason = "this node took so long to catch up that the group no longer knows its requests"
+        reason = "this node was catching up for so long that the group forgot what it had asked for"
         failed: set[int] = set()
         for number, pending in list(self._waiting.items()):
             if pending.is_sent or (pending.item.follows and number - 1 in failed):

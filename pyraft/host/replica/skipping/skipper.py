@@ -108,7 +108,7 @@ class Skipper:
                 "program that they had. If they are lost, correct the program on all others; a member stops if it "
                 "still fails at a request that another has run"
             )
-        return f"{what}; a quorum must commit the decision to skip or run it"
+        return f"{what}; a quorum has to log whether it is skipped"
 
     def note_progress(self) -> None:
         """Make applying stop at the next marked request."""
