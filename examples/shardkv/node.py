@@ -44,7 +44,7 @@ from .upkeep import Upkeep
 
 MAX_CONNECTIONS: Final = 800
 """Default limit on client connections, below the usual limit of 1,024 open files. Each client program, mover and agent
-opens one for each group that this node leads.
+opens one for each group that it uses and that this node leads.
 """
 _MAP_FILE: Final = "shardkv-map"
 _ASK_SECONDS: Final = 1.5

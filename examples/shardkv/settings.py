@@ -19,7 +19,7 @@ LOGS: Final = ("segments", "sqlite", "rocksdb")
 STREAMS: Final = ("tcp", "grpc")
 
 _LONG_LOG: Final = GroupOptions(snapshot_bytes=64 << 20, catch_up_bytes=32 << 20, slow_follower_bytes=1 << 30)
-"""Sizes that keep a long log: a member that falls behind it needs a full snapshot, which can take minutes."""
+"""Sizes that keep a long log: a member that falls behind it needs a snapshot, which takes minutes for a large group."""
 _UNITS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
 
 

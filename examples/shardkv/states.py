@@ -44,7 +44,10 @@ class StateOptions:
     min_free_bytes: int = 256 << 20
     """Below this much free disk space, a leader refuses writes that may add data. Reads and deletions continue."""
     max_group_bytes: int = 0
-    """Group size above which a leader refuses writes that add data. 0 means unlimited on disk, 48 MiB in memory."""
+    """Group size in bytes above which a leader refuses writes that may add data.
+
+    0 means unlimited on disk, and 48 MiB in memory.
+    """
 
     def __post_init__(self) -> None:
         if self.kind not in KINDS:

@@ -63,7 +63,7 @@ class Report:
     """Warnings about a node that is up."""
     groups: Mapping[int, Replica] = field(default_factory=dict)
     refusals: Mapping[int, str] = field(default_factory=dict)
-    """For each peer that shares a group with this node, why it is not connected; empty if it is."""
+    """For each node that this node has a link to, why it is not connected; empty if it is."""
     open_ports: Sequence[str] | None = None
     """Descriptions of the ports that require no certificate (`open_ports`); None if not reported."""
 
@@ -85,7 +85,7 @@ class Report:
 
 
 def _decode_replica(said: dict[str, Any]) -> Replica:
-    """Decode one replica of a report. Earlier releases send no fields after `size`."""
+    """Decode one replica of a report. Earlier releases may omit the fields after `size`."""
     unfit = {int(id): str(why) for id, why in said.get("unfit", {}).items()}
     first = (said["leader"], said["term"], said["level"], said["kind"], said["size"])
     problems = None if said.get("problems") is None else [_decode_problem(one) for one in said["problems"]]
@@ -124,8 +124,9 @@ class Survey:
         return f"down: {problem}" if problem else f"up; {note}" if note else "up"
 
     def replica(self, group: int) -> Replica | None:
-        """Return the leader's report on `group`, or else the one with the highest term; None if no node has the
-        group.
+        """Return the report on `group` with the highest term; the leader's wins a tie.
+
+        Nodes that are down are skipped. Return None if no other node has the group.
         """
         having = [one for id, one in self.reports.items() if group in one.groups and not self.problem(id)]
         ranked = [((one.groups[group].term, one.groups[group].leader == one.node), one.groups[group]) for one in having]
@@ -163,7 +164,7 @@ class Survey:
         return lines
 
     def _of(self, group: int) -> Iterator[str]:
-        """Yield a group's problems. A member's own report takes precedence over the leader's view of it."""
+        """Yield a group's problems. A member's own report replaces the leader's view only if it bars serving."""
         if not self.leader(group):
             yield "it has no leader"
         replicas = {id: one.groups[group] for id, one in self.reports.items() if group in one.groups}
@@ -179,7 +180,10 @@ class Survey:
                 yield f"{_WORDING.get(problem.code, 'node {} is unhealthy').format(id)}: {problem.text}"
 
     def _running(self, group: int) -> int:
-        """Return a bitmask of the slots that a group serves. Earlier releases do not report it, so all bits are set."""
+        """Return a bitmask of the slots that a group serves; 0 if it has no leader.
+
+        Earlier releases do not report the slots, so all bits are set for them.
+        """
         replica = self.replica(group)
         if replica is None or not self.leader(group):
             return 0

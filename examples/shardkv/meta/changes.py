@@ -157,7 +157,7 @@ def rebalance(old: ClusterMap) -> ClusterMap:
 
 
 def cancel(old: ClusterMap, slot: int) -> ClusterMap:
-    """Cancel a slot's move, unless the receiving group already owns the slot.
+    """Mark a slot's move as cancelled. The mover undoes it, unless the receiving group already owns the slot.
 
     This stops rebalancing, which would move the slot again.
     """

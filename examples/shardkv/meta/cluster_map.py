@@ -51,7 +51,7 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """The cluster's nodes, groups, slot owners and moves. Each change increments `version`."""
+    """The cluster's nodes, groups, slot owners and moves. Each change raises `version`."""
 
     version: int = 0
     last_group: int = META
@@ -71,7 +71,7 @@ class ClusterMap:
     """The addresses at which nodes reach each other, by id."""
 
     level: int = 1
-    """The meta group's protocol version (`levels`). The fields below are empty at version 1."""
+    """The meta group's protocol version (`levels`). The fields below are empty at protocol version 1."""
     meta: ShardGroup | None = None
     """The members of the meta group, once its leader has reported them."""
     levels: Mapping[int, int] = field(default_factory=dict)

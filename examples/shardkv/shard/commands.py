@@ -61,9 +61,9 @@ class Code(IntEnum):
     MOVED = 2
     """The slot went to another group, whose number is the data."""
     MIGRATING = 3
-    """The slot is moving to the group whose number is the data. Retry there until it arrives."""
+    """The slot is frozen here, and is moving to the group whose number is the data. The client asks there next."""
     IMPORTING = 4
-    """The slot is still moving to this group. Retry here."""
+    """The slot is still moving to this group. The client retries at the owner in its map, which may still serve it."""
     NOT_HERE = 5
     """The slot is not here; the meta group knows where it is."""
     SESSION_EXPIRED = 6

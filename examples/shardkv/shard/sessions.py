@@ -41,7 +41,7 @@ _REPLY: Final = Struct(">QI")
 
 
 class Session:
-    """A session. `used` is the slot's session count at its last request; `replies` holds the replies from `low` on."""
+    """A session. `used` is the value of `opened` at its last request; `replies` holds the replies from `low` on."""
 
     __slots__ = ("low", "replies", "used")
 

@@ -16,7 +16,8 @@ Invariants, over all groups:
 - A slot runs in at most one group. FREEZE stops it at the source. Only OWN starts it at the receiver, and OWN needs the
   checksum of the frozen records. Only THAW restarts it at the source, and THAW needs a CANCEL at the receiver. After
   CANCEL, OWN has no effect. So the receiver's log decides.
-- A cancelled move has used up its number in both groups, so late copies of its steps change nothing.
+- A cancelled move has used up its number in both groups, so late copies of its steps change nothing. The exception is
+  `Carrier.take_back`, which uses up the number only at the source.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class SlotStatus(IntEnum):
     RUNNING = 1
     """The group serves the slot."""
     MIGRATING = 2
-    """The slot is frozen: the group does not serve it, but keeps the records until the receiver has them."""
+    """The slot is frozen: the group does not serve it, but keeps the records until DROP or THAW."""
     IMPORTING = 3
     """The group is receiving the slot's records."""
 

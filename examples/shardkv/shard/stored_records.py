@@ -10,7 +10,7 @@ from .records import BUCKETS, SUM_BYTES, BaseRecords, count
 from .table import CachedTable, after
 
 PREFIX: Final = Struct(">HQ")
-"""Prefix of each record's key: the slot, and its generation (how often this replica has emptied it)."""
+"""Prefix of each record's key: the slot, and its generation, which rises each time this replica discards its rows."""
 _COUNTS: Final = Struct(">QQQ")
 
 

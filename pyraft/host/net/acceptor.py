@@ -1,6 +1,7 @@
 """Acceptor: accepts connections on a port, and tracks them until the peer has identified itself.
 
-A peer has `handshake_seconds` for its handshake. If too many handshakes are pending, the oldest one is dropped.
+A peer has `handshake_seconds` for its handshake; `serve` must enforce that. If too many handshakes are pending, the
+oldest one is dropped.
 """
 
 from __future__ import annotations
