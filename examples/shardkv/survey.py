@@ -126,7 +126,7 @@ class Survey:
     def replica(self, group: int) -> Replica | None:
         """Return the report on `group` with the highest term; the leader's wins a tie.
 
-        Nodes that are down are skipped. Return None if no other node has the group.
+        Nodes that are down are skipped. Return None if no node that is up has the group.
         """
         having = [one for id, one in self.reports.items() if group in one.groups and not self.problem(id)]
         ranked = [((one.groups[group].term, one.groups[group].leader == one.node), one.groups[group]) for one in having]

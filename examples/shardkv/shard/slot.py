@@ -41,7 +41,7 @@ class SlotStatus(IntEnum):
     RUNNING = 1
     """The group serves the slot."""
     MIGRATING = 2
-    """The slot is frozen: the group does not serve it, but keeps the records until DROP or THAW."""
+    """The slot is frozen: the group does not serve it, but keeps the records. DROP deletes them; THAW resumes it."""
     IMPORTING = 3
     """The group is receiving the slot's records."""
 
