@@ -240,9 +240,9 @@ class Client:
     ) -> AsyncGenerator[Changes, None]:
         """Yield the changes under `prefix`, from revision `since` (default: now) to `until` (default: no end).
 
-        The first item has no changes and gives the starting revision. Empty items also arrive after idle periods and at
-        the end. Raises HistoryLostError if the requested changes are no longer kept, and UnavailableError if the caller
-        should continue on another node.
+        The first item has no changes and gives the revision just before the start. Empty items also arrive after idle
+        periods and at the end. Raises HistoryLostError if the requested changes are no longer kept, and
+        UnavailableError if the caller should continue on another node.
         """
         query: dict[str, object] = {"prefix": prefix, "from": since, "to": until}
         path = f"/-/watch?{urlencode({name: value for name, value in query.items() if value is not None})}"

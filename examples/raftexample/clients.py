@@ -83,7 +83,10 @@ def with_any_url(make: Callable[..., web.BaseRequest]) -> Callable[..., web.Base
 
 
 def is_of_client(context: Mapping[str, Any]) -> bool:
-    """Return whether the `context` passed to a loop's exception handler concerns only one client connection."""
+    """Return whether the `context` passed to a loop's exception handler concerns only one connection.
+
+    That is any error that names a protocol, even a peer's, and any error in aiohttp's task for a client.
+    """
     task = context.get("future")
     work = task.get_coro() if isinstance(task, asyncio.Task) else None
     return "protocol" in context or getattr(work, "cr_code", None) is web.RequestHandler.start.__code__

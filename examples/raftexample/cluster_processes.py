@@ -89,7 +89,10 @@ class ClusterProcesses(Supervisor[NodeProcess]):
             node.entrance = self._open_entrance(id, node.peer_port)
 
     def command(self, id: int) -> list[str]:
-        """Return a node's command line, with `--cluster` for an initial member or `--join` with running nodes."""
+        """Return a node's command line: `--cluster` for an initial member, otherwise `--join` with the running nodes.
+
+        Once any node has moved, an initial member that already has a data directory also gets `--join`.
+        """
         node = self.nodes[id]
         command = [sys.executable, "-m", __package__, "--id", str(id), "--advertise", node.peer_url]
         if id in self._initial_members and not (self._has_moved and node.data.exists()):

@@ -22,8 +22,8 @@ async def raise_when_all_can(group: Group, pause: float) -> None:
     """Upgrade the format once all initial members have announced the newest one. Run this on the first leader.
 
     Check every `pause` seconds. Give up permanently if an initial member runs an older release, the membership changes,
-    or this node loses leadership and so can no longer tell. The operator must then decide, because an upgraded node
-    must remain able to roll back.
+    or this node loses leadership and so can no longer tell. The operator must then decide, because a newer format would
+    stop nodes from returning to an older release.
     """
     term, founders = group.term, group.members.voters
     while True:

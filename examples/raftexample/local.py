@@ -75,7 +75,7 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
         own += _credentials(certs, id) if certs is not None else []
         nodes[id] = Child([sys.executable, "-m", __package__, "serve", *own, "--cluster", peers, *rest], cwd=SOURCE)
     cluster = Supervisor(nodes)
-    # Skip nodes whose port is taken: they exit with an error, and the port's owner would answer instead.
+    # Do not poll a node whose port is taken: it exits with an error, and the port's owner would answer instead.
     asked = [id for id in ids if is_port_free(options.port + id - 1)]
     return await cluster.run(lambda: _greet(urls, {id: cluster.process(id) for id in asked}, certs))
 

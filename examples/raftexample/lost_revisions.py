@@ -31,7 +31,10 @@ def was_recovered(directory: Path, host: Host, name: str) -> bool:
 
 
 async def skip_lost_revisions(group: Group, store: Store) -> None:
-    """Advance the store's revision once the recovered node leads. Raises RemovedError, GroupError."""
+    """Advance the store's revision once the recovered node leads. Raises RemovedError, GroupError.
+
+    If the store's format is too old for that, only log a warning.
+    """
     while True:
         try:
             await group.read()

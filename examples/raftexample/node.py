@@ -210,7 +210,10 @@ class Node:
         )
 
     def _begin_store(self) -> None:
-        """As the first leader of a new store, raise it to the format that new stores use."""
+        """On becoming leader, raise a new store to `formats.FOUNDING` if this node is an initial member.
+
+        The store's first leader also starts a task that raises it to the newest format if all members support that.
+        """
         if self._is_initial_member and self.store.format < formats.FOUNDING:
             self.group.submit(raise_format(formats.FOUNDING))
             if self._was_empty and is_first_leader(self.group):

@@ -115,7 +115,7 @@ class Asked:
         """Path and query as they were sent."""
         self.path, _, query = self.target.partition("?")
         self.caller = ""
-        """The name of the token that authorized the request."""
+        """The caller's name for logs: that of its token, or a generic one if the request needs no token."""
         self._uploads = uploads
         self._query = parse_qs(query, keep_blank_values=True, errors="surrogateescape") if query else {}
 

@@ -161,7 +161,7 @@ class KeysApi:
         return KeyAnswer(found.revision, found.value)
 
     async def _write(self, asked: Asked, command: bytes) -> int:
-        """Propose a command and return the store's revision. Raises ProblemError if it changed nothing."""
+        """Propose a command and return the store's revision. Raises ProblemError if the command was refused."""
         data = await self._propose(asked, command)
         return _revision(data, command, "Idempotency-Key" in asked.request.headers)
 
@@ -201,7 +201,7 @@ class KeysApi:
             raise
 
     async def raise_format(self, asked: Asked) -> web.Response:
-        """Upgrade the store irreversibly to a newer format, if all members support it."""
+        """Upgrade the store irreversibly to a newer format. All members must have announced one above FOUNDING."""
         to = asked.number("to")
         if to is None or not self._store.format <= to <= kv.NEWEST_FORMAT:
             raise bad_request(f"expected to=N, a format from {self._store.format} to {kv.NEWEST_FORMAT}")
@@ -285,7 +285,7 @@ def _key_in(path: str) -> bytes:
 
 
 def _revision(data: bytes, command: bytes, is_numbered: bool) -> int:
-    """Return the revision in the store's reply to `command`. Raises ProblemError if the command changed nothing.
+    """Return the revision in the store's reply to `command`. Raises ProblemError if the command was refused.
 
     The reply can belong to a different command only if the request has an Idempotency-Key (`is_numbered`).
     """

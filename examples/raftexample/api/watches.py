@@ -111,7 +111,7 @@ class Watches:
             self._count -= 1
 
     async def _stream(self, request: web.Request, watch: _Watch) -> None:
-        """Stream lines until the client leaves or the watch fails; on failure the last line holds the error."""
+        """Stream lines until the watch is complete, the client leaves, or the watch fails with a final error line."""
         self._streaming.add(watch)
         try:
             try:

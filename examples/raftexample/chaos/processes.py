@@ -50,7 +50,7 @@ async def restart(scene: Scene, victims: list[int], *, moves: bool = False) -> N
 
 
 async def _pause(scene: Scene, victims: list[int]) -> None:
-    """Pause nodes for longer than an election takes, so that they resume with stale state."""
+    """Pause nodes, usually for longer than an election takes, so that they resume with stale state."""
     for victim in victims:
         scene.cluster.pause(victim)
         scene.count("pause", victim)

@@ -1,8 +1,8 @@
 """Clients that concurrently read, write, compare-and-set and delete the same few keys.
 
 Their requests and replies form a history for the linearizability checker. The history includes revisions, so it exposes
-a write that was applied twice or despite a refusal. Keys are replaced after a fixed number of operations, because short
-histories are quick to check.
+a write that was applied twice or despite a refusal. Keys are replaced after at most OPERATIONS_A_KEY operations,
+because short histories are quick to check.
 """
 
 from __future__ import annotations

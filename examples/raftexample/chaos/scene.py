@@ -16,7 +16,7 @@ from .disks import Disks
 from .links import Links, Way
 
 LEADER_OFTEN = 0.6
-"""Probability that a fault targets the leader instead of a random node."""
+"""Probability that `Scene.choose` deliberately picks the leader, if it is running and not reserved."""
 
 
 class FailedError(Exception):
@@ -38,11 +38,11 @@ class Scene:
     """The voter set; during a change, both the old and the new set."""
     counts: Counter[str] = field(default_factory=Counter)
     leader: int = 0
-    """The last observed leader; 0 if none."""
+    """The leader that the last poll found; 0 if no node claimed to lead."""
     seen: dict[int, dict[str, Any]] = field(default_factory=dict)
     """The status of each node that answered the last poll. Polls run several times a second."""
     held: set[int] = field(default_factory=set)
-    """Nodes reserved by a fault in progress, which other faults skip."""
+    """Nodes reserved by a fault in progress. Process, disk and snapshot faults skip them; network faults do not."""
     marks: list[tuple[int, str]] = field(default_factory=list)
     """(node id, fault kind) pairs not yet moved to the timeline."""
 
@@ -62,7 +62,7 @@ class Scene:
 
     @contextmanager
     def holding(self, ids: Sequence[int]) -> Iterator[None]:
-        """Reserve the nodes `ids` during a `with` block, so that other faults skip them."""
+        """Reserve the nodes `ids` during a `with` block, so that process, disk and snapshot faults skip them."""
         self.held.update(ids)
         try:
             yield

@@ -65,7 +65,7 @@ async def cut_next(scene: Scene, receiver: int, is_needed: Callable[[], bool] = 
 
 
 async def _falls_behind(scene: Scene, id: int) -> bool:
-    """Wait until the leader has compacted the node's next entry; return False on timeout."""
+    """Wait until the leader has compacted the node's next entry; return False on timeout or if it is removed."""
     deadline = time.monotonic() + _BEHIND_SECONDS
     while time.monotonic() < deadline and id in scene.members:
         await asyncio.sleep(0.05)
@@ -76,7 +76,7 @@ async def _falls_behind(scene: Scene, id: int) -> bool:
 
 
 async def _wait_until_caught_up(scene: Scene, id: int) -> None:
-    """Wait until the node has applied everything committed before this call. Raises FailedError."""
+    """Wait until the node has applied the highest commit index of the last poll, or is removed. Raises FailedError."""
     deadline = time.monotonic() + CAUGHT_UP_SECONDS
     goal = max((status["commit"] for status in scene.seen.values()), default=0)
     while id in scene.members and (id not in scene.seen or scene.seen[id]["applied"] < goal):
