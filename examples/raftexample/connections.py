@@ -15,7 +15,7 @@ path avoids that for the most frequent requests. Both paths give identical respo
 - Header lines that the parser already accepted on this connection are not parsed again (`examples.raftexample.heads`).
 - The fast path collects a PUT body that arrives in several reads, and counts it as an upload. If the body is late, the
   node stops, or anything else is unusual, aiohttp gets all the bytes and responds within the remaining time.
-- If aiohttp gets a byte of the next request before it has answered the current one, it keeps the connection.
+- If aiohttp gets a byte of the next request before answering the current one, it keeps the connection permanently.
 """
 
 from __future__ import annotations

@@ -201,7 +201,9 @@ class KeysApi:
             raise
 
     async def raise_format(self, asked: Asked) -> web.Response:
-        """Upgrade the store irreversibly to a newer format. All members must have announced one above FOUNDING."""
+        """Upgrade the store irreversibly to format `to`. If `to` is above FOUNDING, all members must announce it
+        first.
+        """
         to = asked.number("to")
         if to is None or not self._store.format <= to <= kv.NEWEST_FORMAT:
             raise bad_request(f"expected to=N, a format from {self._store.format} to {kv.NEWEST_FORMAT}")
