@@ -89,7 +89,7 @@ class Agent:
         self._opening: dict[int, asyncio.Task[None]] = {}
         """Tasks that are opening groups. A group whose local state was lost waits for its other members."""
         self._ended: set[int] = set()
-        """Groups that have left this node and whose local data is deleted."""
+        """Groups that this node has left or that have ended, and of which no local data remains."""
         self._changing: dict[int, asyncio.Task[None]] = {}
         """Membership changes that this node is running, by group."""
         self._problem = ""
@@ -161,8 +161,9 @@ class Agent:
         return found
 
     async def _report(self, found: ClusterMap) -> None:
-        """Report this node's addresses to the meta group, unless the map has them. Raises NotServedError,
-        RefusedError.
+        """Report this node's addresses, and its protocol version if the map records those, to the meta group.
+
+        Send nothing if the map is up to date or this node was replaced. Raises NotServedError, RefusedError.
         """
         node, here = self._host.node, [self._server.address, self._host.address]
         known = [found.nodes.get(node), found.peers.get(node)]
@@ -195,7 +196,7 @@ class Agent:
                 logger.info("the map cannot be followed yet: %s", error)
 
     async def _follow(self, found: ClusterMap) -> None:
-        """Open this node's new groups and destroy the groups it has left.
+        """Open this node's new groups and destroy those that it has left or that have ended.
 
         Raises GroupError if a group's other members are not known yet, and any other error from opening a group.
         """

@@ -3,9 +3,9 @@
 A backup only reads, so it delays no move and leaves nothing behind if interrupted. Group snapshots would not work: they
 are taken at different moments, so a moving slot could be in none of them or in two.
 
-- **A page is used only if its group served the slot, with the same epoch, before and after the read.** Every status
-  change raises the epoch, so the group served the slot throughout, and the page holds every write acknowledged by then.
-  Otherwise the page is reread from the slot's current owner.
+- **A page is used only if its group served the slot, with the same epoch, before and after the read.** A group raises
+  the epoch whenever it stops serving a slot, so the group served the slot throughout, and the page holds every write
+  acknowledged by then. Otherwise the page is reread from the slot's current owner.
 - **Sessions are consistent with the pairs.** A one-page slot is read atomically. For a larger slot, the sessions are
   read before and after the pairs, and any that differ are dropped, since the pairs may or may not reflect their latest
   requests. A retry in such a session is refused as expired instead of being applied again.

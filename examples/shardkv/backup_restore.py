@@ -69,7 +69,7 @@ def restore(
 
 
 def _new_map(old: ClusterMap, founders: Mapping[int, str], servers: Mapping[int, str]) -> ClusterMap:
-    """Return `old` with all moves completed and its groups placed on the initial members."""
+    """Return `old` with all moves ended, without its leaving groups, and with the others on the initial members."""
     if servers.keys() != founders.keys():
         raise ValueError(f"expected an address for clients for each of the initial members {sorted(founders)}")
     owners, staying = old.homes(), sorted(old.staying())

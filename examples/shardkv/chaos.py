@@ -38,7 +38,10 @@ _SETTLE_SECONDS: Final = 120.0
 
 @dataclass
 class Counted:
-    """One counter's additions: `answers` holds (start, end, resulting sum); `unknown` counts the unanswered."""
+    """One counter's additions.
+
+    `answers` holds (start, end, resulting sum). `unknown` counts the unanswered additions that may have been applied.
+    """
 
     answers: list[tuple[float, float, int]] = field(default_factory=list)
     unknown: int = 0
@@ -62,8 +65,9 @@ class Counted:
 class Report:
     """Statistics of a run.
 
-    `waits` holds the latency of each answered addition, in seconds. `outages` holds the seconds from each kill until
-    every group had answered an addition started after it.
+    `waits` holds the latency of each client's answered additions, in seconds. For each kill that left a majority
+    running, `outages` holds the seconds until every group with a counter had answered an addition started after the
+    kill.
     """
 
     counters: dict[bytes, Counted] = field(default_factory=dict)
@@ -204,7 +208,7 @@ async def _move(routes: Routes, report: Report, stop: asyncio.Event, seconds: fl
 
 
 async def _kill(processes: Processes, routes: Routes, report: Report, stop: asyncio.Event, given: Namespace) -> None:
-    """Repeatedly kill a random node, time the outage until all groups serve, and restart the node."""
+    """Repeatedly kill a random node and restart it. If a majority remains, time the outage until the groups serve."""
     random, now = Random(given.seed), asyncio.get_running_loop().time
     while not stop.is_set():
         await asyncio.sleep(given.kill_every / 2)

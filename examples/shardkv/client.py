@@ -78,7 +78,7 @@ class ShardClient:
     def __init__(self, routes: Routes, seconds: float = 30.0) -> None:
         """Create a client that retries each request for up to `seconds`."""
         self.refusals = 0
-        """Number of requests refused because their slot was in another group or moving."""
+        """Number of refusals because a slot was in another group or moving. One request can count several times."""
         self._routes = routes
         self._seconds = seconds
         self._session_seconds = seconds

@@ -32,7 +32,10 @@ _QUORUM_SECONDS: Final = 8.0
 
 
 def main(arguments: list[str]) -> int:
-    """Run one command and return the exit status: 1 if it was refused, 3 if a write's outcome is unknown."""
+    """Run one command and return the exit status.
+
+    The status is 1 for a refusal, an absent key or another failure, and 3 if a write's outcome is unknown.
+    """
     try:
         return asyncio.run(run(arguments))
     except KeyboardInterrupt:

@@ -18,7 +18,9 @@ from .old_directory import OldDirectory
 from .replay import OldMembers
 
 _STORE_FORMAT: Final = 4
-"""Store format after conversion. Fixed, so that later versions produce the same state; `ctl upgrade` raises it."""
+"""Store format after conversion; `ctl upgrade` raises it. Fixed, so that a later version can finish an interrupted
+conversion with the same state.
+"""
 
 
 class NewCluster:

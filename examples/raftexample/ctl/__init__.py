@@ -38,7 +38,7 @@ from .output import Output
 EXIT_NO: Final = 1
 """The key is absent, or the condition does not hold."""
 EXIT_REFUSED: Final = 3
-"""Exit status: nothing changed, because the request was refused or no node is serving."""
+"""Exit status: nothing changed, because the request was refused, no node is serving, or a file cannot be used."""
 EXIT_UNKNOWN: Final = 4
 """Exit status: the request may have taken effect, or may still do so."""
 

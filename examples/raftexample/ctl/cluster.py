@@ -25,7 +25,7 @@ from ..client import (
 T = TypeVar("T")
 
 _ATTEMPT_SECONDS: Final = 7.0
-"""Timeout per attempt. Longer than a node's own 5 s, so that the node's error message arrives first."""
+"""Maximum timeout per attempt. Longer than a node's own 5 s, so that the node's error message arrives first."""
 _LEAST_ATTEMPT_SECONDS: Final = 1.0
 _PAUSE_SECONDS: Final = 0.2
 _OF_THE_NODE: Final = (UnauthorizedError, ForbiddenError, BadRequestError)
@@ -46,7 +46,9 @@ class Effect(Enum):
 
 
 class Cluster:
-    """Retries requests across nodes for up to `seconds`. `urls` holds the endpoints, then discovered members."""
+    """Retries requests across nodes until `seconds` have passed. `urls` holds the endpoints, then discovered
+    members.
+    """
 
     def __init__(
         self, endpoints: Sequence[str], seconds: float, *, token: str = "", authority: Path | None = None
@@ -132,7 +134,9 @@ class Cluster:
         return lines[0] if len(lines) == 1 else "\n  ".join(["no node serves this now:", *lines])
 
     async def _turns(self) -> AsyncIterator[int]:
-        """Cycle through the nodes until the timeout, starting with the node that answered last."""
+        """Cycle through the nodes, starting with the node that answered last. Check the timeout after each full
+        round.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds
         while True:

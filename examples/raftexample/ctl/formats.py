@@ -19,7 +19,7 @@ _SKIPPING_FORMAT: Final = 5
 
 
 async def upgrade(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Upgrade the store to the newest format that all members support. Raises RefusedError if any does not answer."""
+    """Upgrade the store to its members' newest format. Raises RefusedError if a member does not answer or is older."""
     now, to = await _raise_format(cluster)
     output.show({"format": to, "before": now}, f"format {to}" if to > now else f"at format {now} already")
     return True

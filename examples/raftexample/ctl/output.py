@@ -10,7 +10,7 @@ from typing import Final
 from pyraft.user_input import for_terminal, printable, printable_lines
 
 _LONGEST: Final = 60
-"""Maximum characters of a value shown in a table."""
+"""Maximum characters that `readable` shows of a key or value."""
 
 
 class Output:
@@ -38,7 +38,7 @@ class Output:
         print("\n".join(lines if is_first else lines[1:]))
 
     def value(self, said: object, value: bytes) -> None:
-        """Print a value and a newline. Control characters are escaped only if stdout is a terminal."""
+        """Print `said` in JSON mode, otherwise `value` and a newline. `value` is escaped only for a terminal."""
         if self.is_json:
             self.show(said)
         else:

@@ -37,5 +37,5 @@ class Operation:
         }
 
     async def close(self) -> None:
-        """Stop polling other nodes for the overview."""
+        """Cancel the overview's pending requests to other nodes, and close its connections."""
         await self._overview.close()

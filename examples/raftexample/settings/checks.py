@@ -71,7 +71,11 @@ def _check_files(settings: Settings) -> None:
 
 
 def _check_reach(settings: Settings) -> None:
-    """Raise ValueError if an unauthenticated port would be reachable from other machines."""
+    """Raise ValueError if a port lacks the certificates or tokens that it needs, unless --insecure is set.
+
+    Every port that other machines can reach needs them. With tokens, the stream port needs its CA even on loopback,
+    because that port does not check tokens.
+    """
     if settings.insecure:
         return
     if not is_loopback(settings.bind) and not (settings.cert_file and settings.tokens_file):

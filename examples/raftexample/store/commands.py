@@ -66,8 +66,9 @@ class Outcome(IntEnum):
 class Reply(NamedTuple):
     """The reply to a command. Anything but DONE means that nothing was changed.
 
-    `revision` is the store's revision afterwards. For CONDITION_FAILED, `failed` is the condition's index (from 0) and
-    `revision` is that of its key, or 0 if the key is absent.
+    For DONE and FULL, `revision` is the store's revision afterwards; for NONSENSE it is 0. For CONDITION_FAILED,
+    `failed` is the condition's index (from 0), and `revision` is the revision at which its key was last written, or 0
+    if the key is absent.
     """
 
     outcome: Outcome

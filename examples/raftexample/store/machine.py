@@ -54,7 +54,7 @@ class Store:
         self.on_change: Callable[[], None] = _ignore
         """Called after the revision has grown."""
         self.on_forget: Callable[[Sequence[Event]], None] = _ignore
-        """Called with the whole revisions that the history drops, possibly in the middle of `apply`."""
+        """Called during `apply` with the changes that the history drops to make room, always of whole revisions."""
         self._max_bytes = max_bytes
         self._contents = Contents()
         self.versions = formats.VERSIONS
@@ -91,7 +91,7 @@ class Store:
 
     @property
     def is_new(self) -> bool:
-        """True if nothing has ever been written."""
+        """True if the store has no keys and is still at its first revision."""
         return self.revision == FIRST_REVISION and not self._contents.pairs
 
     def get(self, key: bytes) -> Found | None:
@@ -141,7 +141,10 @@ class Store:
     # -- the state machine
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """Apply commands and return an encoded `Reply` for each."""
+        """Apply commands and return an encoded `Reply` for each.
+
+        First-version commands, and bytes with an unknown first byte, get the replies of `first_format` instead.
+        """
         before = self._contents.revision
         replies = [self._carry_out(request.data) for request in requests]
         if self._contents.revision != before:

@@ -60,10 +60,10 @@ def encoder(contents: Contents) -> Callable[[], bytes]:
 
 
 def _end_slice(parts: list[bytes], some: list[bytes]) -> None:
-    """Append one slice's byte strings to `parts`, and release the GIL to the event loop.
+    """Append one slice's byte strings to `parts`. After a full slice, release the GIL to the event loop.
 
-    Otherwise the loop would wait 5 ms for the GIL after each system call. Small strings are joined here, because the
-    final join holds the GIL for longer the more parts it has. Large strings are not worth a second copy.
+    Otherwise the loop would wait 5 ms for the GIL after each system call. A small slice is joined here, because the
+    final join holds the GIL for longer the more parts it has. A large slice is not worth a second copy.
     """
     if sum(map(len, some)) <= _JOINED_BYTES:
         parts.append(b"".join(some))
