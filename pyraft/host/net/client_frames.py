@@ -110,7 +110,7 @@ class Welcome:
 
 
 def encode_client_hello(group: str) -> bytes:
-    """Return the first frame of a client of `group`. An empty name selects the group that the node serves."""
+    """Return the first frame of a client of `group`. An empty name selects the port's group, if it has only one."""
     return encode_frame(ClientKind.HELLO, _HELLO.pack(MAGIC, PROTOCOL) + group.encode())
 
 

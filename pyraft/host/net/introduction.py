@@ -60,9 +60,10 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
 async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]:
     """Ask all nodes at `addresses` in parallel to admit this node. Return the obstacles to a bootstrap, by address.
 
-    The result has an item for each node that does not answer that it is also waiting for a cluster. If all are waiting,
-    this node's own address must lead to itself. Otherwise two nodes that advertise the same address could both
-    bootstrap. The result also lists nodes outside `addresses` that have data and recently connected to this node.
+    The result has an item for each node that does not answer that it is also waiting for a cluster, or that advertises
+    another address. If all are waiting, this node's own address must lead to itself. Otherwise two nodes that advertise
+    the same address could both bootstrap. The result also lists nodes outside `addresses` that have data and recently
+    connected to this node.
     """
     answers = {}
     failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))

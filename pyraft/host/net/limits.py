@@ -32,7 +32,10 @@ class Limits:
     handshakes: int = 64
     """Maximum number of incoming connections still in the handshake. At the limit, the oldest is closed."""
     outgoing_snapshots: int = 2
-    """Maximum number of snapshots sent concurrently, over all peers. Further snapshots wait."""
+    """Maximum number of snapshots sent concurrently, over all peers. Further snapshots wait.
+
+    A snapshot that a peer fetches after losing its state counts against `incoming_snapshots` instead.
+    """
     snapshot_bytes_per_second_out: int = 0
     """Rate limit for sending snapshots, over all peers; 0 means no limit."""
     snapshot_bytes_per_second_in: int = 0
@@ -40,7 +43,7 @@ class Limits:
     snapshot_bytes_per_second_made: int = 0
     """Rate limit for writing this node's own snapshots, which share the disk with the log; 0 means no limit."""
     incoming_snapshots: int = 4
-    """Maximum number of snapshots received concurrently, over all peers."""
+    """Maximum number of snapshot connections that peers have opened to this node, to send or to fetch a snapshot."""
     lookups: int = 32
     """Maximum number of concurrent DNS lookups. Each occupies a thread until the system resolver returns."""
     handshake_seconds: float = 5.0
@@ -60,9 +63,9 @@ class Limits:
     first_retry_seconds: float = 0.1
     """Delay before the first reconnection attempt. It doubles after each further failure."""
     last_retry_seconds: float = 2.0
-    """Maximum delay between two connection attempts."""
+    """Maximum delay between two connection attempts, unless `refused_retry_seconds` applies."""
     refused_retry_seconds: float = 5.0
-    """Delay between two connection attempts if the peer has refused this node."""
+    """Delay between two connection attempts if either node has refused the other, unless it was only busy."""
 
     def __post_init__(self) -> None:
         for name in (field.name for field in fields(Limits)):

@@ -93,7 +93,7 @@ class Link:
         self.messages.disconnect()
 
     def nudge(self) -> None:
-        """Skip the back-off and reconnect now, because the peer is known to be up."""
+        """Skip the back-off and reconnect now, because the peer has just connected or its address has changed."""
         self._nudged.set()
 
     def expect(self, process: int) -> None:

@@ -42,8 +42,8 @@ _TO_HTTP: Final = (
 class Listener:
     """Handles each incoming connection, from the handshake until it closes.
 
-    `met(id)` is called when node `id` has connected. `refused(code)` is called when either side refuses the other. If
-    the peer refused this node, `verdict(id, code)` is called too.
+    `met(id)` is called when node `id` has connected, unless for a snapshot. `refused(code)` is called when either side
+    refuses the other. If the peer refused this node, `verdict(id, code)` is called too.
     """
 
     def __init__(
@@ -156,7 +156,7 @@ class Listener:
         """Register the connection, replacing the node's older one. Raises PeerRefusedError if there are too many.
 
         A node may have two snapshot connections, one to send and one to fetch. Of its older snapshot connections, the
-        most recently active is kept.
+        most recently active is kept, unless `Limits.incoming_snapshots` is reached.
         """
         lane, limits = key[1], self._limits
         snapshots = sum(other is Lane.SNAPSHOT for _, other in self._connections.values())

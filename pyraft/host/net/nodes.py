@@ -54,7 +54,9 @@ class Refusal(IntEnum):
     REMOVED = 9
     NO_MEMBER = 10
     BUSY = 11
-    """Temporary: the node has too many connections or transfers, or is stopping."""
+    """Temporary: the node is at a limit, is being admitted or could not store that, or no longer serves a client's
+    group.
+    """
     OTHER_CERTIFICATE = 12
     """The peer's certificate does not match the node id that it claims."""
     UNKNOWN_GROUP = 13
@@ -111,7 +113,7 @@ class Hello:
 class NodeTable:
     """The nodes of this cluster, including this one. Not thread-safe.
 
-    - `address`: where other nodes reach this one; empty until `advertise` is called.
+    - `address`: where other nodes reach this one; if empty, `advertise` sets it later.
     - `nonce`: a random number in [1, 2^64), new for each process.
     - `admit(cluster_id)`: persists that a member has admitted this node. It is awaited before anything else is
       recorded.
@@ -190,11 +192,15 @@ class NodeTable:
         return (node for id, node in self._nodes.items() if id not in self._removed)
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed()` synchronously after each change that affects the result of `encode`."""
+        """Call `changed()` synchronously after each change that affects the result of `encode`, except
+        `set_promise`.
+        """
         self._watchers.append(changed)
 
     def watch_other_clusters(self, called: Callable[[Node], None]) -> None:
-        """Call `called(node)` whenever a node is refused for belonging to another cluster with the same name."""
+        """Call `called(node)` whenever a node is refused with OTHER_CLUSTER: its cluster has this name, but another
+        id.
+        """
         self._other_cluster_watchers.append(called)
 
     def watch_addresses(self, moved: Callable[[int], None]) -> None:

@@ -94,7 +94,7 @@ def decode_piece(body: bytes) -> tuple[int, int, bytes]:
 
 
 def encode_arrived(block: int) -> bytes:
-    """Return an ARRIVED frame, which confirms that `block` is on disk and matches the manifest."""
+    """Return an ARRIVED frame: `block` matches the manifest and was written, though perhaps not yet fsynced."""
     return encode_frame(Kind.ARRIVED, _NUMBER.pack(block))
 
 

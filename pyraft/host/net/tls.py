@@ -45,7 +45,7 @@ class TlsFiles:
         return self.certificate, self.key, self.authority
 
     def pem(self) -> tuple[bytes, bytes, bytes]:
-        """Return the current certificate, key and CA certificate in PEM format. Raises OSError."""
+        """Return the current certificate, key and CA certificate, for libraries that take PEM. Raises OSError."""
         certificate, authority = (read_pem(path, "CERTIFICATE") for path in (self.certificate, self.authority))
         return certificate, read_pem(self.key, "PRIVATE KEY"), authority
 

@@ -109,11 +109,9 @@ class Transfers:
     figures: Figures
     active: list[SnapshotProgress] = field(default_factory=list)
     slots: asyncio.Semaphore = field(init=False)
-    """Limits the number of snapshots sent concurrently."""
+    """Limits the number of snapshots sent concurrently, except those that peers fetch."""
     asks: defaultdict[int, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
-    """A lock per node, held while requesting a snapshot from it. A second request's connection would close the
-    first.
-    """
+    """A lock per node, held while fetching a snapshot from it. A second fetch's connection could close the first."""
     rate_out: Rate = field(init=False)
     rate_in: Rate = field(init=False)
 

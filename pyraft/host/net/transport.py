@@ -64,9 +64,9 @@ class PeerStatus:
     queued_bytes: int
     queued_snapshots: int
     snapshot_bytes: int
-    """Size of the snapshot being sent to or received from the peer; 0 if there is none."""
+    """Total size of the snapshots being sent to or received from the peer; 0 if there is none."""
     snapshot_done_bytes: int
-    """Bytes of that snapshot transfer that have arrived."""
+    """Bytes of those snapshots that have arrived."""
     snapshot_is_sent: bool
     """True if this node is sending a snapshot to the peer."""
     dropped: int
@@ -76,7 +76,9 @@ class PeerStatus:
     problem: str | None
     """A readable reason why the peer is not connected; None if it is."""
     refuses_directory: bool = False
-    """True if the peer refuses this node's data directory as removed, as an old copy, or as another cluster's."""
+    """True if the peer refuses this node's data directory: as a removed node's, as an old copy, as another cluster's,
+    or because it knows this node with another directory.
+    """
 
 
 def _take_all(sender: int, group: int, founding: int, message: Message) -> None:
@@ -253,10 +255,11 @@ class Transport:
         self._listener.dismiss(id)
 
     def introduce(self, addresses: Iterable[str]) -> None:
-        """Keep asking the members at `addresses` in the background until one admits this node to its cluster.
+        """Keep asking the members at `addresses` in the background until one admits this node to its cluster. A joining
+        node goes on until a group has added it.
 
-        If this node was already admitted, they are asked only while a peer is unreachable, so that nodes that all moved
-        at once find each other. Raises ValueError for an invalid address.
+        If this node already has a cluster, each is asked until it accepts this node or all peers are connected, so that
+        nodes that all moved at once find each other. Raises ValueError for an invalid address.
         """
         self._members = [normalize_address(address) for address in addresses]
         if self._introduction is not None:
@@ -353,7 +356,10 @@ class Transport:
         link.messages.offer(group, pack_message(group, founding, data), patience, message.type not in _DATA)
 
     def send_note(self, id: int, kind: int, data: bytes) -> None:
-        """Send a note to node `id`; a loss is not reported. Raises ValueError if `data` exceeds 64 KiB."""
+        """Send a note to node `id`. It is dropped without a report if the link is down or congested.
+
+        Raises ValueError if `data` exceeds 64 KiB.
+        """
         frame = encode_note(kind, data)
         link = self._reach(id)
         if link is not None and link.messages.connection is not None and link.messages.connection.is_writable:
@@ -397,7 +403,7 @@ class Transport:
             self._spawn(link.close())
 
     def _met(self, id: int) -> None:
-        """Reconnect to node `id` at once, since its incoming connection shows that it is up.
+        """If the link to node `id` is down, reconnect at once, since its incoming connection shows that it is up.
 
         A connection to an earlier process of that node is dead even if no close was seen, so it is replaced.
         """
