@@ -48,7 +48,7 @@ class Loop:
             self.node.advance()
 
     def send(self, message: Message) -> None:
-        """Send a message to a peer. Raft tolerates lost messages."""
+        """Fail, because a cluster of one has no peers. A real application sends the message here, and may lose it."""
         raise AssertionError(f"a cluster of one has nobody to send {message} to")
 
     def apply(self, entry: Entry) -> None:

@@ -100,7 +100,8 @@ class Requests:
 class Batcher(Generic[T]):
     """Batches the items added in one event loop iteration into one call of `run`, which returns a result per item.
 
-    The callers share one log entry, one tag and one timeout, which is what makes the node fast.
+    The callers share one log entry, one tag and one timeout, which is what makes the node fast. Once a batch holds
+    `_BATCH_BYTES`, further items start another.
     """
 
     def __init__(self, run: Callable[[list[T]], Awaitable[list[Any]]]) -> None:

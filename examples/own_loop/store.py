@@ -47,7 +47,7 @@ class Store:
         self._results: dict[bytes, Result] = dict.fromkeys(self._oldest_first)
 
     def apply(self, commands: Iterable[Command]) -> list[Result]:
-        """Apply committed commands and return their results. A retried command gets its original result."""
+        """Apply committed commands and return their results. A remembered request ID gets its original result."""
         results: list[Result] = []
         for key, value, request_id in commands:
             if request_id in self._results:
