@@ -1,8 +1,8 @@
 """Load certificates and keys from users' files, for `ssl` and other libraries that take PEM.
 
 Files are decoded by `pyraft.user_input`. PEM blocks may be indented, or concatenated without a newline. A certificate
-may also be in DER form. A file that cannot be opened raises OSError. Any other problem raises `ssl.SSLError` with the
-file name and the cause. The user is never prompted for a passphrase.
+may also be in DER form. A file that cannot be opened raises OSError, and one that is too large raises InputError. Any
+other problem raises `ssl.SSLError` with the file name and the cause. The user is never prompted for a passphrase.
 
 `Reloading` and `renewing_context` pick up files that are replaced while the process runs.
 """
@@ -175,7 +175,10 @@ class Reloading(Generic[T]):
         self._value = read()
 
     def current(self) -> T:
-        """Return the value, reloading it first if a file has changed. Costs one `stat` per file."""
+        """Return the value, reloading it first if a file has changed. Costs one `stat` per file.
+
+        If any of the files is a pipe, the value is never reloaded.
+        """
         if None in self._stamps:
             return self._value
         try:

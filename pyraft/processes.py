@@ -363,7 +363,7 @@ def _print_output(id: int, process: subprocess.Popen[bytes]) -> None:
     """Print the standard error of a node until it ends."""
 
     def say(line: str) -> None:
-        with suppress(OSError):  # if our stdout is closed, keep draining the pipe so the node does not block
+        with suppress(OSError):  # if the reader of our output has exited, keep draining so the node does not block
             print(f"{line}\n", end="", flush=True)  # one write, so that the lines of two threads do not mix
 
     assert process.stderr is not None

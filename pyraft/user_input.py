@@ -241,7 +241,10 @@ def typed_members(text: str) -> dict[int, str]:
 
 
 def typed_choice(text: str, names: Iterable[str]) -> str:
-    """Return the item of `names` that matches `text`, ignoring case. Raises InputError unless the match is unique."""
+    """Return the item of `names` that equals `text`, or else the only one that matches it ignoring case.
+
+    Raises InputError if there is no such item.
+    """
     names, text = list(names), typed_text(text)
     found = [name for name in names if name == text] or [name for name in names if name.casefold() == text.casefold()]
     if len(found) != 1:

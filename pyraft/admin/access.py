@@ -2,7 +2,8 @@
 
 With tokens, the role of the request's token decides. Without tokens, every program that can reach the port, normally
 only those on this machine, has access. Web pages in a local browser must not. So cross-site requests are refused, as
-are requests for a host name that is not this node's, since another site can point its name here (DNS rebinding).
+are requests for a host name that is not this node's, since another site can point its name here (DNS rebinding). A port
+that is public on purpose accepts any host name.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
     query the given addresses ─> discover the other admin ports ─> query those too ─> ClusterStatus
 
-A call first builds this status, and then sends its request to a node that hosts the group. If the request fails there
-without effect, the next node is tried.
+A call first builds this status, and then sends its request to a node that hosts the group. If that node is unavailable,
+most calls try the next node. A refused request, or one with an unknown outcome, is not sent to another node.
 """
 
 from __future__ import annotations
@@ -302,7 +302,10 @@ class AdminClient:
         return await self._list("jobs", Listing[JobRow], query)
 
     async def _list(self, what: str, answer: type[Listing[T]], query: Mapping[str, object]) -> Listing[T]:
-        """Ask each node in turn for a quorum-confirmed listing. If none has one, return the newest stale listing."""
+        """Ask each node in turn for a quorum-confirmed listing. If none has one, return the newest stale listing.
+
+        If the query asks for a stale listing, return the first one.
+        """
         status = await self.status()
         nodes = sorted((one for one in status.nodes if one.admin), key=lambda one: one.id not in status.asked)
         query = {**query, "seconds": min(self._seconds, _CONFIRM_SECONDS)}

@@ -47,7 +47,7 @@ class HttpPort:
         read_seconds: float = 300.0,
         logger: logging.Logger | None = None,
     ) -> None:
-        """Allow up to `most` connections.
+        """Allow up to `most` connections, plus a few unauthenticated ones when the port is full.
 
         A connection is closed if it sends no request for `idle_seconds`, or reads nothing of a pending response for
         `read_seconds`.

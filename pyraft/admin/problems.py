@@ -133,8 +133,8 @@ def judge_member(
 def drift_problems(host: Host, group: Group, listed: Collection[str]) -> list[Problem]:
     """Return the mismatches between the group's members and `listed`, the addresses that should each have one voter.
 
-    An empty `listed` gives no problems. Nodes with the same list produce identical texts, so the status check prints
-    each problem once.
+    There are no problems if `listed` is empty, this node is not a member, or a membership change is in progress. Nodes
+    with the same list produce identical texts, so the status check prints each problem once.
     """
     members = group.members
     if not listed or host.node not in members.ids or members.goal is not None:

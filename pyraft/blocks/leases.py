@@ -6,7 +6,8 @@ longer than requested but never shorter, provided that no step claims more time 
 was committed.
 
 No step counts the time between measuring a step and committing it, and this error accumulates. With `at_once`,
-`make_up` can add that time afterwards, and each step does a bounded amount of work.
+`make_up` can add that time afterwards, and each step does a bounded amount of work. A lease may then start or expire
+some steps later.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Leases(Generic[K]):
         """The time since the leases in `_batch` started, or None if they started with the latest step."""
         self._time = 0
         self._new: dict[K, int] = {}
-        """The lengths of newly granted leases, whose countdown starts with the next step."""
+        """The lengths of newly granted leases. Their countdown starts with the next step that empties `_batch`."""
         self._ends: dict[K, int] = {}
         for key, left, has_begun in rows:
             (self._ends if has_begun else self._new)[key] = left
