@@ -1,6 +1,6 @@
 """Counters for events that do not happen in a healthy cluster, kept for diagnosis.
 
-They never affect the node's behavior, and `status()` reports them. A count that keeps growing indicates a misdirected
+They never affect the core's behavior, and `status()` reports them. A count that keeps growing indicates a misdirected
 transport, a node that lost its disk, or two clusters that talk to each other.
 """
 
@@ -49,13 +49,17 @@ class Anomalies:
     """Forwarded leadership transfer requests that this node could not act on."""
 
     dropped_reads: u64 = 0
-    """Forwarded reads that this node could neither queue nor forward again."""
+    """Forwarded reads that this node could neither queue nor forward again, or its own that came back too late."""
 
     ignored_read_answers: u64 = 0
-    """ReadIndex responses for reads that this node did not forward, or from a node other than its leader."""
+    """Ignored ReadIndex responses: malformed or implausible ones, those for reads that this node is not waiting for,
+    and those from a node other than its leader.
+    """
 
     retracted_acks: u64 = 0
-    """On a leader: rejections of entries that the follower had already acknowledged, which suggest a wiped disk."""
+    """On a leader: rejections of entries that the follower had already acknowledged. Either the rejection is stale, or
+    the follower's disk was wiped.
+    """
 
     ignored_storage_answers: u64 = 0
     """Responses from the storage threads for work that was never requested."""

@@ -46,7 +46,7 @@ def append_request(
         m.commit = hard_state.commit
     m.snapshot = snapshot
     response = append_response(r, snapshot)
-    # Responses to other nodes go first, so this node's own acknowledgement still finds the entries in memory.
+    # The append thread's response goes last, so a leader's MsgAppResp to itself still finds the entries in memory.
     if response is not None:
         m.responses = [*responses, response]
     elif responses:

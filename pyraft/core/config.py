@@ -131,13 +131,14 @@ class Config:
     """
 
     max_committed_size_per_ready: int = 0
-    """The maximum encoded size of committed entries that the application has received but not yet acknowledged. 0 means
-    the value of `max_size_per_msg`.
+    """The maximum encoded size of committed entries that the application has received but not yet acknowledged. A batch
+    always has at least one entry, which may exceed the limit. 0 means the value of `max_size_per_msg`.
     """
 
     max_uncommitted_entries_size: int = 64 * MEBIBYTE
-    """The maximum payload bytes of a leader's entries that are not applied yet. Further proposals are dropped. This
-    stops the log from growing without bound while the leader has no quorum. By default, etcd has no limit.
+    """The maximum payload bytes of a leader's entries that are not applied yet. A proposal that would exceed it is
+    dropped, unless no bytes are outstanding. This stops the log from growing without bound while the leader has no
+    quorum. By default, etcd has no limit.
     """
 
     max_inflight_msgs: int = 256
@@ -171,7 +172,9 @@ class Config:
     """
 
     max_pending_reads: int = 65536
-    """The maximum number of reads that may be pending on this node, which bounds their memory. etcd has no limit."""
+    """The maximum number of reads that may be pending on this node, which bounds their memory. At the limit, a leader
+    drops the new read, and a follower forgets its oldest forwarded read. etcd has no limit.
+    """
 
     check_quorum: bool = True
     """Makes a leader step down if no quorum has responded since its last check, which runs once per election timeout.
@@ -218,7 +221,7 @@ class Config:
 
     lease_outlives_term: bool = True
     """With lease-based reads, a node neither grants nor requests votes for one election timeout after a message from
-    the leader, even if it learns of a higher term meanwhile.
+    the leader, even if it learns of a higher term meanwhile. A leadership transfer is exempt.
 
     etcd forgets this promise when the term changes. It can then grant an earlier vote request while the old leader may
     still be serving reads.
@@ -277,8 +280,9 @@ class Config:
     """
 
     retry_auto_leave: bool = True
-    """Makes a leader retry on every tick to leave a joint configuration that has `auto_leave` set. etcd tries only when
-    it applies entries, so an idle group stays joint if the first attempt was dropped during a transfer.
+    """Makes a leader retry on every tick to leave a joint configuration that has `auto_leave` set, except during a
+    leadership transfer. etcd tries only when it applies entries, so an idle group stays joint if the first attempt was
+    dropped during a transfer.
     """
 
     random: RandomSource = field(default_factory=Random)

@@ -61,7 +61,9 @@ class DrivenNode(Waker):
         self._raw: RawNode = node if isinstance(node, RawNode) else node.raw
         self._proxy: NodeProxy | None = None if isinstance(node, RawNode) else node
         self.applied: u64 = status.applied
-        """The highest index that the application has applied and that has been reported to the node."""
+        """The highest index that the application has applied. The node knows it too, except after
+        `stop_applying_at`.
+        """
         self.conf_state: ConfState = status.config.conf_state()
         """The configuration after the last membership change that was applied."""
         self.sent: u64 = 0
@@ -394,7 +396,11 @@ class DrivenNode(Waker):
         self._first_channels, self._more_channels = [], {}
 
     def _send_snapshots(self, messages: list[Message]) -> list[Message]:
-        """Send the snapshots among `messages` and report their outcome to the node. Return the other messages."""
+        """Send the snapshots among `messages`, and return the other messages.
+
+        A snapshot that does not list its receiver is withheld, and counts as failed. Each outcome is reported to the
+        node, unless `Duties.send_snapshot` returns None.
+        """
         for m in messages:
             if m.type is not MSG_SNAP or m.snapshot is None:
                 continue

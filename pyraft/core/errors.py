@@ -14,8 +14,9 @@
     ├─ NodeFailedError (.cause)           the operator: an earlier error stopped the node permanently
     └─ InvariantError                     a bug or a corrupt disk: the node has stopped permanently
 
-After all errors except the last two, the node is unchanged and continues to work. This module is never compiled, so
-that applications can subclass the errors.
+The last two errors, and a StorageError that the core does not handle, mean that the node has stopped. After any other
+error, the node is unchanged and continues to work. This module is never compiled, so that applications can subclass the
+errors.
 """
 
 from __future__ import annotations

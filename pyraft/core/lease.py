@@ -98,7 +98,9 @@ class LeasePromise:
         self.leader = leader
 
     def is_running(self) -> bool:
-        """Return True while the promise forbids this node to grant or request votes and pre-votes."""
+        """Return True while the promise forbids this node to grant or request votes and pre-votes, except in a
+        transfer.
+        """
         return self.ticks_left > 0
 
 
@@ -159,7 +161,7 @@ class LeaderLease:
         self.rounds = list(state.rounds)
 
     def needs_round(self, now: u64) -> bool:
-        """Return True if heartbeats renew the lease, and no round has been recorded for tick `now` yet."""
+        """Return True if heartbeats renew the lease, and no round sent at tick `now` still waits for a quorum."""
         if not self.is_used or not self.is_bounded:
             return False
         return not self.rounds or self.rounds[-1].sent_at != now

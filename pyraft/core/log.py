@@ -5,7 +5,8 @@
                                       | for apply  |  final         |
 
 Invariants: first - 1 <= applied <= applying <= committed <= last. An entry at or below `committed` is never replaced.
-`applied`, `applying` and `committed` never decrease. An unknown term is reported as `UNKNOWN`, never as an exception.
+`applied`, `applying` and `committed` never decrease. `applied` and `applying` may be below first - 1 until a snapshot
+from the leader is applied. An unknown term is reported as `UNKNOWN`, and only `last_term` raises instead.
 
 Source: thesis §3.5, §3.6, §5.1; etcd log.go.
 """
@@ -31,7 +32,7 @@ class LogState:
     applying: u64
     applied: u64
     handed_out: tuple[tuple[int, int], ...]
-    """The batches that are being applied, as (last index, encoded bytes), in ascending order."""
+    """The batches that are being applied, as (last index, encoded size in bytes), in ascending order."""
     applying_paused: bool
     unstable: Unstable
 
@@ -53,13 +54,15 @@ class RaftLog:
         """Highest index that the application has applied."""
         self.max_applying_size: u64 = max_applying_size
         self.applying_size: u64 = 0
-        """The total encoded bytes of the batches that the application has received but not yet acknowledged."""
+        """The total encoded size in bytes of the batches that the application has received but not acknowledged."""
         self._out_index: u64 = 0
         """The last index of one unacknowledged batch, or 0 if this slot is free. Other batches are in `_out_later`."""
         self._out_size: u64 = 0
-        """The encoded bytes of the batch that ends at `_out_index`."""
+        """The encoded size in bytes of the batch that ends at `_out_index`."""
         self._out_later: dict[int, int] = {}
-        """The other unacknowledged batches, as last index to encoded bytes. Only asynchronous writes allow several."""
+        """The encoded sizes of the other unacknowledged batches, by last index. Only asynchronous writes allow
+        several.
+        """
         self.applying_paused = False
         """True while no further batch may be handed out: too many bytes are unacknowledged, or the last batch was
         truncated.
@@ -303,7 +306,7 @@ class RaftLog:
         return self._out_index != 0 or len(self._out_later) != 0
 
     def handed_out(self) -> list[tuple[int, int]]:
-        """Return (last index, encoded bytes) for each batch that is being applied, in ascending order."""
+        """Return (last index, encoded size in bytes) for each batch that is being applied, in ascending order."""
         out = list(self._out_later.items())
         if self._out_index != 0:
             out.append((self._out_index, self._out_size))
