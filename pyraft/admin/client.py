@@ -3,7 +3,7 @@
     query the given addresses ─> discover the other admin ports ─> query those too ─> ClusterStatus
 
 A call first builds this status, and then sends its request to a node that hosts the group. If that node is unavailable,
-most calls try the next node. A refused request, or one with an unknown outcome, is not sent to another node.
+most calls try the next node. A refused change, or one with an unknown outcome, is not sent to another node.
 """
 
 from __future__ import annotations
