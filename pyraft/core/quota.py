@@ -36,5 +36,5 @@ class UncommittedQuota:
         self.size = self.size - size if self.size > size else 0
 
     def reset(self) -> None:
-        """Reset the count to 0, on a change of role."""
+        """Reset the count to 0, on a change of role or term."""
         self.size = 0

@@ -121,7 +121,7 @@ class StateTracer:
         self._tell(r, "BecomeLeader")
 
     def change_conf(self, r: Traced, change: ConfChangeV2) -> None:
-        """Report a membership change that a leader is about to append, unless it leaves a joint configuration."""
+        """Report a membership change that a leader is about to append, if it adds or removes a voter or a learner."""
         changes = tuple([(one.node_id, _ACTIONS[one.type]) for one in change.changes if one.type in _ACTIONS])
         if changes:
             self._tell(r, "ChangeConf", conf_change=TracedConfChange(changes=changes))

@@ -188,9 +188,10 @@ def _check_proposal(m: Message) -> None:
 
 
 def _check_ack(r: Raft, m: Message) -> None:
-    """Check that an append response refers to no index beyond the leader's log, and to no future term.
+    """Check that an append response hints at no term above its own, and names no index beyond the leader's log.
 
-    A hint above the rejected index, as etcd/raft before 3.5 sends, is accepted and later capped at that index.
+    Only the leader of the response's term checks the index. A hint above the rejected index, as etcd/raft before 3.5
+    sends, is accepted and later capped at that index.
     """
     if m.log_term > m.term:
         raise InvalidMessageError(InvalidReason.BAD_ACK, f"hints at term {m.log_term} in term {m.term}")
@@ -210,7 +211,7 @@ def _check_context(m: Message) -> None:
 
 
 def _check_confirmation(r: Raft, m: Message) -> None:
-    """Check that a heartbeat response's context is empty, or is a read sequence number that this leader has issued."""
+    """On the leader of a heartbeat response's term, check that the context is empty or an issued read number."""
     if len(m.context) == 0 or m.term != r.term or r.role is not LEADER:
         return
     if len(m.context) != CONTEXT_BYTES:

@@ -9,7 +9,8 @@
 
 Every initial member is restored from the same archive with the same member list. All start with the same log: one
 snapshot that lists them as its members. The new cluster has its own id, so old and new nodes refuse each other. If the
-list has no ids, only the first address is restored. That node bootstraps the cluster alone, and the others join it.
+list has no ids, only the address that sorts first is restored. That node bootstraps the cluster alone, and the others
+join it.
 
 Source: etcdctl snapshot restore.
 """
@@ -87,8 +88,9 @@ async def save_all(
 ) -> None:
     """Write a backup set with every group that is open on `host`, except those that have removed this node.
 
-    The groups are captured one after the other, with a call of `progress(done, total)` after each. A failure leaves an
-    earlier set in the directory intact. Raises the same errors as `save`, and ValueError if there is no such group.
+    The groups are captured one after the other, with a call of `progress(done, total)` after each. A failure in that
+    phase leaves an earlier set in the directory intact. Raises the same errors as `save`, and ValueError if there is no
+    such group.
     """
     groups = {name: group for name, group in host.groups.items() if not group.is_removed}
     if not groups:
@@ -179,8 +181,8 @@ def restore(
     For identically configured replicas, `founders` is a list of addresses without ids, and `node` is the address that
     sorts first. That replica gets a random id and is the only member. Start the others with empty directories.
 
-    Raises ArchiveError or OSError, ValueError for invalid `founders`, and DataDirectoryError if the directory is in
-    use.
+    Raises ArchiveError or OSError, ValueError for invalid `founders`, and DataDirectoryError if the directory is in use
+    or holds other data.
     """
     path, directory = as_path(path), as_path(directory, "directory")
     options = _options_of(cluster, node, founders, log)

@@ -66,8 +66,9 @@ _ATTEMPT_SECONDS: Final = 10.0
 (`GroupOptions.request_seconds`).
 """
 _LAST_ATTEMPT_SECONDS: Final = 160.0
-"""The upper limit of the per-node timeout, in seconds. It doubles after each timeout, since the group may just be
-slow.
+"""The upper limit of the per-node timeout, in seconds.
+
+The timeout doubles each time that it expires, since the group may just be slow.
 """
 _SILENT_SHARE: Final = 0.2
 """The fraction of the per-node timeout within which a node must answer a hello or a ping.
@@ -84,8 +85,9 @@ have lost its quorum.
 _SWEEP_SECONDS: Final = 0.1
 _EXPECTS_TLS: Final = "expect TLS, so that this client needs a credential or a certificate"
 _LAST_DELAY_SECONDS: Final = 0.3
-"""The longest back-off, in seconds, after all nodes have been tried. The back-off grows while the group is
-unavailable.
+"""The longest back-off, in seconds, after a refusal or after all nodes have been tried.
+
+The back-off grows while the group is unavailable.
 """
 _REGISTRATION: Final = 0
 """The request number reserved for registering a session. Other requests start at 1."""
@@ -594,7 +596,8 @@ class Client:
     def _should_switch_node(self, refused: _Request) -> bool:
         """Return True if, after refusing a request, this node should be abandoned for another.
 
-        A node that is merely busy is kept, because switching would resend everything that it has accepted.
+        A node that is merely busy is kept, because switching would resend everything that it has accepted. It is
+        abandoned only once the back-off is at its maximum and it has no older request in flight.
         """
         if self._answered_at - refused.sent_at >= _QUICK_SECONDS:
             return self._served_at <= refused.sent_at
@@ -698,7 +701,8 @@ class Client:
     async def _connect(self, connection: Connection, host: str, port: int) -> None:
         """Open the connection, and check that the server's certificate is for `host` or for a node.
 
-        Raises OSError on failure. The check matters because the CA also signs the certificates of other clients.
+        Raises OSError on failure. The check is skipped if `TlsFiles.node_name` is empty. The check matters because the
+        CA also signs the certificates of other clients.
         """
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(lambda: connection, host, port, ssl=self._context)

@@ -4,8 +4,8 @@ apply     runs in a transaction that stays open (`pyraft.host.durable_connection
 save      commits the transaction and the host's metadata, in another thread; a power failure may undo the commit, but
           the Raft log still has the entries
 sync      in another thread: fsyncs the commits, and checkpoints all or nearly all of the write-ahead log (WAL)
-save      after a sync: checkpoints the rest, so that the WAL restarts instead of growing forever
-reclaim   after a save: returns free pages to the file system in steps, and truncates the WAL
+save      after a sync that found the WAL long: checkpoints the rest, so that the WAL restarts instead of growing
+forever reclaim   after a save: returns free pages to the file system in steps, and truncates the WAL
 
 DIRECTORY/state-N.db     the highest N is current; a snapshot from the leader is renamed to the next N
 """
@@ -62,7 +62,7 @@ _SPARE_SHARE: Final = 8
 """
 _QUIET_PAGES: Final = 256
 """If more pages than this were written since the last `reclaim_space`, it skips its checkpoint so that requests do not
-wait, unless the write-ahead log is too long for the disk.
+wait, unless the write-ahead log is too long for the disk, or exceeds _MOST_TIMES its usual length limit.
 """
 _DISK_SHARE: Final = 8
 """The write-ahead log is too long for the disk if it exceeds 1/_DISK_SHARE of the free space."""
@@ -544,7 +544,10 @@ class _Capture:
 
 
 def _has_stopped_erasing(connection: StateConnection, machine: SqliteStateMachine) -> bool:
-    """Return True if release 0.3 or earlier created the database, and the application does not set `secure_delete`."""
+    """Return True if release 0.3 or earlier created the database, and the application cannot have set `secure_delete`.
+
+    It may have set that pragma if it overrides `set_up_connection`, or names the pragma in `schema`.
+    """
     has_set_up = type(machine).set_up_connection is not SqliteStateMachine.set_up_connection
     has_chosen = has_set_up or "secure_delete" in machine.schema.lower()
     return not has_chosen and connection.number("auto_vacuum") == 0

@@ -184,7 +184,8 @@ class StateConnection(sqlite3.Connection):
     ) -> bytes:
         """Run `apply` for `request` in a savepoint, and return its reply.
 
-        If the request leaves a deferred constraint violated, undo it and return the reply of `refuse`. Propagates the
+        If the request leaves a deferred constraint violated, undo it back to its last commit and return the reply of
+        `refuse`. The request keeps its own reply if its last commit has already raised that violation. Propagates the
         exceptions of `apply`, `refuse` and `check`.
         """
         self._is_applying, self._was_refused = True, False
@@ -356,7 +357,10 @@ class StateConnection(sqlite3.Connection):
                 self._problem = f"after {error!r}, {_ENDED}"
 
     def take_control(self, sql: str) -> bool:
-        """Map a BEGIN, COMMIT or ROLLBACK in `sql` onto the request's savepoint; return whether it was intercepted."""
+        """Map a BEGIN, COMMIT or ROLLBACK in `sql` onto the request's savepoint; return whether it was intercepted.
+
+        Outside a request, such a statement is intercepted and ignored while the host's transaction is open.
+        """
         self.check()
         control = _control(sql) if self._is_held or self._is_saving else None
         if control is not None and self._is_applying:

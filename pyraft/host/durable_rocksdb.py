@@ -9,8 +9,8 @@ reclaim   after many deletions: flushes them to an SST file, which RocksDB then 
 
 DIRECTORY/state-N/     the highest N is current; a snapshot from the leader is renamed to the next N
 
-A database stays read-only until the first save. Opening it for writing deletes its write-ahead log, including any data
-after a damaged record, and a refused startup must preserve that data.
+An existing database stays read-only until the first save, sync or checkpoint. Opening it for writing deletes its
+write-ahead log, including any data after a damaged record, and a refused startup must preserve that data.
 """
 
 from __future__ import annotations

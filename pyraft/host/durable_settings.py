@@ -3,8 +3,8 @@
 A copy of the settings has two uses: to transfer them to the new connection after a snapshot is installed, and to undo a
 request's changes to them when the request ends.
 
-The settings are pragmas, functions, collations, the authorizer, handlers, limits, extensions, `row_factory`,
-`text_factory`, TEMP tables and attached databases.
+A copy holds pragmas, TEMP objects and attached databases. `StateConnection.hand_over` itself transfers the rest:
+functions, collations, the authorizer, handlers, limits, extensions, `row_factory` and `text_factory`.
 """
 
 from __future__ import annotations

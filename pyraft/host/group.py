@@ -434,7 +434,7 @@ class Group:
         self._requests.outbox.forget(pending)
 
     def _registration(self) -> bytes:
-        """Encode a session registration: the group's session limit, and a nonce unique to this process."""
+        """Encode a session registration: the group's session limit, and a nonce unique to this opening of the group."""
         return self.options.max_client_sessions.to_bytes(4) + self._requests.nonce.to_bytes(8)
 
     async def _request(self, data: bytes, kind: Kind) -> bytes:
@@ -720,7 +720,10 @@ class Group:
                     raise ChangeRefusedError(f"member {other} is at {address} already")
 
     def _check_quorum(self, members: Members, goal: Goal) -> None:
-        """Raise ChangeRefusedError if the change removes a voter and leaves no reachable quorum."""
+        """Raise ChangeRefusedError if the change removes or demotes a voter and leaves no reachable quorum.
+
+        Voters that are not members yet count as reachable.
+        """
         if members.voters <= goal.voters:
             return
         if members.goal is not None and members.goal.voters == goal.voters:  # An earlier change chose these voters.
@@ -904,7 +907,10 @@ class Group:
 
 
 def _check_timeout(seconds: float | None, name: str = "seconds") -> None:
-    """Validate a timeout, raising TypeError or ValueError. None means no timeout, as in `asyncio.timeout`."""
+    """Validate a timeout before the call has any effect, raising TypeError or ValueError.
+
+    None means no timeout, as in `asyncio.timeout`.
+    """
     if seconds is not None:
         check_is_number(name, seconds)
         if isinstance(seconds, float) and math.isnan(seconds):  # NaN would corrupt the order of the loop's timers

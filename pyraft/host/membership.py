@@ -350,7 +350,7 @@ class Wish:
         )
 
     def _gives_up(self, members: Members) -> bool:
-        """Return True if this change withdraws a future voter of the pending change without naming a replacement.
+        """Return True if this change withdraws more future voters from the pending change than it adds.
 
         The voters that were to leave then stay, since nobody has asked for a smaller group.
         """

@@ -58,9 +58,10 @@ class Changer:
     def enter_joint(
         self, auto_leave: bool, changes: Sequence[ConfChangeSingle]
     ) -> tuple[Configuration, dict[int, Progress]]:
-        """Enter a joint configuration: the current voters are outgoing, the changed ones incoming (etcd EnterJoint).
+        """Enter a joint configuration (etcd EnterJoint).
 
-        With `auto_leave`, the leader ends the joint configuration automatically.
+        The current voters become the outgoing half, and the voters after `changes` the incoming half. With
+        `auto_leave`, the leader ends the joint configuration automatically.
         """
         draft = self._draft()
         if draft.outgoing:

@@ -87,7 +87,8 @@ def _handle_rejection(r: Raft, m: Message, progress: Progress) -> None:
     )
     if m.index <= progress.match and progress.state is not REPLICATE:
         # The follower already acknowledged that entry. Either this rejection is stale, or its disk was wiped. In the
-        # latter case, immediate retries would be rejected in an endless loop, so wait for the next heartbeat response.
+        # latter case, immediate retries would be rejected in an endless loop, so `retry_lost_acks_at_heartbeat` waits
+        # for the next heartbeat response.
         r.anomalies.retracted_acks += 1
         if r.retry_lost_acks_at_heartbeat:
             return

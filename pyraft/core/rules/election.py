@@ -113,9 +113,9 @@ def handle_vote(r: Raft, m: Message) -> None:
 def refuses_by_lease(r: Raft, m: Message) -> bool:
     """Return True if a vote request must be ignored without a response. Thesis §4.2.3.
 
-    That is the case while this node's lease promise runs (`pyraft.core.lease`). With check-quorum, it is also the case
-    for one election timeout (not randomized) after a message from the leader. A request from an earlier term is never
-    granted, so it may be answered.
+    That is the case while this node's lease promise runs (`pyraft.core.lease`). With check-quorum, a request for a
+    higher term is also ignored for one election timeout (not randomized) after a message from the leader. The requests
+    of a leadership transfer are exempt. A request from an earlier term is never granted, so it may be answered.
     """
     if m.term < r.term or m.context == FORCED:
         return False
@@ -127,9 +127,10 @@ def refuses_by_lease(r: Raft, m: Message) -> bool:
 
 
 def handle_vote_request(r: Raft, m: Message) -> None:
-    """Grant a vote or pre-vote if this node has not voted for another and the candidate's log is up to date.
+    """Grant a vote or pre-vote if this node is free to vote and the candidate's log is up to date.
 
-    Learners grant votes too, since a learner may have been promoted without knowing it yet.
+    The node is free if it has voted for this candidate, or has not voted and knows no leader. It is always free for a
+    pre-vote in a later term. Learners grant votes too, since a learner may have been promoted without knowing it yet.
     """
     is_vote = m.type is MSG_VOTE
     answer = MSG_VOTE_RESP if is_vote else MSG_PRE_VOTE_RESP

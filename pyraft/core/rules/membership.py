@@ -72,7 +72,8 @@ def config_after(r: Raft, config: Configuration, change: ConfChangeV2) -> Config
 def switch_to(r: Raft, config: Configuration, progress: dict[int, Progress]) -> None:
     """Install `config` as this node's configuration.
 
-    A leader also steps down, commits, releases reads or aborts a transfer, as the new configuration requires.
+    A leader also commits, releases reads or aborts a transfer, as the new configuration requires. With
+    `Config.step_down_on_removal`, a leader that is no longer a voter steps down.
     """
     if r.tracer is not None:
         r.tracer.apply_conf_change(r, config)

@@ -20,7 +20,7 @@ def propose(r: Raft, entries: list[Entry]) -> DropReason | None:
     """Append all of `entries` to the leader's log, or append none and return why. The log takes ownership of them.
 
     A membership change that is not allowed now is replaced by an empty entry, which keeps its position in the log. The
-    next Ready reports the refusal and its reason.
+    next Ready reports the refusal and its reason. `Config.disable_conf_change_validation` turns this check off.
     """
     if not r.is_voter and not r.is_learner:
         return DropReason.NOT_MEMBER

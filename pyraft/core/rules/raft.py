@@ -5,7 +5,8 @@ functions over this object, and keep no state of their own.
 
 There are two queues of outgoing messages. `msgs_after_append` holds the responses that depend on this node's disk
 (MsgAppResp, MsgVoteResp and MsgPreVoteResp, including rejections and those to itself). They are sent only once the
-pending writes are durable. The messages in `msgs` may be sent at once.
+pending writes are durable. With asynchronous writes and `Config.persist_before_vote_request`, MsgVote waits there too.
+The messages in `msgs` may be sent at once.
 
 Source: etcd raft.go raft, send; thesis §10.2.1.
 """
@@ -111,7 +112,10 @@ class Raft:
         self.ticks: u64 = 0
         """Ticks since this node was created."""
         self.election_elapsed: u64 = 0
-        """Ticks since the leader's last message or a granted vote. On a leader, since the last CheckQuorum round."""
+        """Ticks since the leader's last message, a granted vote, the last election timeout or `transitions.reset`.
+
+        On a leader, it restarts after each election timeout (the CheckQuorum round) and when a transfer starts.
+        """
         self.heartbeat_elapsed: u64 = 0
         """Ticks since this leader's last heartbeat."""
         self.randomized_election_timeout: u64 = self.election_timeout

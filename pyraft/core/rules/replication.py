@@ -49,8 +49,9 @@ def maybe_send_append(r: Raft, progress: Progress, send_if_empty: bool) -> bool:
     """Send a follower its entries from `next` on, or a snapshot if they were compacted. Return False if nothing was
     sent.
 
-    A full in-flight window pauses the follower until its next heartbeat response. With `send_if_empty`, one empty
-    append is then sent, whose response reopens a window whose messages were all lost.
+    A full in-flight window pauses the follower until it acknowledges entries or answers a heartbeat. If the window is
+    still full then, `send_if_empty` sends one empty append, whose response reopens a window whose messages were all
+    lost.
     """
     if progress.is_paused():
         return False
@@ -146,8 +147,8 @@ def lists_member(snapshot: Snapshot, id: u64) -> bool:
 def broadcast_heartbeat(r: Raft) -> None:
     """Send every follower a heartbeat, with the latest read sequence number if any number is unconfirmed.
 
-    With leases, the round takes a number of its own, and renews the lease once a quorum has answered it. A single voter
-    skips this: it needs no lease, and there may be no other node to respond.
+    With bounded leases, the first round of a tick takes a number of its own, and renews the lease once a quorum has
+    answered it. A single voter skips this: it needs no lease, and there may be no other node to respond.
     """
     if r.lease_based and not r.tracker.is_singleton() and r.lease.needs_round(r.ticks):
         number = r.reads.next_number()

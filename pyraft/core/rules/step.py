@@ -3,9 +3,9 @@
     message ─> step ─ term check ─> votes | leader | candidate | follower
     clock   ─> tick ─> campaign | heartbeat, quorum check
 
-Every message's term is checked first. A higher term makes this node a follower in that term. A message with a lower
-term is answered or ignored, and never reaches the role handlers. Messages without a term (proposals, reads) go directly
-to `roles`.
+Every message's term is checked first. A higher term makes this node a follower in that term, except in a pre-vote
+request, a granted pre-vote, or a vote request that a lease blocks. A message with a lower term is answered or ignored,
+and never reaches the role handlers. Messages without a term (proposals, reads) go directly to `roles`.
 
 Source: thesis §3.3, §6.2, §9.6; etcd raft.go Step, tickElection, tickHeartbeat.
 """

@@ -20,7 +20,7 @@ from raftpb.message import Message
 def start(r: Raft, target: u64) -> TransferRefusal | None:
     """Start transferring leadership to `target`, or return why not.
 
-    A transfer in progress to another node is aborted, even if `target` is this leader itself.
+    If `target` is a voter, a transfer in progress to another node is aborted, even if `target` is this leader itself.
     """
     progress = r.tracker.find(target)
     if progress is None:
@@ -53,8 +53,9 @@ def forward_request(r: Raft, target: u64) -> TransferRefusal | None:
 def finish(r: Raft, progress: Progress) -> None:
     """Send MsgTimeoutNow to the transfer's target if it has the whole log.
 
-    The message may be lost, or arrive before the target has applied a membership change. So it is repeated on each
-    acknowledgement and, with `Config.retry_transfer`, on the target's heartbeat responses.
+    This is called when the target's acknowledgement raises `match` or ends Probe. The message may be lost, or arrive
+    before the target has applied a membership change. So `Config.retry_transfer` repeats it on the target's heartbeat
+    responses.
     """
     if progress.match == r.log.last_index():
         _send_timeout_now(r, progress.id)

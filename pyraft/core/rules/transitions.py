@@ -43,7 +43,10 @@ def reset(r: Raft, term: u64) -> None:
 
 
 def _abort_reads(r: Raft) -> None:
-    """Drop the reads that wait for confirmation, and report this node's own reads as aborted."""
+    """Drop the reads that wait for confirmation, and report this node's own reads as aborted.
+
+    With `Config.abort_reads_on_step_down`, this includes the reads that wait for the first commit of the term.
+    """
     abandoned = list(r.reads.pending)
     if abandoned or r.reads.confirmed != 0:
         r.reads = ReadQueue()

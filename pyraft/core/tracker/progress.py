@@ -7,7 +7,8 @@ A follower is in one of three states:
 
 - Probe: the point where the logs diverge is unknown, so the leader pauses after each MsgApp with entries.
 - Replicate: the logs match up to `match`. Messages are pipelined as far as `inflights` allows, and `next` runs ahead.
-- Snapshot: the follower needs entries that the leader has compacted. Nothing is sent until it responds.
+- Snapshot: the follower needs entries that the leader has compacted. Only heartbeats are sent until it acknowledges the
+  snapshot, or the transport reports on it.
 
 Invariants: match < next; only `restart` lowers `match`; `inflights` is empty except in Replicate; in Snapshot, only the
 snapshot is in flight.
@@ -51,7 +52,7 @@ class Progress:
       It is updated with every MsgApp and heartbeat.
     - `pending_snapshot`: the index of the snapshot in flight, or 0.
     - `recent_active`: the follower has responded since the last quorum check.
-    - `flow_paused`: in Probe and Replicate, nothing is sent until an append or heartbeat response arrives.
+    - `flow_paused`: in Probe and Replicate, no MsgApp is sent until an append or heartbeat response arrives.
     - `is_learner`: mirrors the configuration. It is still False for a voter that a joint configuration will demote.
 
     The remaining fields serve `Config.back_off_retries`, and are neither compared nor printed:
