@@ -33,8 +33,8 @@ class Network:
     """Sends and receives Raft messages over TCP.
 
     `deliver` is called with each incoming message; `report` is as in SendQueue. The caller maintains `addresses`.
-    `meet` is called with each connecting peer's hello, before its messages. `initial_members` returns this node's
-    initial members. Without `checks_ids`, `id` need not be a node id, and a peer may send under any id.
+    `meet` is called with the peer's hello on each new connection, before its messages. `initial_members` returns this
+    node's initial members. Without `checks_ids`, `id` need not be a node id, and a peer may send under any id.
     """
 
     def __init__(

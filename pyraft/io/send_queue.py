@@ -38,9 +38,9 @@ def _encode(m: Message) -> _Queued:
 class SendQueue:
     """The outgoing messages for one peer. Truthy while not empty.
 
-    Each message is sent at most once. Order is kept, except that under congestion messages without entries or a
-    snapshot go first; long messages are chunked to let them pass. `report(m, is_sent)` is called when a message is sent
-    or dropped.
+    Each message is sent at most once. Order is kept, except that under congestion messages other than appends,
+    proposals and snapshots go first; long messages are chunked to let them pass. `report(m, is_sent)` is called when a
+    message is sent or dropped.
 
     A leader that learns of a loss resends all unacknowledged entries, including those still queued. So an overflow is
     reported only when no append is queued, with one call for all drops until then. New appends are dropped meanwhile,

@@ -391,7 +391,7 @@ class SqliteStorage:
             return 0
 
     def _name_snapshot(self, snapshot: Snapshot, reference: bytes, compact_to: int) -> None:
-        """Record `snapshot` in the log, and do the first compaction step."""
+        """Record `snapshot` in the log and do the first compaction step, unless a newer snapshot has arrived."""
         with self._writing:
             self._check()
             if snapshot.metadata.index < self._snapshot.metadata.index:
@@ -450,7 +450,10 @@ class SqliteStorage:
 
     @contextmanager
     def _stopping_on_error(self) -> Iterator[None]:
-        """Mark the storage unusable if the block fails, because it is then unknown what was written."""
+        """Mark the storage unusable if the block fails, because it is then unknown what was written.
+
+        NoSpaceError is the exception: such a write has changed nothing.
+        """
         try:
             yield
         except NoSpaceError:
@@ -477,7 +480,10 @@ class SqliteStorage:
             raise ValueError(f"the terms of the entries from {entries[0].index} on go down")
 
     def _check_members(self, index: int, conf_state: ConfState) -> None:
-        """Reject a `conf_state` that the node did not have at `index`: a restart could form a separate quorum."""
+        """Reject a `conf_state` that the node did not have at `index`: a restart could form a separate quorum.
+
+        This is checked only if `needs_snapshot` last returned True at that index.
+        """
         asked_for = self._asked_for
         if asked_for is not None and asked_for[0] == index and _sets(asked_for[1]) != _sets(conf_state):
             raise ValueError(f"conf_state is {conf_state}, but at index {index} the node had {asked_for[1]}")

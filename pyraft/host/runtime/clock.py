@@ -43,7 +43,7 @@ _SLICE: Final = 64
 _TURNS_A_SLICE: Final = 4
 """Maximum event loop iterations between two slices, so that a busy group cannot delay the others' ticks."""
 _CROWD: Final = 128
-"""With more awake groups than this, groups quiesce sooner."""
+"""With more awake groups than this, rounds may pause. With more awake and queued groups, groups quiesce sooner."""
 _MOST_AWAKE: Final = 256
 """With more awake groups than this, groups without a leader are queued."""
 _LEAST_ROOM: Final = 16

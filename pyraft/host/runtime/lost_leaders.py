@@ -50,7 +50,7 @@ class LostLeaders:
         """By group, the ticks until its delayed pre-votes are sent."""
 
     def forget(self, number: int) -> None:
-        """Forget a group that is about to be closed here."""
+        """Forget a group that has quiesced or is about to be closed here."""
         self._vacancies.pop(number, None)
         self._delays.pop(number, None)
 
@@ -69,7 +69,10 @@ class LostLeaders:
         self._vacancies[number] = _Vacancy(group.basic_status().term)
 
     def is_vacant(self, number: int, group: Driver) -> bool:
-        """Return True if a group has lost its leader, and nobody has won a pre-vote since."""
+        """Return True if a group has lost its leader, and nobody has won a pre-vote since.
+
+        The vacancy ends after one election timeout at the latest.
+        """
         vacancy = self._vacancies.get(number)
         if vacancy is None:
             return False
@@ -111,7 +114,9 @@ class LostLeaders:
         return True
 
     def _candidates(self, group: Driver) -> list[int]:
-        """Return the voters that may be reachable, in campaign order."""
+        """Return this node, if it votes, and the other voters in campaign order, without absent ones and the last
+        leader.
+        """
         order, is_absent = sorted(self._ranking.order(group), key=group.replica.is_behind), self._presence.is_absent
         return [
             id

@@ -52,7 +52,9 @@ _GROUPS_A_BEAT: Final = 256
 _CROWDED_SHARE: Final = 10
 """When many groups are awake, a group's `idle_ticks` is divided by this."""
 _LEAST_IDLE_TICKS: Final = 2
-"""Minimum ticks between two quiesce requests: a follower may need a heartbeat to learn the commit index."""
+"""`_CROWDED_SHARE` does not reduce `idle_ticks` below this: between two quiesce requests, a follower may need a
+heartbeat to learn the commit index.
+"""
 
 
 @dataclass(slots=True)

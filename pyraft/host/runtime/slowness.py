@@ -16,7 +16,7 @@ from pyraft.host.net.quiet_log import QuietLog
 logger = logging.getLogger("pyraft.host.slowness")
 
 _SECONDS: Final = 1.0
-"""A warning is logged if a frame takes this long to arrive, or the event loop is blocked for this long."""
+"""A warning is logged if a node's frames arrive nonstop for this long, or the event loop is blocked for this long."""
 _SYNC_SECONDS: Final = 0.5
 _SYNCS: Final = 3
 """A warning is logged after this many consecutive syncs that each take `_SYNC_SECONDS` or more."""

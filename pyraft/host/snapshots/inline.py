@@ -1,4 +1,4 @@
-"""Converts inline snapshots (format versions 1 and 2), whose data is stored in the log itself, to files.
+"""Converts inline snapshots of format version 2, whose data is in the log itself, to files. Version 1 is refused.
 
 The conversion runs each time the log is opened, until a newer snapshot replaces the inline one. The log keeps the old
 bytes until then, so an interrupted conversion does no harm.

@@ -49,7 +49,10 @@ class SnapshotPolicy:
     slow_follower_bytes: int = SLOW_FOLLOWER_BYTES
 
     def is_log_long(self, entries: int, size: int, snapshot_size: int, apply_seconds: float = 0.0) -> bool:
-        """Return True if a snapshot is due, given the `entries` and `size` bytes applied since the last snapshot."""
+        """Return True if a snapshot is due, given the `entries` and `size` bytes applied since the last snapshot.
+
+        `snapshot_size` is that snapshot's size in bytes, and `apply_seconds` the time that applying the entries took.
+        """
         has_enough_entries = entries >= self.snapshot_entries
         has_enough_bytes = size >= self.snapshot_bytes
         if not (has_enough_entries or has_enough_bytes):

@@ -270,7 +270,7 @@ class SnapshotStore:
     def sweep(self, group: int, named: Snapshot, keep: int, *, is_start: bool = False) -> None:
         """Delete the snapshots of a group that are no longer needed.
 
-        Snapshots in use are kept. So is the newest incoming snapshot, unless it is older than `named`. Complete
+        Snapshots in use are kept. So is the newest incoming snapshot, if it is newer than `named`. Complete
         snapshots newer than `named` are kept too, because the log may be about to refer to them.
 
         Args:

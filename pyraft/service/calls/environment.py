@@ -23,7 +23,7 @@ def _name_this_process() -> str:
 
 
 WALL_CLOCK: Final[ContextVar[Callable[[], float]]] = ContextVar("pyraft.service.clock", default=_read_wall_clock)
-"""Returns the wall clock time, which is used for epochs and for the timestamps in job metadata."""
+"""Returns the wall clock time, for epochs, the minimum fencing token, and the timestamps in job metadata."""
 
 CLIENT_NAME: Final[ContextVar[Callable[[], str]]] = ContextVar("pyraft.service.client", default=_name_this_process)
 """Returns the name by which operators see a client that holds a lock or runs a job."""

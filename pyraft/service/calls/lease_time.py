@@ -71,7 +71,10 @@ async def keep_time(node: LocalNode, term: int) -> None:
 
 
 def _until_step(state: PartsState, led: int) -> int | None:
-    """Return milliseconds until the next clock step; None without leases. `led`: milliseconds spent as leader."""
+    """Return milliseconds until the next clock step; None without leases.
+
+    `led` is the number of milliseconds for which this node had been the leader at the last step.
+    """
     if (due := state.next_step()) is None:
         return None
     if state.leases.is_behind() or state.holds.is_behind():

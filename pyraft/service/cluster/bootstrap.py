@@ -65,7 +65,8 @@ class Template:
         """Return True if this replica may serve calls and initialize the state.
 
         This needs a majority of the listed replicas as voters. A cluster that already serves (`has_begun`) continues
-        with fewer, as after the list was extended, unless a listed replica belongs to another cluster.
+        with fewer, as after the list was extended, once a poll has shown that no listed replica refuses this data
+        directory. A learner whose list is for another cluster never serves.
         """
         if self._why_foreign():
             return False

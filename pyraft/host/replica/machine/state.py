@@ -170,8 +170,8 @@ class ReplicaState:
         maintained, because a member with an older program or release compares the value that it gets in a snapshot.
         """
         self.unfinished: Unfinished | None = None
-        """The call that still lacks replies, or None. While set, the state is inconsistent: nothing may be applied or
-        read.
+        """The call that still lacks replies, or None. While set, the state matches no log index: nothing else is
+        applied, and new reads wait.
         """
         self.skipped_index = 0
         """Index of the last entry with a skipped request. That entry must not be sent to any member."""

@@ -63,7 +63,7 @@ class OverloadControl:
         self._index = state.index
         self._applied: list[_Applied] = []
         self._answers: deque[tuple[int, int]] | None = None
-        """Recent (clock, total answers) samples, for the answer rate; None while no request is pending."""
+        """Recent (clock, total answers) samples, for the answer rate; None while the group is idle."""
         self._answered_at = self._answering_since = 0
         self._timeouts = 0
         self._abandoned = 0

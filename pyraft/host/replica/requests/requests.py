@@ -75,7 +75,7 @@ class Requests:
     def submit(
         self, data: bytes, kind: Kind = Kind.COMMAND, term: int = 0, client: ClientNumber | None = None
     ) -> Pending[asyncio.Future[bytes]]:
-        """Queue a request with `Outbox.add`. The caller must call `Outbox.forget` later. Raises NotServedError."""
+        """Queue a request with `Outbox.add`. Call `Outbox.forget` if you stop waiting. Raises NotServedError."""
         pending = self.outbox.add(data, kind, term, client)
         self._wake()
         return pending

@@ -2,7 +2,7 @@
 
     undo ─> mark ─> announce ─> wait for a verdict in the log ─> skip the request, or run it
 
-Meanwhile nothing else is applied and no read is served, but the member still votes and stores entries. Reads that were
+Meanwhile nothing else is applied and new reads wait, but the member still votes and stores entries. Reads that were
 confirmed just before the failure wait until it is undone (`Reads.is_state_torn`).
 
 A node that joins later has no mark, and would run a skipped request if its program did not fail on it. So that entry is

@@ -94,7 +94,7 @@ class Snapshots:
         self.wanted = False
         """True if a new snapshot was requested, however little has been applied since the last."""
         self.made = Flag()
-        """Set whenever a snapshot is finished or installed. Clear it before waiting."""
+        """Set when an attempt ends, a snapshot is installed, or the group stops serving. Clear it before waiting."""
         self.is_being_named = False
         """True while the core has a new snapshot that the log has not recorded yet."""
         self.refusals = 0

@@ -76,7 +76,8 @@ class StateFiles:
     async def open_for(self, to: int, snapshot: Snapshot) -> SnapshotReader:
         """Open the snapshot to send to follower `to`. Raises OSError or SnapshotDamagedError.
 
-        That is the one it has partly received, or else `snapshot`, or a copy of the state if `snapshot` has no files.
+        That is the one it has partly received, or else `snapshot`, or a copy of the state if `snapshot` has no usable
+        files.
         """
         reader = self.begun.find(to, self._storage.first_index())
         if reader is None:
