@@ -4,8 +4,8 @@ apply     runs in a transaction that stays open (`pyraft.host.durable_connection
 save      commits the transaction and the host's metadata, in another thread; a power failure may undo the commit, but
           the Raft log still has the entries
 sync      in another thread: fsyncs the commits, and checkpoints all or nearly all of the write-ahead log (WAL)
-save      after a sync that found the WAL long: checkpoints the rest, so that the WAL restarts instead of growing
-forever reclaim   after a save: returns free pages to the file system in steps, and truncates the WAL
+save      after a sync, if the WAL is long: checkpoints the rest, so that it restarts instead of growing forever
+reclaim   after a save: returns free pages to the file system in steps, and truncates the WAL
 
 DIRECTORY/state-N.db     the highest N is current; a snapshot from the leader is renamed to the next N
 """
