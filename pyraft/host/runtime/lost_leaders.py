@@ -114,9 +114,7 @@ class LostLeaders:
         return True
 
     def _candidates(self, group: Driver) -> list[int]:
-        """Return this node, if it votes, and the other voters in campaign order, without absent ones and the last
-        leader.
-        """
+        """Return the voters in campaign order. Other nodes are left out if they are absent or were the last leader."""
         order, is_absent = sorted(self._ranking.order(group), key=group.replica.is_behind), self._presence.is_absent
         return [
             id

@@ -4,10 +4,9 @@
     all but heartbeats       wait until a committed membership change is durable
     a repeated append        is sent without entries while the first is unanswered
     an empty append          waits 2 ms, in case the next append replaces it
-    any append               is dropped for a node whose release cannot read the log, or if it starts before a skipped
-    request a pre-vote               is dropped while a preferred voter may campaign
-    (`pyraft.host.runtime.lost_leaders`) a heartbeat response     may wait half a tick, to be batched with this node's
-    own heartbeats
+    any append               is dropped for a node whose release cannot read the log or would get a skipped request
+    a pre-vote               is dropped while a preferred voter may campaign (`pyraft.host.runtime.lost_leaders`)
+    a heartbeat response     may wait half a tick, to be batched with this node's own heartbeats
 
 The core repeats an unanswered append on each heartbeat response. That is ten copies a second of up to 1 MiB, exactly
 when a link or disk is slow. The response to an empty append tells the leader just as much.
