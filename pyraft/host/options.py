@@ -343,7 +343,7 @@ class ClientLimits:
     request.
     """
     requests: int = 1024
-    """The maximum number of unanswered requests per client."""
+    """The maximum number of unanswered requests per client. Long-polling reads that the node holds do not count."""
     bytes: int = 4 << 20
     """The maximum total size of one client's unanswered requests; a single request may be larger."""
     all_bytes: int = 256 << 20

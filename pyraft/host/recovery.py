@@ -62,7 +62,8 @@ class Recovered:
     """The result of recovering one group, in which this node is now the only member.
 
     `last` and `term` describe the last entry before recovery; the survivor with the highest term, then the highest
-    index, has the most data. `unsure` counts the entries that were not known to be committed, and now are.
+    index, usually has the most data (`pyraft.host.survivors` has the exception). `unsure` counts the entries that were
+    not known to be committed, and now are.
     """
 
     name: str
@@ -347,8 +348,8 @@ def _plan_sole_member(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
         entries.append(Entry(type, term, replay.last + 1 + len(entries), data))
         replay.apply(entries[-1])
 
-    # Log a verdict to run each failed request: a lost member may have run it, and no verdict could be logged later,
-    # before the membership change.
+    # Log a verdict to run each failed request, since a lost member may have run it. Without a verdict, the node would
+    # wait at that request, and never apply the membership change that it needs to commit one.
     for key in marks:
         append(EntryType.EntryNormal, Verdict(key, skips=False).encode())
     if members.goal is not None:  # otherwise the node would resume the change, and might hand over to lost members

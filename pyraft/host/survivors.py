@@ -61,7 +61,7 @@ def compare(directories: Iterable[StrPath]) -> list[Choice]:
     """Choose the best survivor of each group, given the data directories of all surviving nodes. Changes nothing.
 
     The result is sorted by group name. Raises DataDirectoryError or SnapshotDamagedError, or ValueError if the
-    directories are not distinct nodes of one cluster.
+    directories are not distinct nodes of one cluster, or hold unrelated groups of the same name.
     """
     paths = [as_path(directory, "directories") for directory in directories]
     with ExitStack() as opened:

@@ -57,7 +57,7 @@ class Kind(IntEnum):
     SET_GOAL = 2
     """Starts a membership change. The data is the target membership (`pyraft.host.membership.Goal`)."""
     END_GOAL = 3
-    """Abandons a membership change. The data holds the goal's number and the reason."""
+    """Abandons a membership change. The data holds the goal's number and the reason. With number 0, it is a no-op."""
 
 
 _COMMAND: Final = Kind.COMMAND
@@ -149,7 +149,7 @@ class Batch:
 
 
 def decode_entry(data: bytes) -> Registration | Batch | None:
-    """Parse the data of a log entry; return None if it is malformed or has another format version."""
+    """Parse the data of a log entry; return None for a verdict, malformed data or another format version."""
     try:
         version, form = _HEAD.unpack_from(data)
         if version != VERSION:

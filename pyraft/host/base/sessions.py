@@ -27,8 +27,8 @@ MAX_REPLIES: Final = 1024
 """Replies kept for one client session; the oldest are forgotten first, and a retry of such a request is refused."""
 
 MAX_REPLY_BYTES: Final = 64 << 20
-"""The limit in bytes for the replies of all client sessions; beyond it, the least recently used sessions are
-evicted.
+"""The limit in bytes for the replies of all client sessions; beyond it, the least recently used sessions are evicted.
+It is enforced only at every `digests.EVERY`th log index.
 """
 
 _SESSIONS_PER_YIELD: Final = 64

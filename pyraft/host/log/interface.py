@@ -50,7 +50,9 @@ class GroupRecord:
     """The number that identifies the group in messages and in the log."""
     name: str
     founding: int
-    """The id of the group's history, from its initial members; 0 until a joining node has heard from a member."""
+    """The id of the group's history, from its initial members or a recovery; 0 until a joining node has heard from a
+    member.
+    """
     is_destroyed: bool = False
     """True if the group's log was deleted; a group with this id can never be created here again."""
 

@@ -33,7 +33,7 @@ class Memory:
     """The shared memory budget for the cached entries of a store's groups. It evicts the oldest, of any group."""
 
     def __init__(self) -> None:
-        """Start with an empty budget of MEMORY_BYTES."""
+        """Start with no entries counted, and a limit of MEMORY_BYTES."""
         self._limit = MEMORY_BYTES
         self._size = 0
         self._parts: deque[tuple[TailStorage, int, int]] = deque()

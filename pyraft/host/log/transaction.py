@@ -319,7 +319,7 @@ class CheckedStore:
 
     @abstractmethod
     def _begin(self, sync: bool) -> Transaction:
-        """Begin a backend transaction."""
+        """Prepare the backend for writing, and return a Transaction on its rows."""
 
     @abstractmethod
     def _commit(self, transaction: Transaction, sync: bool) -> None:

@@ -4,9 +4,10 @@
     submit() ─┼─> queue ─> one durable commit in the store's thread ─> both callers are notified
               └──── records that arrive meanwhile wait for the next commit
 
-Invariants: a write completes only once it is durable, and never after an error. Records are committed in the order of
-submission, and those of one call atomically. The store stops at its first error: a failed sync may have discarded the
-data, and a retry could falsely succeed. The next start determines what the store holds.
+Invariants: a write completes only once it is committed (durably, if a record asks for a sync), and never after an
+error. Records are committed in the order of submission, and those of one call atomically. The store stops at its first
+error: a failed sync may have discarded the data, and a retry could falsely succeed. The next start determines what the
+store holds.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ class LogWriter:
         """Queue `records` for the next commit, which concurrent submissions share.
 
         Afterwards, `done` is called on the event loop, with the error if the records may not be durable. Raises
-        LogError after an earlier error.
+        LogError after an earlier error, and RuntimeError after `close`.
         """
         self._check_open()
         self._waiting.append((records, done))
@@ -112,7 +113,9 @@ class LogWriter:
             asyncio.get_running_loop().call_soon(self._begin)
 
     async def write(self, *records: Record) -> None:
-        """Write `records`, and wait until they are durable. Raises LogError on failure, and on every later call."""
+        """Write `records`, and wait for their commit, which is durable if one of them asks for a sync. Raises LogError
+        on failure, and on every later call.
+        """
         written: Work = asyncio.get_running_loop().create_future()
         self.submit(records, partial(answer, written))
         await written

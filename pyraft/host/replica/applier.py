@@ -160,7 +160,7 @@ class Applier:
     def apply(self, entries: list[Entry]) -> None:
         """Apply `entries` in order, and leave the rest for a later turn once the time budget is spent.
 
-        `Pace` sets the size of each state machine call, and no call crosses a digest index.
+        `Pace` sets the size of a call, or CALL_REQUESTS for an `async def apply`. No call crosses a digest index.
         """
         applying, state = self._turns.applying, self._state
         if self._is_unfinished():  # the leader's snapshot is about to replace the state

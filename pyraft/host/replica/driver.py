@@ -230,7 +230,8 @@ class Driver(Duties):
         """Advance the group by `count` ticks, the last of which was `due` at that loop time.
 
         At most half an election timeout counts at once: after a longer gap, this process was stalled and could not hear
-        its peers. If the host `is_crowded` with groups, only one tick counts.
+        its peers. If the host `is_crowded` with groups, the Raft core gets only one tick. With leases, `LeaseClock`
+        decides how many ticks the core gets.
         """
         self.elections.begin_tick()
         if self.life.suspended and not self.leadership.leader:  # a suspended node must not elect itself
@@ -386,7 +387,7 @@ class Driver(Duties):
         self.applier.apply(entries)
 
     def allows_change(self, entry: Entry) -> bool:
-        """Return False for a committed membership change that another change has made obsolete."""
+        """Return False for a committed membership change that is invalid, or obsolete because of another change."""
         if self.state.unfinished is not None:  # the leader's snapshot is about to replace the members
             return False
         self.applier.snapshots.note_applied(entry)

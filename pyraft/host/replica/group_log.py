@@ -55,16 +55,16 @@ class GroupLog:
         """An unwritten hard state in which only the commit index is new; None if there is none."""
         self._deferred_ticks = 0
         self._writes = 0
-        """Number of writes in flight."""
+        """Number of writes from `persist` that are in flight."""
 
     @property
     def is_settled(self) -> bool:
-        """True if no write is in flight or deferred."""
+        """True if `is_writing` is false and no commit index is deferred."""
         return not self.is_writing and self._deferred is None
 
     @property
     def is_writing(self) -> bool:
-        """True while a write that the node waits for is in flight."""
+        """True while a write of entries, a term, a vote or a membership change is in flight."""
         return bool(self._writes or self.changes_under_way)
 
     def persist(self, write: LogWrite) -> None:

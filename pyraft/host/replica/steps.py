@@ -56,7 +56,7 @@ class Wait:
 
 
 def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step | Transfer | Wait | None:
-    """Return `leader`'s next step towards the target membership; None if there is none, or during a joint change.
+    """Return `leader`'s next step towards the target membership; None without a target, or during a joint change.
 
     `caught_up` holds the learners that may be promoted.
     """

@@ -45,7 +45,9 @@ from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
-"""The maximum size at which a segment is full. A small log uses an eighth of its live bytes or of their last peak."""
+"""The size at which a segment of a large log is full. A smaller log uses an eighth of its live bytes, or of their last
+peak if that is more. A full segment always has at least LEAST_SEGMENT_BYTES, and eight times the size of its head.
+"""
 LEAST_SEGMENT_BYTES: int = 1 << 20
 COPY_AT: Final = 2
 """Start copying live data out of old segments once they hold this many times the live bytes."""

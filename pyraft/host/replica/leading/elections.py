@@ -110,7 +110,11 @@ class Elections:
         self._replica.leadership.changed.set()  # wakes `elect`: no Ready shows a campaign that the old leader ended
 
     def on_ticks(self, missed: int, count: int, due: float, is_crowded: bool) -> list[Message]:
-        """Tick the core, and return the read requests that were held for this tick. See `Driver.tick` for arguments."""
+        """Tick the core, and return the read requests that were held for this tick.
+
+        `missed` is the number of ticks that have passed, and `count` is that number capped at half an election timeout.
+        `due` and `is_crowded` are as in `Driver.tick`.
+        """
         replica = self._replica
         if replica.leads:
             self._promises.on_ticks(count)

@@ -4,8 +4,8 @@ A heartbeat overtakes queued messages but not a frame in transit, and on a slow 
 election timeout. Meanwhile the receiver synthesizes the heartbeat or its response. These carry no commit index or
 context, so they commit nothing, confirm no read and renew no lease. They only prevent elections.
 
-The data may belong to another group while this group has lost its leader, so this is limited to a minute. Data from a
-node that has closed the group does not count.
+The data may belong to another group while this group has lost its leader, so this is limited to 60 election timeouts (a
+minute by default). Data from a node that has closed the group does not count.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ and an operator's request never does.
 
 With the default election timeout, a leader with a slow disk retries after 2 s, doubling up to 64 s, and gets no
 leadership by priority or balancing for ten times that back-off. A leader that is being removed needs a successor that
-gets all committed entries within 4 s; it retries after 1 s, doubling up to 32 s.
+gets all committed entries within 4 s; it retries 2 s after a failed attempt, doubling up to 64 s.
 """
 
 from __future__ import annotations

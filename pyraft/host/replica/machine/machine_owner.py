@@ -107,7 +107,7 @@ class MachineOwner:
         return saved
 
     async def capture(self, term: Callable[[], int]) -> Captured:
-        """Commit the applied state, and capture it for another thread to write.
+        """Capture the applied state for another thread to write. A durable state machine commits first.
 
         `term` returns the term of the last applied entry; nothing is applied between its call and the capture. Raises
         whatever the state machine's `capture` raises, or OSError if the job was dropped.

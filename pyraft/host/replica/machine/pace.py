@@ -5,7 +5,8 @@ because its requests share an index and states are saved and compared by index. 
 member with a slow state machine announces a limit on requests per entry.
 
 A call gets as many requests as recently took about 10 ms: 16 at first, and about 128 at most. After 10 ms the remaining
-entries wait for another turn. A member announces a limit if it needs more than 2 ms for a request.
+entries wait for another turn. With the default election timeout, a member announces a limit if it needs more than 2 ms
+for a request.
 """
 
 from __future__ import annotations
