@@ -58,7 +58,7 @@ NO_ENTRIES: Final[list[Entry]] = _SharedEmpty()
 """The immutable empty list shared by all messages and Readys that have no entries."""
 
 NO_MESSAGES: Final[list[Message]] = _SharedEmpty()
-"""The immutable empty list shared by all messages that have no responses."""
+"""The immutable empty list shared by all messages that have no responses, and by Readys that have no messages."""
 
 
 @final
@@ -300,7 +300,8 @@ class Message:
     """A message between nodes, or between a node and its own clock, storage or application (etcd's Message).
 
     - `from_`, `to`: node ids.
-    - `term`: the sender's term. It is 0 in local messages, MsgProp and MsgReadIndex.
+    - `term`: the sender's term. It is 0 in MsgProp, MsgReadIndex and most local messages. A MsgPreVote, and a response
+      that grants it, carry the candidate's next term instead.
     - `index`, `log_term`: a log position, usually the entry before `entries` or the acknowledged entry.
     - `commit`: the sender's commit index, as far as it applies to the receiver.
     - `reject`, `reject_hint`: a rejection and where to retry. In an election, the hint is the term of the entry at

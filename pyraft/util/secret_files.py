@@ -7,7 +7,7 @@
 | world-writable | refused: any user could substitute their own secret |
 | accessible to other users in any other way | accepted, with one warning |
 
-Symbolic links are followed.
+Symbolic links are followed. Only regular files are checked, and none on Windows.
 """
 
 from __future__ import annotations

@@ -58,7 +58,8 @@ def tls_from_env(environ: Mapping[str, str] | None = None) -> TlsFiles | None:
 def client_tls_from_env(environ: Mapping[str, str] | None = None) -> TlsFiles | None:
     """Return a client's TLS credentials from the environment, or None. Raises SettingsError.
 
-    In order of preference: PYRAFT_CREDENTIAL or PYRAFT_CREDENTIAL_FILE, a certificate from the secret, PYRAFT_TLS_*.
+    PYRAFT_CREDENTIAL or PYRAFT_CREDENTIAL_FILE is preferred to a certificate from the secret. PYRAFT_TLS_* can replace
+    both, but setting it together with either is an error.
     """
     if (credential := _text_or_file(Credential, environ)) is not None:
         return credential

@@ -176,9 +176,10 @@ class Settings:
         return settings
 
     def _check_blanks(self, blank: Collection[str], options: HostOptions, has_id: bool) -> None:
-        """Warn about variables that are set but empty, as Compose, Helm and shells leave them when a value is missing.
+        """Warn if a critical variable is set but empty, as Compose, Helm and shells leave it when a value is missing.
 
-        Raise SettingsError instead if a new data directory would bootstrap a separate cluster as a result.
+        Raise SettingsError instead if the variable is FOUNDERS or JOIN, and a new data directory would bootstrap a
+        separate cluster by mistake.
         """
         assert options.data_dir is not None
         is_harmful = False

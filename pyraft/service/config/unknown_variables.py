@@ -1,8 +1,8 @@
 """Reports environment variables that seem to be meant for the service, but that it does not read.
 
 Other programs may use the same prefix, so these are warnings. It is an error only if, without the intended setting, the
-node would run alone as its own cluster, accept connections without its secret, or keep a replica's data outside its
-volume.
+node would run alone as its own cluster, be allowed to bootstrap a new cluster, accept connections without its secret,
+or keep a replica's data outside its volume.
 """
 
 from __future__ import annotations

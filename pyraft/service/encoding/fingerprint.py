@@ -39,7 +39,9 @@ _CLASSES: Final = 4096
 _WINDOW: Final = 512
 _WINDOW_COLUMNS: Final = 200
 _WINDOW_LENGTH: Final = 2048
-"""Per state field, a digest samples `_WINDOW` values in `_WINDOW_COLUMNS` columns, and this much of each string."""
+"""Per state field, a digest samples `_WINDOW` values in `_WINDOW_COLUMNS` columns. If a column's strings or bytes
+exceed `_WINDOW * _WINDOW_LENGTH` in total, it samples only this much of each.
+"""
 _LOOSE_DEPTH: Final = 8
 _LOOSE_LENGTH: Final = 32
 """Attributes that are not fields may refer to anything, so follow them only to `_LOOSE_DEPTH` levels, and their
@@ -229,7 +231,8 @@ class Digester:
     """Computes the digest by which members compare values of one type.
 
     The digest omits the names of annotated classes, and fields that have their default. So renaming a class or adding a
-    field does not make two versions differ. A state's digest is a stored format of protocol version 2.
+    field does not make two versions differ. Of a set, it covers only the length. A state's digest is a stored format of
+    protocol version 2.
     """
 
     def __init__(self, annotation: Any) -> None:
@@ -239,7 +242,9 @@ class Digester:
         }
 
     def digest(self, state: object, turn: int | None) -> tuple[bytes, bool]:
-        """Return the digest, and whether it covers only a sample. `turn` selects the sample; None covers everything."""
+        """Return the digest, and whether it covers only a sample. `turn` selects the sample; None turns sampling
+        off.
+        """
         walk = _Window(self._fields, turn is None)
         return encode(walk.column([state], turn or 0, None)), walk.is_partial
 

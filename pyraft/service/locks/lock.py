@@ -89,7 +89,7 @@ class Locks:
         self.is_closed = False
 
     async def close(self, caller: asyncio.Task[Any] | None) -> None:
-        """Interrupt this event loop's waiters and holders, and wait for their releases.
+        """Interrupt this event loop's waiters and holders, and wait briefly for their releases.
 
         A lock is released only after its block ends, so a lock held by the task `caller` is left to expire.
         """

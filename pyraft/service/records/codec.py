@@ -130,7 +130,10 @@ class Codec:
         return None
 
     def readable(self, data: bytes) -> bytes:
-        """Return `data` with aliases renamed to the names that the class reads; the same object if nothing changes."""
+        """Return `data` with aliases renamed to the names that the class reads; the same object if nothing changes.
+
+        With `hides_removed`, the removed fields are stripped too.
+        """
         with suppress(Exception):  # `load` will report the error
             plain = decode(data)
             if (

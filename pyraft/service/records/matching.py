@@ -199,7 +199,10 @@ class Sources:
                 self._visit(write, item, taken.get(item))
 
     def _is_rewrite(self, write: Written, part: Part, replaced: Stored) -> bool:
-        """Return False if `part` seems to derive from a record other than `replaced`; raise if fields are at stake."""
+        """Return False if `part` seems to derive from a record other than `replaced`; raise if fields are at stake.
+
+        A closer match is ignored if it has the same unknown fields as `replaced` at every depth.
+        """
         shared = self._sharing(write, part)
         is_copy = replaced in shared
         if not is_copy and replaced in self._written_as_objects:
@@ -219,7 +222,10 @@ class Sources:
         return True
 
     def _original(self, write: Written, part: Part) -> Stored | None:
-        """Return the removed record that the unmatched `part` was copied from, or None. Raises if that is ambiguous."""
+        """Return the removed record that the unmatched `part` was copied from, or None.
+
+        Raises if that is ambiguous and a candidate has unknown fields, unless the written key was deleted first.
+        """
         alike = [one for one in self._sharing(write, part) if part.likeness(one.part) >= _ALIKE]
         candidates = alike or [one for one in self._equal(part) if self._is_gone(one)]
         if write.is_after_delete:

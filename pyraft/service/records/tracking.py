@@ -316,7 +316,10 @@ class _Matching:
         return origin
 
     def _as_of_now(self, earlier: Stored, key: str) -> Stored:
-        """Return the current version of a record read before this transaction; its unknown fields may have changed."""
+        """Return the current version of a record read before this transaction; its unknown fields may have changed.
+
+        Return `earlier` itself if the transaction's reads contain no such version.
+        """
         for (stored_key, _), found in self._values.items():
             if stored_key != earlier.key:
                 continue

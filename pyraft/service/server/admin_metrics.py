@@ -70,7 +70,7 @@ class PartsMetrics(Collector):
         self._state = state
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the totals, and per-job metrics unless there are too many jobs."""
+        """Yield the totals, and per-job metrics unless there are too many jobs or the job's name is too long."""
         state = self._state()
         yield from metric_families(_PREFIX, _SUMS, (), {(): state})
         if len(state.turns) <= _MOST_JOBS:

@@ -111,7 +111,8 @@ class Port:
     def hold(self, request: bytes, answer: Callable[[], None]) -> Callable[[], None] | None:
         """Long-poll a query: call `answer` after a change or a timeout. Raises ValueError.
 
-        Return a function that answers early, or None if the query cannot wait (`pyraft.host.connected_client.Hold`).
+        Return a function that answers early, or None if the query cannot or need not wait
+        (`pyraft.host.connected_client.Hold`).
         """
         method = self._method_of(request)
         if not method.part or not self._is_ready():

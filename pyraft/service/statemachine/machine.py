@@ -47,7 +47,9 @@ BEGIN: Final = b"\0"
 _OWN: Final = "own"
 """The snapshot's name for the user's state when its own `capture` encoded it. Otherwise the name is ""."""
 _SERVICE: Final = "service"
-"""An extra snapshot section, from protocol version 2 on: that version, the last request's index, and the programs."""
+"""An extra snapshot section from protocol version 2 on: the active protocol version, the last request's index, and the
+programs.
+"""
 _CAPTURE_ON_LOOP: Final = "%s.capture has failed in a thread (%r), so it runs on the event loop, and blocks it"
 _MADE_UP: Final = (
     "%s gets another value each time that this snapshot is loaded, so members will differ: give a new field a fixed "
@@ -95,7 +97,7 @@ class Machine:
         self.on_apply: Callable[[], None] = lambda: None
         """Called after requests were applied."""
         self.on_programs: Callable[[], None] = lambda: None
-        """Called after a request changes the protocol version, the application version or the members' programs."""
+        """Called when the protocol version, the application version, the members or their programs may have changed."""
         self.loop: asyncio.AbstractEventLoop | None = None
         """The node's event loop, for an application's `capture` that fails in another thread."""
         self._needs_loop = False
@@ -428,9 +430,9 @@ def _is_in(loop: asyncio.AbstractEventLoop) -> bool:
 def _context_maker() -> Callable[[], Context]:
     """Return a function that copies the current `contextvars` context.
 
-    Application code always runs in a fresh copy, so that neither a caller nor an earlier command can influence it. The
-    `decimal` context is mutable, so each copy needs its own. With default settings, `decimal` creates it on first use,
-    so other commands do not pay for it.
+    Application code, except for queries, runs in a fresh copy each time, so that neither a caller nor an earlier
+    command can influence it. The `decimal` context is mutable, so each copy needs its own. With default settings,
+    `decimal` creates it on first use, so other commands do not pay for it.
     """
     context, decimals = Context(), decimal.getcontext().copy()
     for variable, value in copy_context().items():
@@ -466,7 +468,10 @@ def _as_own_snapshot(cls: type[State], data: bytes) -> bytes:
 
 
 def _check_fields(state: State, data: bytes) -> None:
-    """Raise ValueError if a stored field seems renamed. Only warn if it is just missing, as after a rollback."""
+    """Raise ValueError if a stored field seems renamed, or if the service has no state class to hold it.
+
+    Only warn if the field is just missing, as after a rollback.
+    """
     for name, dropped, added, _ in LostFields(type(state)).find(state, data):
         if type(state) is State:
             raise ValueError(

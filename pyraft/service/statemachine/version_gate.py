@@ -112,7 +112,10 @@ class Gate:
             self.open_commands.add(method)
 
     def _others(self) -> dict[int, Program | Filter]:
-        """Return the calls that each other member accepts. Skip members too old for the version, which stop anyway."""
+        """Return the calls that each other member accepts.
+
+        Skip members that are too old for the version, which stop anyway, and members whose commands are not known yet.
+        """
         machine, found = self._machine, {}
         for id, levels in self._group.announcements().items():
             known: Program | Filter | None = machine.programs.of(id, machine.version)

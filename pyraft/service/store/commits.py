@@ -47,7 +47,10 @@ The next key counts as read, since it shows that more keys follow.
 
 
 class Outcome(IntEnum):
-    """The result of a commit or read. Any result but DONE changes nothing, and is paired with a key or lock name."""
+    """The result of a commit or read. Any result but DONE changes nothing.
+
+    It is paired with the key, prefix or lock name that caused it, which is empty for DONE and OTHER_EPOCH.
+    """
 
     DONE = 0
     KEY_CHANGED = 1
@@ -164,7 +167,10 @@ def scopes(key: str, table: int) -> list[str]:
 
 
 def hot_name(key: str, table: int, held: Container[str], is_hot: Callable[[str], bool]) -> str | None:
-    """Return the widest contended prefix or key for which a writer of `key` must queue; None if `held` covers it."""
+    """Return the widest contended prefix or key for which a writer of `key` must queue.
+
+    Return None if there is none, or if `held` has that name or a wider one.
+    """
     for name in (*scopes(key, table), key):
         if name in held:
             break

@@ -57,16 +57,22 @@ from pyraft.service.store.token_floor import FLOOR_LEVEL, Clock, Floor
 MAX_BYTES: Final = 256 << 20
 """Maximum total size of keys and values, as counted by `Keyspace.size`."""
 MAX_NAME_BYTES: Final = 64 << 20
-"""Memory limit for lock tokens, and separately for jobs. Each counts as its name plus `_ENTRY_BYTES`."""
+"""Memory limit for lock tokens, and separately for jobs, from protocol version 2 on. Each counts as its name plus
+`_ENTRY_BYTES`.
+"""
 IDLE_JOB: Final = 40 * 86_400_000
 """Milliseconds after which a job is forgotten if its run is due and nobody requests its lock."""
 AT_ONCE: Final = 2000
-"""Maximum number of leases that one clock step expires, counted separately for keys and for locks and jobs."""
+"""Maximum number of leases that one clock step expires from protocol version 2 on, counted separately for keys and for
+locks and jobs.
+"""
 ASK: Final = -1
 """A special step number that does not advance the clock, but asks the other nodes to propose a step."""
 MAX_SECONDS: Final = 100 * 365 * 86_400
 PER_EPOCH: Final = 1_000_000
-"""Tokens and revisions start at the epoch times this number. An epoch is a second, in which no group uses so many."""
+"""Tokens start at the epoch times this number, and so do revisions after a restore or recovery. An epoch is a second,
+in which no group uses so many.
+"""
 
 Length = Annotated[int, msgspec.Meta(ge=0, le=1000 * MAX_SECONDS)]
 

@@ -112,7 +112,7 @@ class Feeds:
         """Return a history with all changes under `prefix` after revision `after`, and the revision to start reading
         at.
 
-        Also opens a feed for the prefix. Raises HistoryLostError.
+        Also opens a feed for the prefix, unless the feeds have reached their memory limit. Raises HistoryLostError.
         """
         if self._keys.history is not self._history:  # A new epoch has replaced the history.
             self._begin(self._keys)

@@ -69,7 +69,9 @@ class Attempt:
         self.is_hot = False
         """True if the conflict arose because another transaction holds the lock on the `conflict` name."""
         self.failure: HostError | None = None
-        """The error of a failed read, or None. It fails the transaction even if the user's function catches it."""
+        """The error of a failed read, or None. It fails the transaction even if the user's function catches it, unless
+        a conflict causes a retry.
+        """
         self.revision = 0
         """The revision at which all reads are valid. After the commit, the revision of the last write."""
         self._process = os.getpid()

@@ -1,8 +1,8 @@
 """Makes transactions that keep conflicting take turns. Correctness does not depend on this module.
 
-A transaction locks only what it has read. After one conflict, it queues within its process. After several conflicts, or
-a slow attempt, it also takes locks for one attempt. A writer blocked by a lock waits for its release and then resends
-the same commit (see `hot_locks`).
+A transaction normally locks only what it has read. After one conflict, it queues within its process. After several
+conflicts, or a slow attempt, it also takes locks for one attempt. A writer blocked by a lock waits for its release and
+then resends the same commit (see `hot_locks`).
 
 Deadlock is impossible: a transaction joins the in-process queues before it takes any lock, and waits only for names
 that sort before all the locks it holds.
@@ -113,7 +113,7 @@ class HotKeyWait:
         return [name.text for name in self._names if self._names[name]]
 
     def _must_queue(self, name: str) -> bool:
-        """Return True if another transaction on this event loop is queued on `name`.
+        """Return True if another transaction on this event loop is queued on `name`, and this one is not.
 
         Write-only transactions do not count, or they would keep each other queueing forever.
         """

@@ -423,7 +423,9 @@ def _should_retry(attempt: Attempt, error: BaseException) -> bool:
 
 
 def _is_ready(attempt: Attempt) -> bool:
-    """Return True if there is something to commit. Re-raise any read error that the user's function caught."""
+    """Return True if there is something to commit. Without a conflict, re-raise a read error that the user's function
+    caught.
+    """
     attempt.check_process()
     if attempt.conflict is None and attempt.failure is not None:
         raise attempt.failure
