@@ -24,7 +24,9 @@ class ProgressBar:
         self._next_line_seconds = time.monotonic() + _LINE_SECONDS
 
     def show(self, text: str) -> None:
-        """Redraw the bar with `text` as its label. Calls in quick succession are skipped."""
+        """Redraw the bar with `text` as its label, or print a line if there is no terminal. Calls in quick succession
+        are skipped.
+        """
         now = time.monotonic()
         if self.shown and now >= self._next_seconds:
             self._next_seconds = now + _INTERVAL_SECONDS

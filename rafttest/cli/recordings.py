@@ -91,7 +91,7 @@ class _RecordingSession:
         self.counts = _RecordingCounts()
         self.progress = ProgressBar(len(files), sys.stderr)
         self.before: Player | None = None
-        """The player of the previous segment, or None if that segment did not replay to its end."""
+        """The player of the previous segment, or None if that segment differed or did not replay to its end."""
         self.shown: set[tuple[str, int, int]] = set()
         """The (folder, node, process run) triples in which input number `until` was found."""
 

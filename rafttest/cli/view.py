@@ -109,7 +109,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _only_file_in(folder: Path) -> Path:
-    """Return the single recording or trace in `folder`. Raises `_UsageError` if there is none, or more than one."""
+    """Return the only recording in `folder` or, if it has no recordings, the only trace.
+
+    Raises `_UsageError` if there is none, or more than one.
+    """
     files = recordings_in([str(folder)]) or [Path(name) for name in files_below(str(folder))]
     if not files:
         raise _UsageError(f"{folder}: there is no recording or trace in this folder")

@@ -98,8 +98,9 @@ def check_replay(
         cls: Your class that `make_machine` uses. The processes import its module.
         requests: The requests to apply.
         describe: A function that turns a request's data into text for the error message.
-        snapshots: If True, one process also restores its state from a snapshot after each request. As on a host, later
-            requests are applied between `capture` and the call of the function that it returns.
+        snapshots: If True, one process also restores its state from a snapshot after each request, or at intervals if
+            there are 500 requests or more. As on a host, later requests are applied between `capture` and the call of
+            the function that it returns.
 
     Raises:
         DeterminismError: A reply or digest differs. The message names the first such request.

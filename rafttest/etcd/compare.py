@@ -56,7 +56,8 @@ def compare(paths: Sequence[str], *, rewrite: bool = False) -> int:
     commands are kept as comments.
 
     Return 0 if nothing differs or the comparison was skipped, 1 if something differs or etcd/raft panics, and 2 for an
-    error in a file or in the Go program.
+    error in a file or in the Go program, or if there is no command to compare. With `rewrite`, differences and panics
+    return 0.
     """
     with tempfile.TemporaryDirectory() as folder:
         try:

@@ -27,7 +27,7 @@ from rafttest.trace.paths import UsageError, trace_files
 from rafttest.trace.replay import Outcome, replay
 
 _SHOWN: Final = 40
-"""Maximum number of differing events printed per file."""
+"""Once this many differences have been counted in a file, later ones are not printed."""
 
 
 @dataclass(slots=True)

@@ -123,7 +123,7 @@ def elect(w: ScriptWriter) -> None:
 
 
 def ensure_leader(w: ScriptWriter) -> None:
-    """Usually run an election if the leader is uncertain."""
+    """Usually run an election if the leader is uncertain. This is for moves that do little without a leader."""
     if not w.sure and w.chance(0.9):
         elect(w)
 

@@ -101,24 +101,24 @@ applies only to the seeds that can have the fault, and a theme overrides it.
 `change`, `priority`, `transfer`, `drain`, `snapshot`, `group` and `stop` are row kinds in the table of calls. The
 following faults are either on or off for an entire run:
 
-    mistake    initial members get different member lists
+    mistake    one of three or more initial members starts with a wrong member list, which is corrected later
     durable    state machines are durable
     files      non-durable state machines write their snapshots as files
-    thresholds blocks, pieces, pages and batches are small
+    thresholds blocks, pieces, pages and batches are small, if the application is `Ledger`
     reload     a node is killed soon after it takes or installs a snapshot
     silence    after this many seconds, all clients pause for a while and groups quiesce
     clocks     the machines' clocks run at different rates
     timings    groups use lease reads, and each process has its own timing and lease promise
     leases     groups use lease reads
     promises   groups use lease reads, and one or two initial members make no lease promise
-    notes      control messages (notes) between hosts are lost, and the run starts with two groups
+    notes      control messages (notes) between hosts are lost, and the run usually starts with two groups
     aim        crashes, pauses, partitions and calls are triggered by certain events
     cancel     calls are cancelled
     options    each process has its own options
     threads    some jobs in worker threads are slow
     minority   some nodes stay down when the other faults end
     balance    all hosts balance their leaders
-    many       the run starts with 4 or 18 groups
+    many       the run starts with 4 or 18 groups, unless `mistake` takes effect
     check      when the other faults end, nodes are restarted, each as soon as `status --check` passes
     async-apply   the built-in state machine has an `async def apply` that waits, unless it is durable
     stuck-apply   at the end, that `apply` blocks on a leader until the other nodes have served a client
@@ -177,14 +177,14 @@ class Options:
     split: float
     """Fraction of the writes to a connection that arrive in two pieces."""
     no_descriptors: float
-    """Fraction of connections that fail because no file descriptor is available."""
+    """Probability that an `accept` fails for lack of a file descriptor. The connection stays pending."""
     most_unsent: int
-    """Number of bytes that a connection buffers before its writer is paused."""
+    """Maximum number of bytes that a connection buffers before its writer is paused."""
     group: GroupOptions
     limits: Limits
     reads_back: bool = False
-    """If True, old log entries are kept only on disk, as with segment files. The snapshot interval then grows with the
-    state.
+    """If True, old log entries are kept only on disk, as with segment files. The snapshot interval can then grow with
+    the state, if the snapshot limit that is reached is `Unset`.
     """
 
 

@@ -14,7 +14,7 @@ from rafttest.seeds.seed import Seed
 
 _MOST_RUNS: Final = 60
 _ONLY_SLOW: Final = 4
-"""With `--slow`, one in this many seeds has slowness only, and no failures."""
+"""With `--slow`, one in this many seeds has slowness only, unless `--without`, `--until` or `--machine` is given."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -247,7 +247,8 @@ class NodeProcess:
     def compare_restored_state(self) -> None:
         """Check the restored state when the Ready loop starts, because later entries could mask a faulty snapshot.
 
-        A state that is still empty is not checked, because the program may restore it later.
+        A state that is still empty is not checked, because the program may restore it later. Nothing is checked here if
+        `Program.applied` returns an index.
         """
         if not self.is_serving or not self.process.is_alive or self.sim.program.applied(self.handle) is not None:
             return

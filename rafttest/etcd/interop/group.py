@@ -174,7 +174,10 @@ class Group:
             self._take(from_, "unreachable", lambda: self.peers[from_].report_unreachable(to))
 
     def finish_work(self, id: int) -> None:
-        """Finish a node's pending append and apply work, because a received snapshot must not overtake an apply."""
+        """Finish a node's pending append and apply work before it receives or takes a snapshot.
+
+        A received snapshot must not overtake an apply.
+        """
         while self.shown[id].append_work or self.shown[id].apply_work:
             self.work_once(id)
 
@@ -318,7 +321,10 @@ class Group:
         self.make_snapshot(self.anybody())
 
     def make_snapshot(self, id: int) -> None:
-        """Make node `id` take a snapshot at its applied index, unless it already has one there."""
+        """Make node `id` take a snapshot at its applied index, unless it already has one there.
+
+        Also take none if that entry or its commit index is not stored yet, or if pending work moves the applied index.
+        """
         record = self.laws.records[id]
         applied = min(self.shown[id].applied, record.applied)
         if record.applied != applied or applied <= record.base.metadata.index or record.state.commit < applied:

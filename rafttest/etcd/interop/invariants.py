@@ -4,7 +4,7 @@ one leader      a term has at most one leader
 log matching    entries with the same index and term are identical, and so are all entries before them
 completeness    a leader's log holds every entry that was committed in an earlier term
 state machines  all nodes apply the same entries in order and never replace them; equal indexes have equal states
-promises        a node's term and commit index never decrease; nor do its stored term, vote and commit index
+promises        term and commit index never decrease, in a process or on disk; a vote never changes within a term
 membership      a change leads to the same, correct configuration on every node
 reads           a read index is at least the commit index that was known when the read was requested
 health          no node panics, suspects a lost log, or refuses a message of the other library
@@ -67,7 +67,7 @@ class GroupHistory:
         self.applied, self.digest, self.conf = metadata.index, self.base.data, metadata.conf_state
 
     def install(self, snapshot: Snapshot) -> None:
-        """Record that a snapshot has replaced the node's stored log and its application state."""
+        """Record that a snapshot has replaced the node's stored log, and its application state if that was older."""
         self.base = snapshot
         self.terms = {}
         metadata = snapshot.metadata

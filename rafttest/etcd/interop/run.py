@@ -151,8 +151,8 @@ def _until_quiescent(group: Group, are_strangers_stopped: bool) -> bool:
 def _is_quiescent(group: Group) -> bool:
     """Return True if the group has converged.
 
-    That is: the leader has committed its entire log, including `LAST_WRITE`, all members have applied the same entries,
-    and each has answered a read.
+    That is: the configuration is not joint, the leader is a member and has committed its entire log, including
+    `LAST_WRITE`, all members have applied the same entries, and each has answered a read.
     """
     leader = group.latest_leader()
     members = oracle.members_of(group.laws.conf)

@@ -18,13 +18,16 @@ _STRANGER: Final = 999
 
 
 async def change(turn: Turn) -> None:
-    """Request a random membership change, then retire the nodes that no group needs any more."""
+    """Request a random membership change with `change_to`."""
     if turn.name in turn.site.handles and turn.world.allows_changes and turn.facts.members.ids:
         await change_to(turn, *_random_change(turn))
 
 
 async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], remove: list[int]) -> None:
-    """Request the given membership change with random options, then retire the nodes that no group needs any more."""
+    """Request the given membership change with random options.
+
+    If the call waits for the change and this site stays a member, retire the nodes that no group needs any more.
+    """
     world, choose, facts, group = turn.world, turn.choose, turn.facts, turn.group
     version = group.members.version
     ranked = choose.some(sorted({*facts.members.ids, *add}), choose.rarely(0, 1, 3))

@@ -66,7 +66,9 @@ class History:
     # -- clients
 
     def calls(self) -> list[Call]:
-        """Return all client calls with their answers, including those whose outcome is unknown."""
+        """Return the client calls with their answers, including requests whose outcome is unknown, but no refused
+        ones.
+        """
         return self._calls + [Call(data, None, begin, math.inf, False) for data, begin in self._open.values()]
 
     def ask(self, number: int, data: bytes, begin: float) -> None:

@@ -30,7 +30,7 @@ class Logs:
         self._report = report
 
     def forget(self, node: int) -> None:
-        """Record that the disk of `node` has been wiped."""
+        """Drop the copies of `node`'s logs, because its disk was wiped, replaced, or rolled back by a power loss."""
         for key in [key for key in self._mirrors if key[0] == node]:
             del self._mirrors[key]
 

@@ -22,7 +22,7 @@ _WARNED: Final[set[type]] = set()
 def replay_elsewhere(sim: Simulation) -> None:
     """Replay the run's requests in two other processes, and report a violation of H1 if they disagree.
 
-    One of the processes restores a snapshot after each request.
+    One of the processes also restores snapshots between requests, if the state machine has in-memory snapshots.
     """
     cls, machine = type(sim.application), sim.last_machine
     name = type(machine).__name__

@@ -106,7 +106,7 @@ class Cluster(World):
         """Check that a host does not choose a lagging node for a leadership transfer.
 
         Exempt are transfers that a caller requested, which may name any node, and those of a departing leader, which
-        needs some successor.
+        needs some successor. So any transfer during a `transfer` call or a membership change is skipped.
         """
         sim, name, target = self.sim, group.name, self.nodes[to]
         sim.meet("transfer", name)

@@ -179,7 +179,10 @@ class LivenessPhase:
         return down
 
     async def _close_minority(self) -> None:
-        """Let one group quiesce, then close it on as many nodes as its quorum allows, starting with its leader."""
+        """Close one group on as many nodes as its quorum allows, starting with its leader.
+
+        With the `silence` fault, let the group quiesce first.
+        """
         cluster, random = self._cluster, self._sim.random
         await asyncio.sleep(_QUIESCE_SECONDS if "silence" in self._sim.options.faults else 0.0)
         name = random.choice(list(cluster.groups))

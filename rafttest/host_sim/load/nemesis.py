@@ -73,7 +73,8 @@ class Nemesis(FaultLoop):
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
             self._misconfigure_initial_members()
         elif "many" in self._sim.options.faults:
-            # Opening each group waits out a lease promise, so use fewer groups if promises can be long.
+            # After a restart with a shorter lease promise, each group's opening waits out the old one. So use fewer
+            # groups if promises can vary.
             has_long_promises = {"timings", "options"} & self._sim.options.faults.keys()
             for number in range(2, 1 + self._random.choice((4, 4, 4 if has_long_promises else 18))):
                 self._cluster.groups[f"group-{number}"] = GroupFacts(self._cluster.nodes)
