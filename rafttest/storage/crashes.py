@@ -10,7 +10,8 @@ each. A crash point with few possible states offers all of them. Otherwise it of
 change present alone, each prefix of the changes, and seeded random subsets. Duplicate states are opened only once.
 
 Every second history begins with a process that is killed while it creates the store: before its first file change in
-the first such history, before its second change in the next, and so on.
+the first such history, before its second change in the next, and so on, until each change of the creation has had its
+turn.
 
 The last history is the fixed sequence in `tour`, the same for every seed. Power fails after each of its
 acknowledgements. At those points, and after each directory change, power also fails with all directory changes on disk

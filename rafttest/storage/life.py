@@ -79,7 +79,8 @@ class NoStoreError(TypeError):
 def load(target: str) -> OpenStore:
     """Return the function named by `target`, either module:name or file.py:name.
 
-    Raises ValueError if `target` names no function. Errors from importing the module propagate.
+    Raises ValueError if `target` has no module part or the file lacks the name, and AttributeError if the module lacks
+    it. Errors from importing the module propagate.
     """
     module, _, name = target.rpartition(":")
     if not module:

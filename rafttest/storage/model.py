@@ -110,7 +110,7 @@ class GroupState:
 
 @dataclass(frozen=True, slots=True)
 class StoreState:
-    """The entire contents of a store, except its directory ID and the count of how often it was opened."""
+    """The contents of a store. Of the store's identity, it has only the cluster ID."""
 
     cluster_id: str = ""
     nodes: str = ""

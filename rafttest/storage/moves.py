@@ -96,7 +96,7 @@ def _next_entries(state: GroupState, draw: Draw) -> Write:
 
 
 def refused_records(state: StoreState) -> Iterator[tuple[str, Record]]:
-    """Yield (reason, record) for each kind of record that a store in `state` must refuse."""
+    """Yield (reason, record) for various kinds of records that a store in `state` must refuse."""
     if state.cluster_id:
         yield "another cluster", Admission(f"not {state.cluster_id}")
     yield "a group that was never recorded", Write(77, hard_state=HardState(1, 0, 0))

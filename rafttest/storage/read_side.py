@@ -72,7 +72,7 @@ class _StorageMachine(RuleBasedStateMachine):
         self.read(random.Random(data.draw(st.integers(0, 99), label="read")))
 
     def write_step(self, step: Step) -> None:
-        """Apply the write in `step` to the storage and to the model."""
+        """Apply the write in `step` to the storage and to the model. Skip a write that only compacts the log."""
         write = next(record for record in step.records if isinstance(record, Write))
         if is_compaction(write):
             return

@@ -34,7 +34,7 @@ def writes(large: int = _LARGE) -> Iterator[Write]:
 
 
 def batches(cluster_id: str, large: int = _LARGE) -> Iterator[list[Record]]:
-    """Yield the fixed batches for a new log store: first the records other than `Write`, then those of `writes`."""
+    """Yield the fixed batches for a new log store: first some that cover the other record types, then `writes`."""
     joined = GroupRecord(MAX_INTEGER, "Gruppe/\u00e4 '\u65e5\U0001f600'", founding=0)
     founded = GroupRecord(joined.group, joined.name, founding=MAX_INTEGER)
     yield [Admission(cluster_id or "admitted")]

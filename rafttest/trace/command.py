@@ -176,7 +176,10 @@ def unknown_command(name: str, known: Iterable[str]) -> str:
 
 
 def parse_command(line: str, input: str = "") -> Command:
-    """Parse a command line. Raises CommandError, with the column, for an empty key or an unclosed parenthesis."""
+    """Parse a command line.
+
+    Raises CommandError, with the column, for an empty key, an unclosed parenthesis, or text directly after a list.
+    """
     line = line.strip()
     name, _, _ = line.partition(" ")
     return Command(name, tuple(_LineParser(line, len(name)).arguments()), input.strip())

@@ -18,7 +18,7 @@ _MOST_LINES: Final = 1000
 
 
 def significant_lines(output: str) -> list[str]:
-    """Return the lines of `output` without log lines and trailing spaces."""
+    """Return the lines of `output` without log lines and trailing spaces, or `["ok"]` if it has only log lines."""
     if not output:
         return []
     lines = output.split("\n")

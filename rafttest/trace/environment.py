@@ -51,7 +51,7 @@ def is_fatal(error: RaftError) -> bool:
 
 
 def error_text(error: RaftError) -> str:
-    """Return the message that etcd/raft prints where pyraft raises `error`."""
+    """Return the message that etcd/raft prints where pyraft raises `error`, or `str(error)` if none is listed."""
     for kind, text in _REFERENCE_TEXTS:
         if isinstance(error, kind):
             return text

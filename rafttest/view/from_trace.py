@@ -40,7 +40,7 @@ _REQUESTS: Final = frozenset(
         "transfer-leadership",
     )
 )
-"""The commands that make a request to one node, named by their first argument."""
+"""The commands that make a request to one node, named by their first word or, for a transfer, by `from`."""
 
 
 def timeline_of_trace(path: str | os.PathLike[str]) -> Timeline:

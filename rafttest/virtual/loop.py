@@ -352,8 +352,10 @@ class VirtualLoop(_Loop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Run `func` in the loop's thread after a delay, and deliver its result later. Jobs start in order per
-        executor.
+        """Run `func` in the loop's thread after a delay, and deliver its result later.
+
+        Jobs start in order per executor. A job of `asyncio.to_thread` runs in a real thread instead if a virtual thread
+        is free and `thread_seconds` returns 0.
         """
         if getattr(executor, "_shutdown", False):
             raise RuntimeError("cannot schedule new futures after shutdown")

@@ -40,7 +40,9 @@ class Process:
         self._endings: list[Callable[[], None]] = []
 
     def doom_after_steps(self, steps: int) -> None:
-        """Schedule the process to die after `steps` more loop steps, unless an earlier step is already scheduled."""
+        """Schedule the process to die just before its `steps`-th loop step from now, unless it is due to die
+        earlier.
+        """
         last = self.steps + steps
         self._last_step = min(last, self._last_step) if self._last_step > self.steps else last
 

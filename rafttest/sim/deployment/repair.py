@@ -110,7 +110,10 @@ class Repair:
         return await self._site.empty(refused)
 
     async def _remove_members(self) -> bool:
-        """Remove a member that `status --check` reports, if it has no replica or is an unlisted voter."""
+        """Remove a member that has no replica or, after mistakes, is an unlisted voter.
+
+        `status --check` must report the member, unless a membership change is pending.
+        """
         cluster, members = self._cluster, self._cluster.members(self._kept)
         asked = self._site.random.choice(self._survivors() or cluster.all)
         problems = " ".join(await admin.check(cluster, asked))

@@ -46,7 +46,10 @@ _FAULTS_END_SECONDS: Final = 90.0
 _SETTLE_SECONDS: Final = 2.0
 _CALLERS: Final = 2
 _DIGEST_ENTRIES: Final = 16
-"""With deploys, members compare their states every this many entries. A run is too short for the real interval."""
+"""With deploys, members compare their states every this many entries, unless the `thresholds` fault sets the interval.
+
+A run is too short for the real interval.
+"""
 _EARLY_SNAPSHOTS: Final = {"pyraft.host.snapshots.space.LEAST_FREED_BYTES": 100}
 """With small disks, lower this threshold so that a run's short log can trigger an early snapshot."""
 _MOST_RUNS: Final = 30

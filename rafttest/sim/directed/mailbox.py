@@ -4,8 +4,8 @@
     held             waiting, and skipped by `run_until_idle`: only `deliver` delivers it
     cut              lost when sent
 
-Messages are selected by type, sender and receiver. An omitted criterion matches everything. If no message matches,
-ScheduleError is raised.
+Messages are selected by type, sender and receiver. An omitted criterion matches everything. `deliver`, `drop` and
+`duplicate` raise ScheduleError if no message matches.
 """
 
 from __future__ import annotations

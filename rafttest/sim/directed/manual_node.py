@@ -7,7 +7,8 @@
     apply     apply the entries, and advance         apply the oldest batch of entries
 
 With synchronous writes, each step first runs the earlier steps that are still missing. With asynchronous writes,
-responses to the node itself wait until `hear_all` passes them to the core. A crash may come between any two steps.
+responses to the node itself wait until `hear_all` passes them to the core. A write is synced only if its Ready has
+`must_sync` or, with asynchronous writes, if it has responses. A crash may come between any two steps.
 """
 
 from __future__ import annotations
@@ -182,7 +183,7 @@ class ManualNode(ReadyDriver):
         self.aborted.append(read)
 
     def persist(self) -> None:
-        """Make the pending write durable. With asynchronous writes, the core learns of it only at `hear_all`."""
+        """Sync the pending write if it needs a sync. With asynchronous writes, the core learns of it at `hear_all`."""
         if not self.is_asynchronous:
             self._go_to(_DURABLE)
         elif not self.append_work:

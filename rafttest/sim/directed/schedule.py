@@ -10,10 +10,10 @@
     s.converge()                         faults end; there must be a leader, a write and equal states
 
 Nothing happens unless the test asks for it: no ticks, no timeouts, no losses. A message waits until it is delivered or
-dropped, or until `run_until_idle`. A call that finds nothing to do raises ScheduleError, so every step of a scenario
-has really happened. The checker checks every invariant at each step (`checker.safety`). The first violation raises
-Violation, with the end of the scenario attached. The same schedule gives the same trace hash in every process: the
-election timeouts of a node depend only on its id, and their sequence restarts when the node does.
+dropped, or until `run_until_idle`. A step such as `deliver` or `ready` raises ScheduleError if it finds nothing to do,
+so it cannot be skipped unnoticed. The checker checks every invariant at each step (`checker.safety`). The first
+violation raises Violation, with the end of the scenario attached. The same schedule gives the same trace hash in every
+process: the election timeouts of a node depend only on its id, and their sequence restarts when the node does.
 """
 
 from __future__ import annotations
@@ -258,7 +258,10 @@ class DirectedSchedule(Mailbox):
         return self._up(n).ready()
 
     def persist(self, n: int, heard: bool = True) -> None:
-        """Make node `n` write and sync. With asynchronous writes and `heard=False`, the core learns of it at `hear`."""
+        """Make node `n` write, and sync if the write needs it.
+
+        With asynchronous writes and `heard=False`, the core learns of the write at `hear`.
+        """
         self.note(f"persist {n}")
         self._up(n).persist()
         if heard:
@@ -393,11 +396,11 @@ class DirectedSchedule(Mailbox):
     # -- the end of faults
 
     def converge(self, ticks: int = 200) -> None:
-        """End all faults, and check that the cluster recovers within `ticks` ticks: all members follow one leader (L1),
+        """End all faults, and check that the cluster recovers: all members follow one leader (L1),
         all of them apply a new write (L2, L4), no joint configuration remains that should have been left (L3), and the
         leader replicates to all members (L5).
 
-        Raises Violation.
+        The election may take `ticks` ticks, and the rest as many again. Raises Violation.
         """
         self.heal()
         self.release()

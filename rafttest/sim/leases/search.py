@@ -15,7 +15,7 @@ class Found:
 
     states: int
     depth: int
-    """The depth, in events, up to which every state was checked."""
+    """The depth, in events, up to which every state was checked. After a violation, the length of `schedule`."""
     schedule: tuple[Move, ...]
     is_complete: bool
     """True if the search has exhausted all reachable states."""

@@ -224,7 +224,10 @@ class _FailingRun(NodeFaults[ClusterNode]):
             self._checker.note(f"no start {node.id}")
 
     async def _crash_during_a_skip(self) -> None:
-        """Kill a node while it is skipping a failed command. Randomly timed crashes rarely hit that window."""
+        """Kill a node while it is skipping a failed command, or after a second without a skip.
+
+        Randomly timed crashes rarely hit a skip.
+        """
 
         async def crash(node: ClusterNode) -> None:
             for _ in range(500):
@@ -251,7 +254,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
         await self._with_some_node("upgrade", lambda node: node.upgrade())
 
     async def _join(self) -> None:
-        """Add one node, whose program is correct."""
+        """Add one node, whose program is correct, if the cluster has one or three nodes."""
         cluster = self._cluster
         if len(cluster) in (1, 3):
             id, addresses = len(cluster) + 1, [one.settings.listen for one in cluster]

@@ -40,7 +40,7 @@ _HOT: Final = "hot"
 _MANY: Final = 20
 _MEAN_SECONDS: Final = 0.8
 _RACE_SHARE: Final = 0.4
-"""The share of the seeds that end with a race between a slow transaction and quick ones."""
+"""The share of the seeds within `_RACE_LATENCY` that end with a race between a slow transaction and quick ones."""
 _RACE_LATENCY: Final = 0.05
 """The maximum network latency at which the race runs."""
 _RACE_MACHINES: Final = (2001, 2002)

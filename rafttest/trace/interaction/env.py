@@ -8,7 +8,7 @@
 
 The commands are functions in `setup`, `drive`, `messages`, `ready` and `show`; `COMMANDS` declares them, and
 docs/reference/trace-commands.md is generated from it.
-Nodes use etcd/raft's defaults rather than pyraft's, and always get the shortest possible election timeout.
+By default, nodes use etcd/raft's options rather than pyraft's, and get the shortest possible election timeout.
 
 Source: etcd rafttest/interaction_env.go, interaction_env_handler.go.
 """
