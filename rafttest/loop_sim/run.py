@@ -80,7 +80,8 @@ def run(
 ) -> Result:
     """Run a cluster of your program under random faults, then end the faults and check that it recovers.
 
-    The run stops at the first violation. It is then repeated to render an HTML timeline that opens at the cause.
+    The run stops at the first violation. Unless `pages` is None, it is then repeated to render an HTML timeline that
+    opens at the cause. The violation `unsupported` gets neither a page nor a command.
 
     Args:
         seed: The seed for all random choices.

@@ -1,7 +1,8 @@
 """The phases of a run: faults, recovery, a lagging follower, a new member, a cluster-wide power loss, final checks.
 
 The new member has to be sent a snapshot, and after the power loss every node restarts from its own snapshot. So each
-run tests both ways of restoring a state, whichever faults its seed chooses.
+run tests both ways of restoring a state, whichever faults its seed chooses. The exceptions: `without` can leave these
+phases out, and no member is added if the Program has no `add_member`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _RECOVERY_SECONDS: Final = 40.0
 """The recovery timeout: enough to detect a dead connection, reconnect, elect a leader and send a snapshot."""
 _ANSWER_SECONDS: Final = 2.0
 _CALLS_IN_A_ROW: Final = 3
-"""The cluster has recovered when each member has handled this many calls, each within `_ANSWER_SECONDS`."""
+"""To count as recovered, each member must answer or refuse this many calls in a row, each within `_ANSWER_SECONDS`."""
 
 Problem = tuple[int, str]
 """The ID of a node that has not recovered yet, and a description of its problem."""

@@ -31,7 +31,7 @@ class Simulation:
         self.last_process: Process | None = None
         """The process that ran most recently. Its directory is the current working directory."""
         self.lagging: set[int] = set()
-        """The IDs of the nodes whose append messages are being dropped."""
+        """The IDs of the nodes that miss their appends: every MsgApp to them is dropped."""
         self.on_snapshot: Callable[[int], None] = lambda _: None
         """Called with a node's ID after that node has stored a snapshot of its own state."""
         self._delays = Random(f"{options.seed} delays")
@@ -46,7 +46,10 @@ class Simulation:
         return self.options.latency * (1.0 + self._delays.random())
 
     def _thread_seconds(self) -> float:
-        """Return a random duration for an executor job. Never 0, which would make the loop start a real thread."""
+        """Return a random delay for the start or the result of an executor job.
+
+        The delay is never 0, because the loop would then run an `asyncio.to_thread` job in a real thread.
+        """
         is_slow = self.has_faults and self._delays.random() < 0.5
         return self._delays.uniform(0.0001, self.options.thread_seconds if is_slow else _QUICK_JOB_SECONDS)
 

@@ -1,6 +1,7 @@
 """Recording wrappers for the core's dependencies: its Storage, its random source and its loggers, which may raise.
 
-The wrappers record each call and its result. The module `answers` returns those results during a replay.
+The wrappers record each call and its result, but a logger call only if it raises. The module `answers` returns those
+results during a replay.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ process run (`life`) is identified by the number of its first segment.
 
     Header    node ID, process run, segment number, number of the first input, writer; the Config and the CoreState
               (`RawNode.export_state`) as name-value pairs, so that another version can report missing fields
-    Mark      starts each write: 8 fixed bytes to resynchronize on, the number of the next input, a timestamp
+    Mark      starts each later write: 8 fixed bytes to resynchronize on, the number of the next input, a timestamp
     an input  the arguments; the calls that the core made to Storage, random and a logger that raised, each with its
               result; the output: an abbreviated Ready, a value, or the error that was raised (`output`)
     Note      text from the application, or a call that was rejected for invalid arguments and changed nothing
@@ -36,9 +36,9 @@ the reader searches for a Mark, or for any record within 64 KiB.)
 exported state. There is no compression and no thread. Each Storage call by the core costs one more Python call, but in
 normal operation the core makes none. benchmarks/figures.md has measurements.
 
-**Untrusted files.** Reading raises only RecordingError, whoever wrote the file. Lengths are checked against the file
-size, nothing is evaluated, and no class is looked up by a name from the file. If a state or an input from the file
-makes the core raise an error, the error counts as a differing output.
+**Untrusted files.** Reading raises only RecordingError, whoever wrote the file, or OSError if it is unreadable. Lengths
+are checked against the file size, nothing is evaluated, and no class is looked up by a name from the file. If a state
+or an input from the file makes the core raise an error, the error counts as a differing output.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Journal: writes the recording of a node, one call at a time.
 
-Invariant: nothing in this module raises. A recording error stops the recording, stores the reason and logs a warning.
+Invariant: no exception escapes from a public method of a Journal. A recording error stops the recording, stores the
+reason and logs a warning.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from rafttest.record.state import Fields, Surroundings, decode_config, decode_st
 from rafttest.record.values import Cursor
 
 _LOG_TAIL: Final = 4096
-"""The number of recent log entries that the player keeps for display."""
+"""The number of recent log entries that the player keeps, for display and for term lookups in a format 1 replay."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class Input:
     answers: list[str]
     output: bytes
     milliseconds: int
-    """Unix time in milliseconds at which the write containing this input began, or 0 if unknown."""
+    """Unix time in milliseconds at which the first record of this input's write was buffered, or 0 if unknown."""
 
     def __str__(self) -> str:
         return self.call.describe(self.arguments)
@@ -113,7 +113,7 @@ class Player:
         self.notes: list[tuple[int, str]] = []
         """The application's notes, as (number of the preceding input, text)."""
         self.entries: dict[int, Entry] = {}
-        """The most recent entries that the node returned for writing or read from the Storage, by index."""
+        """The most recent entries by index, from the initial state's unstable log and from each Ready's `entries`."""
         self.recent: deque[str] = deque(maxlen=10)
         """Readable descriptions of the last few inputs."""
         self.end: End | None = None
@@ -126,7 +126,9 @@ class Player:
         self._numbered_count = 0
         self._position = 0
         self.milliseconds = 0
-        """Unix time in milliseconds at which the write containing the last replayed record began, or 0 if unknown."""
+        """The time in the last replayed Mark, in Unix milliseconds, or 0 if unknown. A Mark begins each buffered
+        write.
+        """
         try:
             self.opening = self._open(Cursor(segment.header))
             self.config = self.opening.config

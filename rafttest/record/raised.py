@@ -30,7 +30,7 @@ _HANDLED_BY_CORE: Final = (CompactedError, UnavailableError, SnapshotUnavailable
 
 
 class StrangeError(Exception):
-    """Stands in, during a replay, for an exception class that only the application defines."""
+    """The base class for a replayed exception whose class is not in `_KNOWN` and has no recorded base class."""
 
 
 def name_of(error: BaseException) -> str:

@@ -303,7 +303,10 @@ class Campaign(Generic[R]):
         return self._summarise()
 
     def _new(self, runs: Iterable[R]) -> Iterator[R]:
-        """Yield the runs that have no stored result, until the deadline. Count the stored results of the others."""
+        """Yield the runs that have no stored result, and count the stored results of the others.
+
+        Stop at the deadline, but always take the first run.
+        """
         for place, one in enumerate(runs):
             if place and self._is_over():
                 return

@@ -70,7 +70,7 @@ def draw(seed: int) -> Options:
 
 
 def _without_leases(seed: int, more: Random, knobs: Random) -> Options:
-    """Generate all options except lease-based reads and the scenario, which are chosen last."""
+    """Generate the basic options. `draw` adds the older nodes, the scenario, `applies_in_parts` and lease reads."""
     random = Random(seed)
     usual = random.random() < 0.6
     tiny = random.random() < 0.4

@@ -11,8 +11,8 @@ excluded:
 
 Campaigns are allowed, because a node that is bound by a promise refuses them. Pre-vote and the read mode may differ
 between nodes, because a cluster is reconfigured one node at a time. The nodes that use quorum reads then keep promises
-too, with or without check-quorum. In some seeds one lease option is off, and S17 is not checked
-(`options.LEASE_KNOBS_OFF`).
+too, with or without check-quorum. In some seeds one lease option is off, and a violation of S17 or S18 ends the run
+without failing it (`options.LEASE_KNOBS_OFF`).
 
 In some seeds, nodes pause and notice it: they call `end_lease`, as an application must.
 

@@ -17,10 +17,10 @@ from rafttest.sim.core.cluster.crash_recovery import ORDERED
 MAX_PROPOSAL_BYTES: Final = 80
 
 FEWEST_TICKS: Final = 250
-"""The minimum duration of the fault phase, in ticks."""
+"""The minimum `ticks` that a seed chooses. Only a deliberately shortened run has fewer."""
 
 FEWEST_EVENTS: Final = 1000
-"""The minimum number of events in the fault phase."""
+"""The fault phase is extended while the run has had fewer events than this, unless it was deliberately shortened."""
 
 KNOBS_OFF: Final[dict[str, tuple[str, ...]]] = {
     "persist_before_vote_request": ("S2", "S3"),
@@ -89,7 +89,7 @@ class Options:
     spares: int
     """The number of nodes that are not initial members."""
     ticks: int
-    """The duration of the fault phase, in ticks."""
+    """The duration of the fault phase, in ticks. A run with too few events repeats it (`FEWEST_EVENTS`)."""
     is_asynchronous: bool
     is_fifo: bool
     drop: float
@@ -109,7 +109,7 @@ class Options:
     has_wire: bool
     """True if messages are serialized to bytes in transit."""
     corrupt: float
-    """The fraction of messages that are corrupted in transit. It has no effect unless `has_wire` is set."""
+    """The fraction of messages that are corrupted in transit. Without `has_wire`, it affects only snapshot chunks."""
     misdirect: float
     """The fraction of messages that are delivered to the wrong node."""
     piece_bytes: int

@@ -65,7 +65,8 @@ class Procedures:
     async def _change_volume(self, returns: bool, only: Replica | None = None) -> Replica | None:
         """Swap a replica's volume for an empty or (with `returns`) an earlier one, once all other replicas are ready.
 
-        The replica itself need not be ready.
+        The replica itself need not be ready, but at least two of the others must be listed. Return the replica, or None
+        if all attempts found these conditions unmet.
         """
         site = self._site
         for _ in range(_TRIES):

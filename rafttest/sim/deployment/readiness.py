@@ -38,8 +38,9 @@ async def watch_problems(site: Site) -> None:
 
 
 async def expect_one_ready(site: Site) -> None:
-    """Check that at least one correct replica is ready (T12). Call this with all replicas up and no fault or mistake
-    left.
+    """Check that at least one correct replica becomes ready (T12), unless no cluster has a quorum of volumes.
+
+    Call this with all replicas up and no fault or mistake left.
     """
 
     async def is_one_ready() -> bool:

@@ -1,6 +1,7 @@
 """Coverage: detects and counts the interesting events on one node. `coverage_points` lists them.
 
-It does not affect the run. It costs one dictionary lookup per message, and inspects only rare events in detail.
+It changes no node, but it sets `has_suspicion`, which the run's verdict uses. It costs one dictionary lookup per
+message, and inspects only rare events in detail.
 """
 
 from __future__ import annotations

@@ -62,9 +62,11 @@ class Life:
     transfer_began: int = 0
     """This node's tick count when the leadership transfer began."""
     invitable: dict[int, int] = field(default_factory=dict)
-    """For each transfer target, this leader's last index when the transfer began. The target's log must reach it."""
+    """For each transfer target, this leader's last index at the term's first transfer to it. Its log must reach
+    that.
+    """
     matches: dict[int, int] = field(default_factory=dict)
-    """The highest match index seen for each follower since this node became leader."""
+    """The highest match index seen for each follower since this node's election or its last membership change."""
     had_applied_all: bool = False
     """True if the node had applied its whole log when elected, so that any unapplied entry is from its own term."""
 
@@ -132,7 +134,7 @@ class History:
         self.acked: set[bytes] = set()
         self.reads_checked = 0
         self.lost: set[int] = set()
-        """Nodes that have lost data they had reported as durable. The checks expect nothing of them."""
+        """Nodes that have lost data they had reported as durable. The checks do not expect them to have that data."""
 
 
 def digest_after(before: bytes, index: int, term: int, type: EntryType, data: bytes) -> bytes:

@@ -83,7 +83,7 @@ class View:
         return [node for node in self.nodes if node.id in members]
 
     def leader(self) -> Seen | None:
-        """Return the leader with the highest term, or None if there is no leader."""
+        """Return the leader with the highest term among the running members, or None if none of them leads."""
         leaders = [node for node in self.core() if node.role is Role.StateLeader]
         return max(leaders, key=lambda node: node.term) if leaders else None
 
@@ -198,7 +198,7 @@ class Watch:
         self.leader = first.leader()
 
     def see(self, view: View) -> None:
-        """Check the view of the next tick. Raise Violation if the leader has changed too often."""
+        """Check the view of the next tick. Raise Violation if the leader changes or is gone when no change is left."""
         leader, before = view.leader(), self.leader
         if before is None or not oracle.is_voter(view.conf, before.id):
             self.leader = leader

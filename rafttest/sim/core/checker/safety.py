@@ -82,7 +82,8 @@ class Checker(History):
                 f"last {status.last_index}",
             )
         if term != life.term:
-            life.invitable.clear()  # By now, a former leader has sent all messages of its old term.
+            # Clear this only in a new term: a leader that stepped down may still send a queued MsgTimeoutNow.
+            life.invitable.clear()
         if role is not life.role or term != life.term:
             life.matches.clear()
             life.had_applied_all = status.applied == status.last_index - 1
@@ -275,7 +276,10 @@ class Checker(History):
             self.lives[n].snapshots_arrived.add(m.snapshot.metadata.index)
 
     def refused(self, n: int, before: CoreState, after: CoreState, what: object) -> None:
-        """Check that rejecting `what` left node `n` unchanged, apart from its anomaly counters and flags (S24)."""
+        """Check that rejecting `what` left node `n` unchanged (S24).
+
+        Only the anomalies `refused_messages`, `term_jump` and `foreign_log_suspected` may differ.
+        """
         noted = replace(
             before.anomalies,
             refused_messages=after.anomalies.refused_messages,

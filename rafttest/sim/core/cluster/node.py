@@ -43,7 +43,7 @@ class SimNode(ReadyDriver):
         super().__init__(id, disk, sim.checker)
         self.sim = sim
         self.is_lost = False
-        """True if the node will never run again, because its disk is gone or it was decommissioned."""
+        """True if the node will never run again: its log is damaged, it was replaced, or it never started."""
         self.paused_until = 0
         self.missed_ticks = 0
         self.waiting: set[bytes] = set()

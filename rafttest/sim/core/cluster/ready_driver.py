@@ -293,8 +293,8 @@ class ReadyDriver:
     def keep_snapshot(self, behind: int) -> bool:
         """Take a snapshot at the applied index, and compact the log except for the last `behind` applied entries.
 
-        Return False, and change nothing, if there is nothing new that the core allows to be compacted. Raises
-        SimDiskError.
+        Return False, and change nothing, if nothing was applied since the last snapshot, or if the application is ahead
+        of the core's applied index or of the written commit index. Raises SimDiskError.
         """
         cache = self.disk.cache
         known = min(self.raw.basic_status().applied, cache.initial_state()[0].commit)

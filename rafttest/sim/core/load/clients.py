@@ -1,6 +1,6 @@
 """Simulated clients of a small key-value map. Each runs one operation at a time, and records its times and result.
 
-A write goes to any node, and is retried a few times on other nodes with the same sequence number until it is
+A write goes to any node, and is retried a few times on random nodes with the same sequence number until it is
 acknowledged. A client that gives up does not know whether the write happened. A read goes to any node. The client
 requests a read index, waits until that node has applied it, and reads the node's state machine. Unanswered reads are
 ignored.
@@ -66,7 +66,7 @@ class Clients:
     # -- what clients do
 
     def act(self, node: NodeView) -> None:
-        """Pick a random client and, if it is idle, start a random read or write at `node`."""
+        """Start a random read or write at `node` for a random client, unless it is busy or the history is full."""
         random = self.sim.random
         client = random.choice(self.clients)
         if client.is_idle() and len(self.history) < _MOST:

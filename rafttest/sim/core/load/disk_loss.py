@@ -57,7 +57,8 @@ class DiskLoss:
     def _strike(self) -> None:
         """Restart a follower whose log a leader relies on, with an empty or outdated disk.
 
-        If no such follower appears in time, or occasionally at random, choose any voter.
+        If there is no such follower, try again at the next tick. But near the end of the faults, or in 1 of 100
+        attempts, choose any voter instead.
         """
         sim, random = self.sim, self.random
         voters = list(sim.checker.conf.voters)

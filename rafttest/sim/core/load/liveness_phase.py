@@ -1,6 +1,7 @@
 """The liveness phase: all faults end, and the cluster must make progress within time limits.
 
-L1 to L11 are checked in turn. Then S18 and S20 are checked: the results that clients saw are linearizable, and all
+L1 to L9 are checked, and L10 if all nodes have pre-vote and check-quorum. If one of L1 to L6 fails during the recovery,
+L11 is checked instead of the rest. Then S18 and S20 are checked: the results that clients saw are linearizable, and all
 acknowledged writes are kept.
 
 While there is a leader, non-members are not ticked, because a removed node that does not know of its removal may
@@ -29,7 +30,7 @@ from rafttest.sim.core.simulation import Simulation
 
 _PROPOSALS: Final = 10
 _LONELY: Final = 10
-"""How many times longer an election may take if only one node can win it."""
+"""How many times longer an election may take if pre-vote is off and only one node can win."""
 _QUIET: Final = (50, 5, 5, 5)
 """How many election timeouts the cluster stays idle for L8 and L9. The seed picks one value."""
 
@@ -270,7 +271,7 @@ class LivenessPhase:
         liveness.check_idle(before, self.view(), ticks)
 
     def _hand_over(self) -> None:
-        """Check L7: a transfer of leadership to another voter finishes, and the cluster then has a leader."""
+        """Check L7: a transfer of leadership to another voter completes or is aborted, and then there is a leader."""
         sim, leader = self.sim, self._leader()
         voters = [node for node in self._core() if node is not leader and node.id in sim.checker.conf.voters]
         if leader is None or not voters:

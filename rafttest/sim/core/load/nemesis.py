@@ -1,6 +1,7 @@
-"""Nemesis: injects all faults except plain crashes, pauses and partitions, at random times and each at its own rate.
+"""Nemesis: injects disk faults, slow or lost nodes, and compound faults, at random times and each at its own rate.
 
-A node is lost permanently only if the others can continue without it (`Simulation.may_lose`).
+Plain crashes, pauses and partitions come from `workload`. A node is lost permanently only if the others can continue
+without it (`Simulation.may_lose`).
 """
 
 from __future__ import annotations

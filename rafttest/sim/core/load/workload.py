@@ -198,7 +198,11 @@ class Workload:
                 self._stall(node, ticks)
 
     def _stall(self, node: SimNode, ticks: int) -> None:
-        """End the lease of a pausing node. Messages in flight still reach it, but news of a new leader is delayed."""
+        """End the lease of a pausing node.
+
+        If the node leads, messages in flight still reach it, but its incoming links are then cut until after the pause.
+        So it learns of a new leader late.
+        """
         sim = self.sim
         node.raw.end_lease()  # The node is idle during the pause, so this acts as its first call afterwards.
         links = [(id, node.id) for id in sim.nodes if id != node.id]
