@@ -12,7 +12,7 @@ process run (`life`) is identified by the number of its first segment.
 
     Header    node ID, process run, segment number, number of the first input, writer; the Config and the CoreState
               (`RawNode.export_state`) as name-value pairs, so that another version can report missing fields
-    Mark      starts each later write: 8 fixed bytes to resynchronize on, the number of the next input, a timestamp
+    Mark      starts each write after the Header: 8 fixed bytes to resynchronize on, the next input's number, a time
     an input  the arguments; the calls that the core made to Storage, random and a logger that raised, each with its
               result; the output: an abbreviated Ready, a value, or the error that was raised (`output`)
     Note      text from the application, or a call that was rejected for invalid arguments and changed nothing

@@ -126,9 +126,7 @@ class Player:
         self._numbered_count = 0
         self._position = 0
         self.milliseconds = 0
-        """The time in the last replayed Mark, in Unix milliseconds, or 0 if unknown. A Mark begins each buffered
-        write.
-        """
+        """Unix time in milliseconds at which the last replayed write got its first record, or 0 if unknown."""
         try:
             self.opening = self._open(Cursor(segment.header))
             self.config = self.opening.config

@@ -62,9 +62,7 @@ class Life:
     transfer_began: int = 0
     """This node's tick count when the leadership transfer began."""
     invitable: dict[int, int] = field(default_factory=dict)
-    """For each transfer target, this leader's last index at the term's first transfer to it. Its log must reach
-    that.
-    """
+    """For each transfer target, the index its log must reach: the last index at this term's first transfer to it."""
     matches: dict[int, int] = field(default_factory=dict)
     """The highest match index seen for each follower since this node's election or its last membership change."""
     had_applied_all: bool = False

@@ -1,7 +1,7 @@
-"""Nemesis: injects disk faults, slow or lost nodes, and compound faults, at random times and each at its own rate.
+"""Nemesis: injects disk faults, slow or lost nodes, unusual requests and compound faults.
 
-Plain crashes, pauses and partitions come from `workload`. A node is lost permanently only if the others can continue
-without it (`Simulation.may_lose`).
+Each fault has its own rate, and happens at random times. Plain crashes, pauses and partitions come from `workload`. A
+node is lost permanently only if the others can continue without it (`Simulation.may_lose`).
 """
 
 from __future__ import annotations
