@@ -246,7 +246,7 @@ def _restore(options: Namespace) -> int:
         backup = restore(options.backup, directory, **new)
         _say(f"restored {_describe(dataclasses.replace(backup, cluster=options.name))}")
     if isinstance(founders, dict):
-        _say(f"do the same for each initial member; then start node {node} with {directory}, as an initial member")
+        _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
     else:
         _say(f"start {node} with {directory}, and all other replicas with empty directories")
     return 0
