@@ -75,7 +75,7 @@ HOST_MODULES = [
 
 MODULES = [*CORE_MODULES, *HOST_MODULES]
 
-APPLICATIONS = ("raftexample", "shardkv")
+APPLICATIONS = ("own_loop", "raftexample", "shardkv")
 """The folders of examples/ that are installed, below `pyraft.examples`."""
 
 # An isolated build has no extras, so the modules that import one (rocksdict, uvloop) must not stop mypy.

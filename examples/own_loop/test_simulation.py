@@ -1,6 +1,5 @@
 """Runs this node, unchanged, under simulated faults. Adapt `Simulated` when you replace the state machine."""
 
-import pytest
 from msgspec import msgpack
 
 from rafttest.linearizability import Get, KeyValue, Put
@@ -46,7 +45,11 @@ class Simulated(Program):
         return repr(commands)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+def pytest_generate_tests(metafunc):  # `rafttest sim-loop` imports this file, and must not need pytest
+    if "seed" in metafunc.fixturenames:
+        metafunc.parametrize("seed", [1, 2, 3])
+
+
 def test_the_node_survives_faults(seed):
     result = run(seed, program=Simulated())
     assert result, str(result)

@@ -1,4 +1,4 @@
-"""The installed example applications `raftexample` and `shardkv`.
+"""The installed examples: `own_loop`, `raftexample` and `shardkv`.
 
 Their source is in the repository's `examples/`, and setup.py copies it here. In a checkout or an editable install, they
 are imported directly from `examples/`.

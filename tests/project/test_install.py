@@ -30,12 +30,13 @@ def folder(wheel, tmp_path_factory):
     return folder
 
 
-def test_the_wheel_has_every_file_of_the_packages_and_the_stores_and_no_other(wheel):
+def test_the_wheel_has_every_file_of_the_packages_and_three_examples_and_no_other(wheel):
     with zipfile.ZipFile(wheel) as archive:
         found = {name for name in archive.namelist() if ".dist-info/" not in name}
+    examples = "examples/own_loop examples/raftexample examples/shardkv"
     wanted = {
         f"{prefix}{path.relative_to(ROOT)}"
-        for prefix, names in (("", "raftpb pyraft rafttest"), ("pyraft/", "examples/raftexample examples/shardkv"))
+        for prefix, names in (("", "raftpb pyraft rafttest"), ("pyraft/", examples))
         for name in names.split()
         for path in (ROOT / name).rglob("*")
         if path.is_file() and path.suffix not in (".pyc", ".so")
