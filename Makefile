@@ -20,7 +20,7 @@ PARALLEL := --numprocesses $(shell expr $(JOBS) + 1) --dist loadfile --no-loadsc
 # Tests start hundreds of processes, and planted bugs get a copy of the source each. None should compile it all again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: chaos docs generate interpreters demo test test-long check coverage replay reference etcd-traces power-loss interop leases proto wheel compiled bench soak mutants clean help
+.PHONY: chaos docs generate interpreters demo test test-long check coverage replay reference etcd-traces power-loss interop leases proto wheel dist compiled bench soak mutants clean help
 
 help:  ## print this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -110,6 +110,9 @@ docs: requirements-docs.txt  ## the guides and the API as a site, in build/site
 
 wheel: $(VENV)/.ready  ## build the wheel into dist/, compiled unless PYRAFT_COMPILE=0
 	@$(PY) -m build --no-isolation --wheel --outdir dist .
+
+dist: $(VENV)/.ready  ## build what a release publishes into dist/, and try each wheel outside the checkout
+	@.ci/dist
 
 compiled: $(VENV)/.ready  ## install as the README says; then the traces, the tests and the simulators
 	@.ci/compiled

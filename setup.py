@@ -10,6 +10,7 @@ the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -250,5 +251,18 @@ class ProfiledBuild(build_ext):
         subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, stdout=subprocess.DEVNULL, check=True)
 
 
+def description() -> str:
+    """Return the README without its images and its links to files, which a package index cannot resolve."""
+    text = Path(__file__).with_name("README.md").read_text(encoding="utf-8")
+    text = re.sub(r"!\[[^]]*]\([^):]*\)\n*", "", text)
+    text = re.sub(r"\[([^]]*)]\((?!#)[^):]*\)", r"\1", text)
+    return f"{text}\nThe source distribution has the manual, in `docs/`.\n"
+
+
 if __name__ == "__main__":
-    setup(ext_modules=extensions(), cmdclass={"build_py": BuildWithApplications, "build_ext": ProfiledBuild})
+    setup(
+        long_description=description(),
+        long_description_content_type="text/markdown",
+        ext_modules=extensions(),
+        cmdclass={"build_py": BuildWithApplications, "build_ext": ProfiledBuild},
+    )

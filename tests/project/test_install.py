@@ -1,5 +1,6 @@
 """What a wheel installs, and what the build does when it cannot compile. .ci/compiled runs the README's install."""
 
+import re
 import subprocess
 import sys
 import zipfile
@@ -42,6 +43,17 @@ def test_the_wheel_has_every_file_of_the_packages_and_three_examples_and_no_othe
         if path.is_file() and path.suffix not in (".pyc", ".so")
     }
     assert found == wanted | {"pyraft/why_interpreted.txt"}
+
+
+def test_the_description_has_the_readmes_text_and_no_link_to_a_file(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        (name,) = (name for name in archive.namelist() if name.endswith("/METADATA"))
+        text = archive.read(name).decode()
+    assert "Description-Content-Type: text/markdown" in text
+    assert code_of("README.md", "loop.py") in text
+    links = re.findall(r"]\(([^)]*)\)", text)
+    assert "https://github.com/etcd-io/raft" in links
+    assert [link for link in links if not link.startswith(("https://", "#"))] == []
 
 
 def test_without_a_compiler_it_is_interpreted_and_says_why(folder):
