@@ -115,6 +115,7 @@ nav:
       - rafttest: api/rafttest.md
   - Reference:
       - Command lines: reference/command-lines.md
+      - Options: reference/options.md
       - Settings: reference/settings.md
       - Exceptions: reference/exceptions.md
       - Metrics: metrics.md

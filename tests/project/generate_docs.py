@@ -18,8 +18,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 COMMAND = "python -m tests.project.generate_docs"
-SITE_ONLY = ("docs/reference/command-lines.md", "docs/reference/exceptions.md")
-"""The pages that `site_hooks.py` fills when the site is built. In the repository, their blocks hold a short hint."""
 
 Blocks = Mapping[str, Callable[[], str]]
 
@@ -54,8 +52,6 @@ def outdated(root: Path = ROOT) -> dict[Path, str]:
     found = {}
     for path in sorted({*(root / "docs").rglob("*.md"), *(root / page for page in pages)}):
         page, old = path.relative_to(root).as_posix(), path.read_text(encoding="utf-8")
-        if page in SITE_ONLY:
-            continue
         if (new := filled(page, old, pages.get(page, {}))) != old:
             found[path] = new
     return found

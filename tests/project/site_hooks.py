@@ -1,15 +1,7 @@
-"""The hooks of mkdocs.yml. They fill in the long generated pages, and make the search work without a web server."""
+"""The hooks of mkdocs.yml. They make the search work without a web server."""
 
 import json
-import sys
 from pathlib import Path
-
-# MkDocs restores the path once it has loaded this file, so the generators are loaded now.
-sys.path.insert(0, str(Path(__file__).parents[2]))
-
-from generate_docs import SITE_ONLY, declared, filled
-
-PAGES = declared()
 
 WORKER_FROM_DISK = """\
 if (location.protocol === "file:") {
@@ -22,13 +14,6 @@ if (location.protocol === "file:") {
 }
 """
 """Starts the theme's only worker, the search, from a copy of its source."""
-
-
-def on_page_markdown(markdown, *, page, **_):
-    path = f"docs/{page.file.src_uri}"
-    if path in SITE_ONLY:
-        return filled(path, markdown, PAGES[path])
-    return markdown
 
 
 def on_post_build(*, config):

@@ -4,25 +4,12 @@ import shutil
 
 import generate_docs
 import pytest
-from generate_docs import COMMAND, ROOT, SITE_ONLY, declared, filled, outdated
+from generate_docs import COMMAND, ROOT, filled, outdated
 
 
 def test_the_generated_pages_are_up_to_date():
     stale = [str(path.relative_to(ROOT)) for path in outdated()]
     assert not stale, f"{', '.join(stale)}: out of date; run `make generate` or `{COMMAND}`"
-
-
-@pytest.mark.parametrize("page", SITE_ONLY)
-def test_a_long_page_is_filled_only_for_the_site(page):
-    expected = {
-        "docs/reference/command-lines.md": ["pyraft status", "rafttest view", "raftexample serve", "shardkv ctl"],
-        "docs/reference/exceptions.md": ["`pyraft.RaftError`", "`pyraft.host.NotServedError`"],
-    }
-    stored = (ROOT / page).read_text()
-    built = filled(page, stored, declared()[page])
-    for heading in expected[page]:
-        assert f"### {heading}\n" in built
-        assert f"### {heading}\n" not in stored
 
 
 def test_an_edited_block_is_noticed_and_restored(tmp_path):
