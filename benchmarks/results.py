@@ -65,9 +65,6 @@ def as_markdown(results: Sequence[RowResult], engines: Sequence[Engine]) -> str:
     memory = table.memory_lines(results)
     if memory:
         parts += ["\n", table.markdown(table.memory_header(), memory)]
-    judged = verdicts(results)
-    if judged:
-        parts += ["\n", table.markdown(("target", "measured", "limit", ""), [verdict_cells(one) for one in judged])]
     return "".join(parts)
 
 

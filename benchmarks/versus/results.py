@@ -107,7 +107,7 @@ class Run:
     def write(self, path: Path) -> None:
         """Write the samples to `path` as JSON, and the table beside it as Markdown."""
         about = "; ".join(f"{name}: {title}" for name, title in self.sides.items())
-        table = markdown(COLUMNS, [one.cells() for one in self.results]).rstrip()
+        table = markdown(_without_target(COLUMNS), [_without_target(one.cells()) for one in self.results]).rstrip()
         text = "\n\n".join([f"{about}.", f"{LEGEND} {self.where}", table, *self.notes()])
         path.write_text(json.dumps(asdict(self), indent=1) + "\n", encoding="utf-8")
         path.with_suffix(".md").write_text(text + "\n", encoding="utf-8")
@@ -120,6 +120,12 @@ class Run:
             return Run(found["when"], found["where"], found["sides"], [_result(one) for one in found["results"]])
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"{path} does not hold a run: {error!r}") from None
+
+
+def _without_target(cells: Sequence[str]) -> list[str]:
+    """Drop the target and the verdict, which matter only to whoever runs the benchmark."""
+    at = COLUMNS.index("target")
+    return [*cells[:at], *cells[at + 2 :]]
 
 
 def _result(found: dict[str, Any]) -> Result:
