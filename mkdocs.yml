@@ -64,6 +64,7 @@ nav:
       - The key-value store: guide/key-value-store.md
       - Testing with traces: guide/testing-with-traces.md
       - Simulating your loop: guide/simulating-your-loop.md
+      - Your first tables: guide/first-tables.md
       - A FastAPI service: guide/fastapi.md
       - Your first host: guide/first-service.md
   - Core:

@@ -1,4 +1,4 @@
-"""The programs in README.md and the loop in docs/ready.md run as they stand: the service as processes, the
+"""The programs in README.md, first-tables.md and ready.md run as they stand: the service as processes, the
 loop one round after the other.
 """
 
@@ -26,6 +26,7 @@ from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snap
 
 README = Path(__file__).parents[2] / "README.md"
 READY = README.parent / "docs" / "ready.md"
+FIRST_TABLES = READY.parent / "guide" / "first-tables.md"
 SNAPSHOTS = READY.with_name("snapshots.md")
 NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}
 
@@ -267,7 +268,7 @@ def test_an_impossible_change_of_an_older_leader_is_skipped(capsys: pytest.Captu
 def test_the_service_counts_across_a_restart(tmp_path: Path) -> None:
     nodes, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
     environ = {**os.environ, "PYRAFT_LISTEN": nodes, "PYRAFT_CLIENT_LISTEN": clients, "PYRAFT_ADDRESSES": clients}
-    program = [sys.executable, "-W", "error", "-c", code_of(README, "sell.py")]
+    program = [sys.executable, "-W", "error", "-c", code_of(FIRST_TABLES, "sell.py")]
     for number in (1, 2):
         with subprocess.Popen([sys.executable, "-m", "pyraft", "serve"], cwd=tmp_path, env=environ) as node:
             try:
