@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+from enum import Enum
 from functools import partial
 from itertools import pairwise
 
@@ -18,13 +19,15 @@ def _documented(cls):
 
 
 def _default(cls, field):
-    """Return the default as the source spells it, or its value if the source names a constant."""
-    if isinstance(field.value, ast.Name):
-        return repr(inspect.signature(cls).parameters[field.target.id].default)
-    if isinstance(field.value, ast.Call) and ast.unparse(field.value.func) == "field":
-        given = {one.arg: ast.unparse(one.value) for one in field.value.keywords}
-        return given.get("default") or f"{given['default_factory']}()"
-    return ast.unparse(field.value)
+    """Return the default's value, or the expression that makes a new one for each object."""
+    for keyword in getattr(field.value, "keywords", ()):
+        if keyword.arg == "default_factory":
+            factory = keyword.value
+            return ast.unparse(factory.body) if isinstance(factory, ast.Lambda) else f"{ast.unparse(factory)}()"
+    value = cls.__dataclass_fields__[field.target.id].default
+    if isinstance(value, Enum):
+        return f"{type(value).__name__}.{value.name}"
+    return f"{value:_}" if type(value) is int else repr(value)
 
 
 def options(cls):
