@@ -1,0 +1,50 @@
+"""The blocks of docs/reference/options.md and `InvalidReason` in core.md, from the fields and their docstrings."""
+
+import ast
+import inspect
+from enum import Enum
+from functools import partial
+from itertools import pairwise
+
+from pyraft import Config, InvalidReason
+from pyraft.host import GroupOptions, HostOptions
+
+
+def _documented(cls):
+    """Yield each assignment in the class with its docstring, which Python discards."""
+    (definition,) = ast.parse(inspect.getsource(cls)).body
+    for field, text in pairwise(definition.body):
+        if isinstance(field, ast.AnnAssign | ast.Assign) and isinstance(text, ast.Expr):
+            yield field, inspect.cleandoc(text.value.value)
+
+
+def _default(cls, field):
+    """Return the default's value, or the expression that makes a new one for each object."""
+    for keyword in getattr(field.value, "keywords", ()):
+        if keyword.arg == "default_factory":
+            factory = keyword.value
+            return ast.unparse(factory.body) if isinstance(factory, ast.Lambda) else f"{ast.unparse(factory)}()"
+    value = cls.__dataclass_fields__[field.target.id].default
+    if isinstance(value, Enum):
+        return f"{type(value).__name__}.{value.name}"
+    return f"{value:_}" if type(value) is int else repr(value)
+
+
+def options(cls):
+    sections = []
+    for field, text in _documented(cls):
+        default = f"Default: `{_default(cls, field)}`." if field.value else "Required."
+        name = f"{cls.__name__}.{field.target.id}"
+        sections.append(f"### `{name}`\n\nType: `{ast.unparse(field.annotation)}`. {default}\n\n{text}")
+    return "\n\n".join(sections)
+
+
+def reasons():
+    items = (f"- `{field.targets[0].id}`: {text}" for field, text in _documented(InvalidReason))
+    return "\n".join(item.replace("\n", "\n  ") for item in items)
+
+
+BLOCKS = {
+    "docs/reference/options.md": {cls.__name__: partial(options, cls) for cls in (Config, HostOptions, GroupOptions)},
+    "docs/reference/core.md": {"reasons": reasons},
+}
