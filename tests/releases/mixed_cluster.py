@@ -43,6 +43,7 @@ class Nodes(ClusterProcesses):
             if how == "kill":
                 self.kill(id)
             else:
+                self.nodes[id].may_end = True  # another task may check the nodes while this one exits
                 assert await asyncio.to_thread(self.stop, id, SECONDS) == 0, self.tail(id)
 
     async def until(self, what, condition):
