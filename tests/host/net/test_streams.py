@@ -174,7 +174,7 @@ class BareServer(UnixStreams):
         (WithoutBackPressure, "stalled_reader", "reads nothing"),
         (LosingBytes, "order", "bytes came"),
         (NeverRefused, "refused", "no errno"),
-        (UnixStreams, "wrong_name", "was let in"),
+        (UnixStreams, "wrong_name", "was admitted"),
     ],
 )
 def test_the_suite_finds_a_fault(broken, check, text, folder):

@@ -320,7 +320,7 @@ def test_records_that_make_no_sense_are_damage(scenario: Path, tmp_path: Path) -
     for kind, body, complaint in (
         (RecordKind.HEADER, segment.header, "a second header"),
         (RecordKind.END, b"\x07", "7 is not a valid end reason"),
-        (RecordKind.NOTE, b"\2\xff\xff", "no UTF-8"),
+        (RecordKind.NOTE, b"\2\xff\xff", "not UTF-8"),
         (RecordKind.STEP_STORAGE_BY_NUMBER, b"\7\0\0", "answer 7 was never asked for"),
         (RecordKind.STEP, b"\3", "3 is not a valid form of a message"),
         (RecordKind.PROPOSE, b"\x7f", "127 values in 0 bytes"),

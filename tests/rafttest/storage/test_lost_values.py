@@ -40,7 +40,7 @@ def test_a_log_store_that_changes_a_value_in_its_file_is_refused(name):
 @pytest.mark.parametrize(
     ("target", "problem"),
     [
-        *((f"files.{name}", r"^(entries|snapshots|hard state): |^going on: what was written") for name in lossy.LOSSES),
+        *((f"files.{name}", r"^(entries|snapshots|hard state): |^going on: data written") for name in lossy.LOSSES),
         ("LateVoteNotWritten", "^hard state"),
         ("CompactedTermForgotten", r"got term\(\d+\) = 0"),
         ("CoveredEntriesEmptied", "expected entry 9 .* got entry 9 .* with 0 bytes"),
