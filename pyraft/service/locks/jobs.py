@@ -136,7 +136,7 @@ async def run_job(
             if isinstance(error, asyncio.CancelledError) and this is not None and this.cancelling():
                 raise
             if turn is not None:
-                logger.exception("run %d of the job %s has failed", turn.number, name)
+                logger.exception("turn %d of the job %s has failed", turn.number, name)
             elif not isinstance(error, HostError):
                 raise
             if turn is None or every is None:
