@@ -237,7 +237,8 @@ async def upgrade(nodes, load):
     await lead(1)
     await restart(2, "kill", TODAY)
     for version, id in ((TODAY, 1), (TODAY, 3), (THIRD, 2)):
-        assert "members [3] have not announced" in nodes.pyraft(version, id, "upgrade", code=1)
+        refusal = nodes.pyraft(version, id, "upgrade", code=1)
+        assert "members [3] have not announced protocol version 3" in refusal.replace("level 3", "protocol version 3")
     assert __version__ in nodes.pyraft(THIRD, 1, "status")
 
     await lead(2)
