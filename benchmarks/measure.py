@@ -71,11 +71,11 @@ class RowResult:
     notes: list[str] = field(default_factory=list)
 
     def ratio(self, name: str, peer: str) -> float | None:
-        """The time of `name` as a multiple of `peer`'s, or None if either is missing."""
+        """Return the rate of `name` divided by the rate of `peer`, or None if either is missing."""
         one, other = self.timings.get(name), self.timings.get(peer)
         if self.refusal or one is None or other is None or not one.samples or not other.samples:
             return None
-        return one.median / other.median
+        return other.median / one.median
 
 
 def measure(row: Row, engines: Sequence[Engine], effort: Effort, step: Callable[[str], None]) -> RowResult:

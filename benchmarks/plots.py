@@ -35,10 +35,10 @@ def write(folder: Path, results: Sequence[RowResult]) -> None:
     if hot:
         labels = [f"{result.row.workload} {result.row.label}" for result in hot]
         values = {name: [result.ratio(name, "go37") for result in hot] for name in ("C", "L", "I")}
-        _ratios(folder / "replication.svg", "time over etcd raft v3.7.0's, row by row", labels, values)
+        _ratios(folder / "replication.svg", "rate over etcd raft v3.7.0's, row by row", labels, values)
     names, means = _means(results)
     if names:
-        _ratios(folder / "workloads.svg", "time over etcd raft v3.7.0's, geometric means", names, means)
+        _ratios(folder / "workloads.svg", "rate over etcd raft v3.7.0's, geometric means", names, means)
     growth = [result for result in results if result.row.workload == "growth"]
     if growth:
         _growth(folder / "growth.svg", growth)
@@ -80,7 +80,7 @@ def _ratios(path: Path, title: str, labels: Sequence[str], values: dict[str, lis
     plain_numbers(axes.xaxis)
     axes.margins(x=0.12, y=0.03)
     axes.axvline(1.0, color="black", linewidth=1)
-    axes.set_xlabel("below 1: ours is faster")
+    axes.set_xlabel("above 1: ours is faster")
     axes.set_title(title, fontsize=10)
     axes.legend(fontsize=8)
     figure.savefig(path, format="svg", metadata={"Date": None})

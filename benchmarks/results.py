@@ -58,7 +58,7 @@ def as_markdown(results: Sequence[RowResult], engines: Sequence[Engine]) -> str:
     """The tables, for people."""
     about = "; ".join(f"{engine.name}: {engine.title}" for engine in engines)
     parts = [
-        f"{about}.\n\nTimes are microseconds an operation, medians; a ratio below 1 means that ours is faster.\n",
+        f"{about}.\n\nTimes are microseconds an operation, medians. A ratio is our rate over the peer's.\n",
         f"{where()}\n\n",
         table.markdown(table.header(results), table.lines(results)),
     ]
@@ -71,7 +71,8 @@ def as_markdown(results: Sequence[RowResult], engines: Sequence[Engine]) -> str:
 def verdict_cells(one: TargetResult) -> list[str]:
     """A promise as a line of a table."""
     where_ = f" ({one.where})" if one.where else ""
-    return [one.promise + where_, f"{one.figure:.2f}", f"{one.limit:.2f}", "kept" if one.is_kept else "MISSED"]
+    limit = f"{'≥' if one.least else '≤'} {one.limit:g}"
+    return [one.promise + where_, f"{one.figure:.2f}", limit, "kept" if one.is_kept else "MISSED"]
 
 
 def machine() -> dict[str, object]:

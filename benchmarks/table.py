@@ -1,6 +1,6 @@
 """One table of ratios: for the terminal, and as Markdown.
 
-A ratio is a median time over another's: below 1 ours is faster. Means over a workload are geometric, over the rows in
+A ratio is our rate over the peer's: above 1 ours is faster. Means over a workload are geometric, over the rows in
 which both took part and that were not refused.
 """
 
@@ -105,7 +105,7 @@ def memory_lines(results: Sequence[RowResult]) -> list[list[str]]:
 
 def terminal_tables(results: Sequence[RowResult], *, wide: bool) -> list[Table]:
     """For people at a terminal: ratios, times if there is room, and memory if it was measured."""
-    title = "time an operation, and ratios of medians (below 1: ours is faster)"
+    title = "time an operation, and our rate over the peer's (above 1: ours is faster)"
     made = [_terminal_table(title, header(results, times=wide), lines(results, times=wide))]
     memory = memory_lines(results)
     if memory:

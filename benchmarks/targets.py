@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from benchmarks.engines import BEFORE
@@ -31,28 +31,28 @@ def verdicts(results: Sequence[RowResult]) -> list[TargetResult]:
     made: list[TargetResult] = []
     hot = [result for result in results if result.row.workload in {"cluster", "rawnode"}]
     several = [result for result in hot if result.row.shape.get("nodes", 1) >= 3]
-    made += _mean("C against v3.7.0, geometric mean", hot, "C", "go37", 0.35)
-    made += _worst("C against v3.7.0, worst row", hot, "C", "go37", 0.5)
+    made += _mean("C against v3.7.0, geometric mean", hot, "C", "go37", 2.86)
+    made += _worst("C against v3.7.0, worst row", hot, "C", "go37", 2.0)
     cluster = _of(results, "cluster")
-    made += _mean("C against v3.7.0, geometric mean of cluster", cluster, "C", "go37", 0.25)
-    made += _mean("C against raft-rs, geometric mean of cluster", cluster, "C", "rs", 0.85)
-    made += _mean("L against v3.7.0, geometric mean of cluster", cluster, "L", "go37", 0.36)
-    made += _worst("L against v3.7.0, worst row of cluster", cluster, "L", "go37", 0.6)
-    made += _mean("L against raft-rs, geometric mean of cluster", cluster, "L", "rs", 1.1)
+    made += _mean("C against v3.7.0, geometric mean of cluster", cluster, "C", "go37", 4.0)
+    made += _mean("C against raft-rs, geometric mean of cluster", cluster, "C", "rs", 1.18)
+    made += _mean("L against v3.7.0, geometric mean of cluster", cluster, "L", "go37", 2.78)
+    made += _worst("L against v3.7.0, worst row of cluster", cluster, "L", "go37", 1.67)
+    made += _mean("L against raft-rs, geometric mean of cluster", cluster, "L", "rs", 0.91)
     made += _worst("L: idle groups against v3.7.0", _of(results, "groups"), "L", "go37", 1.0)
-    made += _mean("I against v3.7.0, geometric mean", hot, "I", "go37", 0.6)
+    made += _mean("I against v3.7.0, geometric mean", hot, "I", "go37", 1.67)
     made += _worst("I against v3.7.0, worst row of n >= 3", several, "I", "go37", 1.0)
-    made += _mean("P against v3.7.0, geometric mean", hot, "P", "go37", 8.0)
-    made += _worst("P against v3.7.0, worst row", hot, "P", "go37", 8.0)
-    made += _worst("C against v3.6.0, worst row", hot, "C", "go36", 0.9)
+    made += _mean("P against v3.7.0, geometric mean", hot, "P", "go37", 0.125)
+    made += _worst("P against v3.7.0, worst row", hot, "P", "go37", 0.125)
+    made += _worst("C against v3.6.0, worst row", hot, "C", "go36", 1.11)
     for name in ("C", "L", "I"):
-        made += _mean(f"{name} against before, geometric mean", hot, name, BEFORE[name], 1.03)
+        made += _mean(f"{name} against before, geometric mean", hot, name, BEFORE[name], 0.97)
     made += _growth(results)
     many = [result for result in _of(results, "groups") if result.row.shape["groups"] == 10_000]
     for name in ("C", "I"):
         made += _worst(f"{name}: 10,000 idle groups against v3.7.0", many, name, "go37", 1.0)
         made += _worst(f"{name}: idle groups against v3.7.0", _of(results, "groups"), name, "go37", 1.0)
-        made += _codec(results, name)
+        made += _worst(f"{name}: codec against raft_pb2, worst row", _of(results, "codec"), name, "pb2", 5.0)
     return made
 
 
@@ -71,28 +71,15 @@ def _ratios(results: Iterable[RowResult], name: str, peer: str) -> list[tuple[fl
 
 def _mean(promise: str, results: Iterable[RowResult], name: str, peer: str, limit: float) -> list[TargetResult]:
     mean = geometric_mean(ratio for ratio, _ in _ratios(results, name, peer))
-    return [] if mean is None else [TargetResult(promise, mean, limit)]
+    return [] if mean is None else [TargetResult(promise, mean, limit, least=True)]
 
 
 def _worst(promise: str, results: Iterable[RowResult], name: str, peer: str, limit: float) -> list[TargetResult]:
-    return _extreme(promise, _ratios(results, name, peer), limit, max)
-
-
-def _extreme(
-    promise: str,
-    ratios: list[tuple[float, str]],
-    limit: float,
-    choose: Callable[[list[tuple[float, str]]], tuple[float, str]],
-) -> list[TargetResult]:
+    ratios = _ratios(results, name, peer)
     if not ratios:
         return []
-    figure, where = choose(ratios)
-    return [TargetResult(promise, figure, limit, where, choose is min)]
-
-
-def _codec(results: Iterable[RowResult], name: str) -> list[TargetResult]:
-    gains = [(1 / ratio, where) for ratio, where in _ratios(_of(results, "codec"), name, "pb2")]
-    return _extreme(f"{name}: times as fast as raft_pb2, at least", gains, 5.0, min)
+    figure, where = min(ratios)
+    return [TargetResult(promise, figure, limit, where, least=True)]
 
 
 def _growth(results: Iterable[RowResult]) -> list[TargetResult]:

@@ -236,11 +236,11 @@ class TestTheTable:
         ]
         assert table.header(results) == ["microseconds", "I", "go37", "I/go37", "spread"]
         assert table.lines(results) == [
-            ["cluster n=1", "2.00", "4.00", "0.50", "200%"],
-            ["cluster n=3", "8.00", "4.00", "2.00", "200%"],
+            ["cluster n=1", "2.00", "4.00", "2.00", "200%"],
+            ["cluster n=3", "8.00", "4.00", "0.50", "200%"],
             ["cluster geometric mean", "", "", "1.00", ""],
         ]
-        assert "| cluster n=1 | 2.00 | 4.00 | 0.50 | 200% |\n" in as_markdown(results, [])
+        assert "| cluster n=1 | 2.00 | 4.00 | 2.00 | 200% |\n" in as_markdown(results, [])
 
     def test_leaves_a_refused_row_out_of_the_mean(self) -> None:
         results = [
@@ -250,7 +250,7 @@ class TestTheTable:
         results[1].refusal = "messages differ"
         cells = table.lines(results)
         assert cells[1][3] == "refused"
-        assert cells[2][3] == "0.50"
+        assert cells[2][3] == "2.00"
 
     def test_judges_what_is_promised(self) -> None:
         results = [
@@ -262,14 +262,14 @@ class TestTheTable:
         ]
         judged = {one.promise: (round(one.figure, 2), one.is_kept) for one in verdicts(results)}
         assert judged == {
-            "C against v3.7.0, geometric mean": (0.42, False),
-            "C against v3.7.0, worst row": (0.6, False),
-            "C against v3.7.0, geometric mean of cluster": (0.42, False),
-            "C against raft-rs, geometric mean of cluster": (0.75, True),
-            "I against v3.7.0, geometric mean": (1.04, False),
-            "I against v3.7.0, worst row of n >= 3": (0.9, True),
+            "C against v3.7.0, geometric mean": (2.36, False),
+            "C against v3.7.0, worst row": (1.67, False),
+            "C against v3.7.0, geometric mean of cluster": (2.36, False),
+            "C against raft-rs, geometric mean of cluster": (1.33, True),
+            "I against v3.7.0, geometric mean": (0.96, False),
+            "I against v3.7.0, worst row of n >= 3": (1.11, True),
             "I: slowest log length over the fastest": (1.3, False),
-            "I: times as fast as raft_pb2, at least": (6.0, True),
+            "I: codec against raft_pb2, worst row": (6.0, True),
         }
 
     def test_judges_the_loop_of_the_library(self) -> None:
@@ -280,10 +280,10 @@ class TestTheTable:
         ]
         judged = {one.promise: (round(one.figure, 2), one.is_kept) for one in verdicts(results)}
         assert judged == {
-            "L against v3.7.0, geometric mean of cluster": (0.4, False),
-            "L against v3.7.0, worst row of cluster": (0.8, False),
-            "L against raft-rs, geometric mean of cluster": (1.41, False),
-            "L: idle groups against v3.7.0": (0.9, True),
+            "L against v3.7.0, geometric mean of cluster": (2.5, False),
+            "L against v3.7.0, worst row of cluster": (1.25, False),
+            "L against raft-rs, geometric mean of cluster": (0.71, False),
+            "L: idle groups against v3.7.0": (1.11, True),
         }
 
 
