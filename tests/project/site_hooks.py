@@ -1,6 +1,7 @@
-"""The hooks of mkdocs.yml. They make the search work without a web server."""
+"""The hooks of mkdocs.yml. They drop links to the source, and make the search work without a web server."""
 
 import json
+import re
 from pathlib import Path
 
 WORKER_FROM_DISK = """\
@@ -14,6 +15,11 @@ if (location.protocol === "file:") {
 }
 """
 """Starts the theme's only worker, the search, from a copy of its source."""
+
+
+def on_page_markdown(markdown, **_):
+    """Drop an API page's links to the source, which the site does not contain."""
+    return re.sub(r"<!-- generated: sources -->.*<!-- end: sources -->", "", markdown, flags=re.DOTALL)
 
 
 def on_post_build(*, config):

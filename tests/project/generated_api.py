@@ -1,0 +1,66 @@
+"""The block of each page in docs/api that leads a reader of the repository to the docstrings in the source.
+
+The site has the docstrings themselves, so site_hooks.py drops the block.
+"""
+
+import ast
+import re
+import runpy
+import sys
+from functools import partial
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+PUBLIC_API = runpy.run_path(str(ROOT / "tests/builds/public_api.py"))
+LIBRARY = PUBLIC_API["LIBRARY"]
+INTRODUCTION = "The links lead to the source, which has the full docstrings. `make docs` puts them on this page."
+
+
+def _source(module):
+    """Return the module's file, relative to the checkout."""
+    path = module.replace(".", "/")
+    return f"{path}/__init__.py" if (LIBRARY / path).is_dir() else f"{path}.py"
+
+
+def _defining_file(thing):
+    """Return the file with the definition. `__module__` may be the path that an earlier release had."""
+    definition = re.compile(rf"^(class|def|async def) {thing.__name__}\b", re.MULTILINE)
+    modules = {name: vars(module) for name, module in sys.modules.items() if name.startswith(("pyraft", "raft"))}
+    files = {_source(name) for name, names in modules.items() if names.get(thing.__name__) is thing}
+    (file,) = (file for file in files if (LIBRARY / file).exists() and definition.search(_text(LIBRARY / file)))
+    return file
+
+
+def _text(path):
+    return path.read_text(encoding="utf-8")
+
+
+def _row(name, thing):
+    """Return the name with its link, and the first sentence of its docstring."""
+    file = _defining_file(thing)
+    body = ast.parse(_text(LIBRARY / file)).body
+    *_overloads, definition = (node for node in body if getattr(node, "name", "") == thing.__name__)
+    paragraph = " ".join(ast.get_docstring(definition).partition("\n\n")[0].split())
+    summary = re.split(r"(?<=\.) (?=[A-Z`])", paragraph)[0].replace("|", "\\|")
+    return f"| [`{name}`](../../{file}) | {summary} |"
+
+
+def _section(module):
+    """List the classes and functions of a package. A single file needs only its link."""
+    link = f"[`{module}`](../../{_source(module)})"
+    if not _source(module).endswith("__init__.py"):
+        return f"- {link}"
+    things = {path.rpartition("."): thing for path, thing in PUBLIC_API["public_things"]().items()}
+    rows = [_row(name, thing) for (package, _, name), thing in sorted(things.items()) if package == module]
+    return "\n".join([f"| In {link} | Summary |", "|---|---|", *rows])
+
+
+def _sources(modules):
+    return "\n\n".join([INTRODUCTION, *map(_section, modules)])
+
+
+BLOCKS = {
+    page.relative_to(ROOT).as_posix(): {"sources": partial(_sources, modules)}
+    for page in sorted((ROOT / "docs/api").glob("*.md"))
+    if (modules := re.findall(r"^::: (\S+)$", _text(page), re.MULTILINE))
+}
