@@ -11,75 +11,77 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the tests run the earlier releases
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - name: the tag is the version
         run: |
           version=$(sed -n 's/^__version__.* = "\(.*\)"$/\1/p' pyraft/__init__.py)
           test "$GITHUB_REF_NAME" = "v$version" || { echo "the tag $GITHUB_REF_NAME is not v$version"; exit 1; }
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version: stable
           cache-dependency-path: rafttest/etcd/go.sum
       - run: .ci/run
-      - uses: actions/upload-pages-artifact@v3
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: build/site
+          retention-days: 30 # the default of one day is too short for a late approval
 
-  source:
+  required:
     needs: test
     runs-on: ubuntu-latest
+    timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      # PyPI refuses the compiled wheel of `make dist`, which is tagged linux_x86_64. This builds it as manylinux.
+      - uses: pypa/cibuildwheel@v4.3.5
+        env:
+          CIBW_BUILD: cp311-*
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - run: make dist
-      # PyPI refuses a wheel that is tagged linux_x86_64, so the job `wheels` builds the compiled one again, as manylinux.
-      - uses: actions/upload-artifact@v4
+      - run: rm dist/*-linux_x86_64.whl && mv wheelhouse/*.whl dist
+      - uses: actions/upload-artifact@v7
         with:
-          name: dist-source
-          path: |
-            dist/*.tar.gz
-            dist/*-py3-none-any.whl
-          if-no-files-found: error
+          name: dist-required
+          path: dist
 
-  wheels:
+  optional:
     needs: test
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, windows-latest]
         python: [cp311, cp312, cp313, cp314, cp315]
+        exclude:
+          - { os: ubuntu-latest, python: cp311 }
     runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      - id: build
-        uses: pypa/cibuildwheel@v4.3.3
-        # A release needs the wheel that `make dist` has tried. Any other is published only if it builds and passes.
-        continue-on-error: ${{ matrix.os != 'ubuntu-latest' || matrix.python != 'cp311' }}
-        timeout-minutes: 90
+      - uses: actions/checkout@v6
+      - uses: pypa/cibuildwheel@v4.3.5
         env:
           CIBW_BUILD: ${{ matrix.python }}-*
-      - uses: actions/upload-artifact@v4
-        if: steps.build.outcome == 'success'
+      - uses: actions/upload-artifact@v7
         with:
           name: dist-${{ matrix.os }}-${{ matrix.python }}
           path: wheelhouse/*.whl
-          if-no-files-found: error
 
   publish:
-    needs: [source, wheels]
+    # Waits for the optional wheels, and publishes without those that failed.
+    needs: [required, optional]
+    if: ${{ !cancelled() && needs.required.result == 'success' }}
     runs-on: ubuntu-latest
     environment: release
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: dist-*
           path: dist
@@ -88,6 +90,7 @@ jobs:
 
   site:
     needs: publish
+    if: ${{ !cancelled() && needs.publish.result == 'success' }}
     runs-on: ubuntu-latest
     environment:
       name: github-pages
@@ -97,4 +100,4 @@ jobs:
       id-token: write
     steps:
       - id: deployment
-        uses: actions/deploy-pages@v4
+        uses: actions/deploy-pages@v5
