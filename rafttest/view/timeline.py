@@ -125,14 +125,14 @@ class Timeline:
     unit: str = "command"
     moments_per_tick: int = 0
     witness: int = 0
-    spaces_evenly: bool = False
-    describe_data: Callable[[bytes], str] = quote
     facts: list[tuple[str, str]] = field(default_factory=list)
     nodes: list[int] = field(default_factory=list)
     """Ids of all nodes, ascending."""
     events: list[Event] = field(default_factory=list)
     messages: list[Message] = field(default_factory=list)
     sections: list[Section] = field(default_factory=list)
+    spaces_evenly: bool = False
+    describe_data: Callable[[bytes], str] = quote
 
     def of_kind(self, kind: Kind) -> list[Event]:
         return [event for event in self.events if event.kind is kind]
