@@ -1,11 +1,16 @@
 """Runs this node, unchanged, under simulated faults. Adapt `Simulated` when you replace the state machine."""
 
+from contextlib import AbstractAsyncContextManager
+from random import Random
+from typing import Any
+
 from msgspec import msgpack
 
 from rafttest.linearizability import Get, KeyValue, Put
-from rafttest.loop_sim import Program, run
+from rafttest.loop_sim import Place, Program, run
 
 from .members import ChangeRefusedError
+from .node import Node
 from .pending import UnavailableError
 from .startup import running_node
 
@@ -15,42 +20,42 @@ class Simulated(Program):
     retries = True
     model = KeyValue()
 
-    def start(self, place):
+    def start(self, place: Place) -> AbstractAsyncContextManager[Node]:
         return running_node(place.id, place.peers, place.directory, join=place.joins)
 
-    def make_call(self, random, number):
+    def make_call(self, random: Random, number: int) -> object:
         key = random.choice([b"a", b"b"])
         return random.choice([Get(key), Put(key, b"%d" % number)])
 
-    async def call(self, node, call):
+    async def call(self, node: Any, call: Any) -> object:
         if isinstance(call, Get):
             return await node.get(call.key)
         # Each Put has a value of its own, so the value can serve as its request id.
         return await node.put(call.key, call.value, request_id=call.value)
 
-    def has_no_effect(self, error):
+    def has_no_effect(self, error: Exception) -> bool:
         return isinstance(error, UnavailableError) and not error.may_still_happen
 
-    def state(self, node):
+    def state(self, node: Node) -> object:
         return {"store": node.store, "members": node.members}
 
-    async def add_member(self, node, id, address):
+    async def add_member(self, node: Node, id: int, address: str) -> None:
         await node.add_member(id, address)
 
-    async def remove_member(self, node, id):
+    async def remove_member(self, node: Node, id: int) -> None:
         await node.remove_member(id)
 
-    def describe(self, data):
+    def describe(self, data: bytes) -> str:
         _, commands = msgpack.decode(data)
         return repr(commands)
 
 
-def pytest_generate_tests(metafunc):  # `rafttest sim-loop` imports this file, and must not need pytest
+def pytest_generate_tests(metafunc: Any) -> None:  # `rafttest sim-loop` imports this file, and must not need pytest
     if "seed" in metafunc.fixturenames:
         metafunc.parametrize("seed", [1, 2, 3])
 
 
-def test_the_node_survives_faults(seed):
+def test_the_node_survives_faults(seed: int) -> None:
     result = run(seed, program=Simulated())
     assert result, str(result)
     assert result.unchecked == []
