@@ -19,7 +19,7 @@ from .rows import Row
 
 _CORE: Final = (
     *("election", "transfer", "reads", "replication", "acks", "proposals", "core_membership", "snapshot", "durability"),
-    *("step", "start", "safety_knobs", "leases", "log", "unstable", "progress", "inflights", "tracker", "quorum"),
+    *("step", "start", "safety_options", "leases", "log", "unstable", "progress", "inflights", "tracker", "quorum"),
     *("changer", "restore", "rawnode", "hostile_messages", "misuse", "node_failure", "memory_storage", "read_queue"),
     *("quota", "config", "log_reader", "cost"),
 )

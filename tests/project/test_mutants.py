@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from mutants.killing import Killer, shoot
+from mutants.killing import Killer, fallback_killers, shoot
 from mutants.planting import CopyError, plant
 from mutants.rows import CANARY, HERE, ROOT, Edit, Row, all_rows
 
@@ -59,6 +59,12 @@ def test_what_is_to_kill_each_row_is_there() -> None:
     assert [row.id for row in PLANTED if not has_killer(row)] == []
     assert [(row.id, test) for row in PLANTED for test in row.tests if not is_defined(test)] == []
     assert [(row.id, one) for row in PLANTED for one in row.traces if not (TESTS / "traces" / one).is_file()] == []
+
+
+def test_the_tests_for_rows_that_survive_their_own_are_there() -> None:
+    files = [word for killer in fallback_killers([]) for word in killer.arguments if word.endswith(".py")]
+    assert files
+    assert [file for file in files if not (ROOT / file).is_file()] == []
 
 
 @pytest.mark.parametrize("text", ["no such text", "e"], ids=["never", "often"])
