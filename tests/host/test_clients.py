@@ -289,6 +289,20 @@ def test_what_a_client_had_sent_before_it_went_does_not_count_for_ever() -> None
     run(scenario())
 
 
+def test_a_request_that_is_read_after_its_client_went_is_not_counted() -> None:
+    """The server takes a backlog in several turns, and learns of the end when it answers the first pings."""
+
+    async def scenario() -> None:
+        async with serving() as (_, server), raw(server) as client:
+            client.send(encode_frame(Kind.PING) * 5000, encode_requests(0, 0, [Numbered(1, Ask.READ, b"x" * 100)]))
+            client.writer.transport.abort()
+            await until(lambda: server.served == 0)
+            await asyncio.sleep(0.05)
+            assert server.bytes == 0
+
+    run(scenario())
+
+
 def test_a_write_whose_answer_is_too_long_was_done() -> None:
     async def scenario() -> None:
         async with serving() as (group, server), raw(server) as client:
