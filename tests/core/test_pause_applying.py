@@ -102,6 +102,29 @@ def test_a_snapshot_waits_while_the_state_rests(is_async: bool) -> None:
     assert lone.app.state == [b"a", b"b", b"c"]
 
 
+def test_a_snapshot_waits_for_the_entries_that_apply_has_left() -> None:
+    class OneAtATime(DurableApp):
+        def apply(self, entries):
+            super().apply(entries[:1])
+            lone.driven.stop_applying_at(entries[0].index)
+
+        def persist(self, write):
+            if write.snapshot is not None:  # which may be where its installation begins
+                state_at_the_write.extend(self.state)
+            super().persist(write)
+
+    state_at_the_write: list[bytes] = []
+    lone = Lone(OneAtATime(), is_async=True)
+    lone.append(b"a", b"b", b"c", b"d", commit=5)
+    while not lone.app.state:
+        lone.loop.run(1)
+    snapshot = Snapshot(b"a b c d e", SnapshotMetadata(ConfState((1, 2, 3)), 10, 2))
+    lone.node.step(Message(MessageType.MsgSnap, 1, 2, 2, snapshot=snapshot))
+    lone.loop.run()
+    assert state_at_the_write == [b"a", b"b", b"c", b"d"]
+    assert lone.app.state == [b"a", b"b", b"c", b"d", b"e"]
+
+
 def test_entries_that_apply_has_left_come_again_in_order() -> None:
     class OneAtATime(Duties):
         def apply(self, entries):
