@@ -7,7 +7,8 @@ import ast
 import re
 import runpy
 import sys
-from functools import partial
+from functools import cache, partial
+from itertools import chain
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -22,25 +23,26 @@ def _source(module):
     return f"{path}/__init__.py" if (LIBRARY / path).is_dir() else f"{path}.py"
 
 
+@cache
+def _definitions(file):
+    """Return the file's classes and functions by name. Of overloads, the last one is kept."""
+    if not (LIBRARY / file).exists():  # an import path of an earlier release
+        return {}
+    return {node.name: node for node in ast.parse((LIBRARY / file).read_bytes()).body if hasattr(node, "name")}
+
+
 def _defining_file(thing):
     """Return the file with the definition. `__module__` may be the path that an earlier release had."""
-    definition = re.compile(rf"^(class|def|async def) {thing.__name__}\b", re.MULTILINE)
-    modules = {name: vars(module) for name, module in sys.modules.items() if name.startswith(("pyraft", "raft"))}
-    files = {_source(name) for name, names in modules.items() if names.get(thing.__name__) is thing}
-    (file,) = (file for file in files if (LIBRARY / file).exists() and definition.search(_text(LIBRARY / file)))
-    return file
-
-
-def _text(path):
-    return path.read_text(encoding="utf-8")
+    name = thing.__name__
+    modules = list(sys.modules.items())
+    importers = (path for path, module in modules if getattr(module, "__dict__", {}).get(name) is thing)
+    return next(file for file in map(_source, chain([thing.__module__], importers)) if name in _definitions(file))
 
 
 def _row(name, thing):
     """Return the name with its link, and the first sentence of its docstring."""
     file = _defining_file(thing)
-    body = ast.parse(_text(LIBRARY / file)).body
-    *_overloads, definition = (node for node in body if getattr(node, "name", "") == thing.__name__)
-    paragraph = " ".join(ast.get_docstring(definition).partition("\n\n")[0].split())
+    paragraph = " ".join(ast.get_docstring(_definitions(file)[thing.__name__]).partition("\n\n")[0].split())
     summary = re.split(r"(?<=\.) (?=[A-Z`])", paragraph)[0].replace("|", "\\|")
     return f"| [`{name}`](../../{file}) | {summary} |"
 
@@ -62,5 +64,5 @@ def _sources(modules):
 BLOCKS = {
     page.relative_to(ROOT).as_posix(): {"sources": partial(_sources, modules)}
     for page in sorted((ROOT / "docs/api").glob("*.md"))
-    if (modules := re.findall(r"^::: (\S+)$", _text(page), re.MULTILINE))
+    if (modules := re.findall(r"^::: (\S+)$", page.read_text(encoding="utf-8"), re.MULTILINE))
 }

@@ -12,6 +12,7 @@ def test_the_generated_pages_are_up_to_date():
     assert not stale, f"{', '.join(stale)}: out of date; run `make generate` or `{COMMAND}`"
 
 
+@pytest.mark.slow
 def test_an_edited_block_is_noticed_and_restored(tmp_path):
     shutil.copytree(ROOT / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns("images"))
     generate_docs.main(tmp_path)
