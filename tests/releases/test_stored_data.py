@@ -20,6 +20,7 @@ from mixed_cluster import SECONDS, Nodes, ShardNodes
 from released_code import FIFTH, FOURTH, SECOND, SIXTH, THIRD, TODAY, extended, run, start
 
 from examples.raftexample.client import Client, Once, write_all
+from examples.raftexample.store.formats import ADVANCES_REVISIONS
 from examples.shardkv.client import ShardClient
 from examples.shardkv.processes import found_groups
 from examples.shardkv.routes import Routes
@@ -263,9 +264,14 @@ def test_a_store_that_is_recovered_from_a_directory_of_the_release_skips_the_los
         async with Client(nodes.urls) as client:
             return await nodes.until("a write", partial(client.put, 1, "key", b"value"))
 
+    async def can_advance_revisions():  # a new store reaches that format shortly after its first election
+        async with Client(nodes.urls) as client:
+            return (await client.describe(1))["format"] >= ADVANCES_REVISIONS
+
     with Nodes(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
         nodes.run(release, 1, 2)
         before = asyncio.run(write())
+        asyncio.run(nodes.until("the format", can_advance_revisions))
         asyncio.run(nodes.until("the origin", (nodes.nodes[1].data / "store-origin").exists))
         asyncio.run(nodes.end("kill", 1, 2))
         assert pyraft(["recover", str(nodes.nodes[1].data), "--yes"]) == 0
