@@ -28,6 +28,7 @@ def text_of(path):
     return path.read_text()
 
 
+@pytest.mark.slow
 def test_each_row_applies_to_the_source_as_it_is() -> None:
     problems = []
     for row in PLANTED:

@@ -137,6 +137,7 @@ def test_under_steady_writes_a_caller_is_served_between_two_calls(call, id):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("id", [1, 2])
 @pytest.mark.parametrize("max_age", [0, math.inf])
 @pytest.mark.parametrize(

@@ -73,6 +73,7 @@ def test_a_client_is_served_while_the_database_of_the_leader_is_down(down, healt
 
 
 @pytest.mark.parametrize("seconds", [4, 8])
+@pytest.mark.slow
 def test_a_leader_gives_way_if_only_its_calls_are_too_slow(seconds):
     async def scenario(hosts):
         (await start(hosts))[1].seconds = seconds
@@ -82,6 +83,7 @@ def test_a_leader_gives_way_if_only_its_calls_are_too_slow(seconds):
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_leader_with_a_plain_apply_gives_way_while_applying_is_paused():
     async def scenario(hosts):
         await start(hosts, Notebook)
@@ -154,6 +156,7 @@ def test_the_leader_stays_if_all_members_are_equally_slow_or_down(name, value, m
     play(scenario)
 
 
+@pytest.mark.slow
 def test_the_first_voter_whose_database_comes_back_takes_over():
     async def scenario(hosts):
         machines = await start(hosts)
