@@ -219,6 +219,16 @@ async def wait_for_leader(nodes):
         await nodes.wait_for_leader(client, SECONDS)
 
 
+async def wait_for_format(nodes, least):
+    """A new store reaches its newest format up to a tick after its first election."""
+
+    async def has_format():
+        return (await client.describe(1))["format"] >= least
+
+    async with Client(nodes.urls) as client:
+        await nodes.until("the format", has_format)
+
+
 async def retry(nodes, retries):
     async with Client(nodes.urls) as client:
         for again, revision in retries:
@@ -245,6 +255,7 @@ def test_raftexample(tmp_path, release, level, how):
         if level == 5:
             asyncio.run(wait_for_leader(nodes))
             ctl(release, nodes, "upgrade")
+        asyncio.run(wait_for_format(nodes, level))
         retries = asyncio.run(fill_store(nodes))
         before = asyncio.run(look(nodes, 1))
         assert (len(before[0].found), len(before[1]), before[2]) == (8, 12, level)
@@ -264,14 +275,10 @@ def test_a_store_that_is_recovered_from_a_directory_of_the_release_skips_the_los
         async with Client(nodes.urls) as client:
             return await nodes.until("a write", partial(client.put, 1, "key", b"value"))
 
-    async def can_advance_revisions():  # a new store reaches that format shortly after its first election
-        async with Client(nodes.urls) as client:
-            return (await client.describe(1))["format"] >= ADVANCES_REVISIONS
-
     with Nodes(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
         nodes.run(release, 1, 2)
         before = asyncio.run(write())
-        asyncio.run(nodes.until("the format", can_advance_revisions))
+        asyncio.run(wait_for_format(nodes, ADVANCES_REVISIONS))
         asyncio.run(nodes.until("the origin", (nodes.nodes[1].data / "store-origin").exists))
         asyncio.run(nodes.end("kill", 1, 2))
         assert pyraft(["recover", str(nodes.nodes[1].data), "--yes"]) == 0
