@@ -71,7 +71,7 @@ def as_markdown(results: Sequence[RowResult], engines: Sequence[Engine]) -> str:
 def verdict_cells(one: TargetResult) -> list[str]:
     """A promise as a line of a table."""
     where_ = f" ({one.where})" if one.where else ""
-    limit = f"{'≥' if one.least else '≤'} {one.limit:g}"
+    limit = f"{'≥' if one.least else '≤'} {one.limit:.3g}"
     return [one.promise + where_, f"{one.figure:.2f}", limit, "kept" if one.is_kept else "MISSED"]
 
 

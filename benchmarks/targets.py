@@ -44,9 +44,9 @@ def verdicts(results: Sequence[RowResult]) -> list[TargetResult]:
     made += _worst("I against v3.7.0, worst row of n >= 3", several, "I", "go37", 1.0)
     made += _mean("P against v3.7.0, geometric mean", hot, "P", "go37", 0.125)
     made += _worst("P against v3.7.0, worst row", hot, "P", "go37", 0.125)
-    made += _worst("C against v3.6.0, worst row", hot, "C", "go36", 1.11)
+    made += _worst("C against v3.6.0, worst row", hot, "C", "go36", 1 / 0.9)
     for name in ("C", "L", "I"):
-        made += _mean(f"{name} against before, geometric mean", hot, name, BEFORE[name], 0.97)
+        made += _mean(f"{name} against before, geometric mean", hot, name, BEFORE[name], 1 / 1.03)
     made += _growth(results)
     many = [result for result in _of(results, "groups") if result.row.shape["groups"] == 10_000]
     for name in ("C", "I"):
