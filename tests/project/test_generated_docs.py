@@ -1,10 +1,14 @@
 """The generated blocks of the manual say what the code declares."""
 
+import dataclasses
 import shutil
 
 import generate_docs
 import pytest
 from generate_docs import COMMAND, ROOT, filled, outdated
+
+from pyraft import Config
+from pyraft.host import GroupOptions, HostOptions
 
 
 def test_the_generated_pages_are_up_to_date():
@@ -37,3 +41,11 @@ def test_an_edited_block_is_noticed_and_restored(tmp_path):
 def test_wrong_markers_are_refused(text, complaint):
     with pytest.raises(ValueError, match=complaint):
         filled("page.md", text, {"a": lambda: "new"})
+
+
+@pytest.mark.parametrize("cls", [Config, HostOptions, GroupOptions])
+def test_every_option_is_in_the_manual(cls):
+    """The generator skips a field that has no docstring."""
+    page = (ROOT / "docs/reference/options.md").read_text()
+    names = [field.name for field in dataclasses.fields(cls) if field.init]
+    assert [name for name in names if f"### `{cls.__name__}.{name}`" not in page] == []
