@@ -1,14 +1,15 @@
 """What a reader does with each block of code in the manuals of the releases.
 
 A block is named by its release, its page and its place among the page's blocks of Python. One that several manuals
-have is listed for the newest. test_manuals.py checks that none is left out.
+have is listed for the newest. test_manuals.py checks that none is left out. After a release, the rows of `NEWEST`
+follow the new manual, so a page that has changed needs a row for the release before.
 """
 
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from manuals import blocks_of, fences_of, text_of
-from released_code import FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD
+from released_code import FIFTH, FIRST, FOURTH, NEWEST, SECOND, THIRD
 
 
 @dataclass
@@ -59,7 +60,7 @@ class File(Code):
 
 
 _PAGES_IN_STEPS = {
-    SIXTH: (
+    NEWEST: (
         *("admin", "changing-a-model", "commands", "contributing/simulators", "differences", "event-loops"),
         *("guide/testing-with-traces", "host", "jobs", "keys", "locks", "members", "membership", "reads", "recording"),
         *("simulator", "snapshots", "state-machines", "streams", "tables", "testing-a-service", "testing", "threads"),
@@ -142,34 +143,34 @@ words.close()
 """
 
 PROGRAMS = [
-    Program(SIXTH, "README.md", (0,), prints=_WORDS),
+    Program(NEWEST, "README.md", (0,), prints=_WORDS),
     Program(
-        SIXTH,
+        NEWEST,
         "docs/guide/fastapi.md",
         (),
         after=_WEB_OF_0_4,
         saved={"data.py": 0, "shop.py": 1, "web.py": 2},
         prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
     ),
-    Program(SIXTH, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
-    Program(SIXTH, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
-    Program(SIXTH, "docs/security.md"),
+    Program(NEWEST, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
+    Program(NEWEST, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
+    Program(NEWEST, "docs/security.md"),
     Program(
-        SIXTH,
+        NEWEST,
         "docs/snapshots.md",
         (2,),
         before=_LOOP,
-        follows=Code(SIXTH, "docs/ready.md", (0,)),
+        follows=Code(NEWEST, "docs/ready.md", (0,)),
         after=_COMPACT,
         prints="b'hello' b'read' (1, 2, 3) b'state' True\n",
     ),
     Program(
-        SIXTH, "docs/state-machines.md", (5,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
+        NEWEST, "docs/state-machines.md", (5,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
     ),
-    Program(SIXTH, "docs/storage.md", after=_RESTART, prints="1\n"),
-    Program(SIXTH, "docs/traces.md"),
-    Program(SIXTH, "docs/transport.md"),
-    Program(SIXTH, "docs/releases/older.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
+    Program(NEWEST, "docs/storage.md", after=_RESTART, prints="1\n"),
+    Program(NEWEST, "docs/traces.md"),
+    Program(NEWEST, "docs/transport.md"),
+    Program(NEWEST, "docs/releases/older.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
     Program(FIFTH, "README.md", (0,), prints=_WORDS),
     Program(
         FIFTH,
@@ -265,24 +266,24 @@ PROGRAMS = [
 # Programs of several processes, each kind with a test of its own.
 COUNTERS = [Code(THIRD, "README.md", (1,)), Code(SECOND, "README.md", (0,))]
 BACKUPS = [
-    Code(SIXTH, "docs/operating.md", (3,)),
+    Code(NEWEST, "docs/operating.md", (3,)),
     *(Code(release, "docs/guide/backup.md") for release in (FOURTH, THIRD, SECOND)),
 ]
 FIRST_SERVICE = Code(FOURTH, "docs/guide/first-service.md")
-FIRST_SERVICE_IN_STEPS = Code(SIXTH, "docs/guide/first-service.md")
+FIRST_SERVICE_IN_STEPS = Code(NEWEST, "docs/guide/first-service.md")
 OWN_LOOPS = [
-    File(SIXTH, "docs/guide/node.py"),
+    File(NEWEST, "docs/guide/node.py"),
     Code(FIFTH, "docs/guide/own-loop.md", (7,)),
     Code(FOURTH, "docs/guide/own-loop.md", (0,)),
 ]
-OWN_LOOPS_IN_STEPS = [Code(release, "docs/guide/own-loop.md", tuple(range(7))) for release in (SIXTH, FIFTH)]
-WORKERS = [Code(release, "README.md", (1,)) for release in (SIXTH, FOURTH)]
-CLIENTS = [Code(SIXTH, "docs/clients.md"), Code(SIXTH, "docs/deploying.md")]
-CLIENT_OF_THE_STORE = Code(SIXTH, "docs/raftexample.md")
+OWN_LOOPS_IN_STEPS = [Code(release, "docs/guide/own-loop.md", tuple(range(7))) for release in (NEWEST, FIFTH)]
+WORKERS = [Code(release, "README.md", (1,)) for release in (NEWEST, FOURTH)]
+CLIENTS = [Code(NEWEST, "docs/clients.md"), Code(NEWEST, "docs/deploying.md")]
+CLIENT_OF_THE_STORE = Code(NEWEST, "docs/raftexample.md")
 SHOP = Code(FOURTH, "docs/service.md", (1,))
 CLIENTS_OF_THE_SHOP = [Code(FOURTH, "docs/service.md", (0,)), Code(THIRD, "docs/service.md", (1,))]
 TESTS_OF_STORAGES = [
-    Code(SIXTH, "docs/storage.md", (2,)),
+    Code(NEWEST, "docs/storage.md", (2,)),
     Code(FOURTH, "docs/storage.md", (1,)),
     *(Code(THIRD, "docs/storage.md", (one,)) for one in (0, 1)),
 ]
@@ -303,7 +304,7 @@ class Fragment(Code):
 
 FRAGMENTS = [
     Fragment(FOURTH, "docs/admin.md", (1,), own="token"),
-    Fragment(SIXTH, "docs/operating.md", (0, 5)),
+    Fragment(NEWEST, "docs/operating.md", (0, 5)),
     Fragment(
         FOURTH,
         "docs/streams.md",

@@ -16,6 +16,7 @@ FOURTH = "ca95568"
 FIFTH = "f6ac69f"
 SIXTH = "69813da"
 RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
+NEWEST = RELEASES[-1]
 TODAY = "today"
 
 extended = partial(pytest.param, marks=pytest.mark.extended)
@@ -28,6 +29,21 @@ REPOSITORY = Path(os.environ.get("PYRAFT_REPOSITORY", ROOT))
 _PATHS = ("raftpb", "pyraft", "rafttest", "examples", "README.md", "docs")
 _UNPACKED = ROOT.resolve() / ".pytest_cache" / "releases"
 """A commit never changes, so all processes and later runs share its files and their bytecode."""
+
+
+def since(first):
+    """Return a release and all later ones."""
+    return RELEASES[RELEASES.index(first) :]
+
+
+def variant(release, *values, always=(), id=None):
+    """Return a test's case for a release. It is `extended` unless the release is the newest or is in `always`."""
+    return (pytest.param if release in (NEWEST, *always) else extended)(*values, id=id)
+
+
+def cases_since(first, *more, always=()):
+    """Return the `variant` with the values `release, *more` for a release and for each later one."""
+    return [variant(release, release, *more, always=always) for release in since(first)]
 
 
 def unpack(release):

@@ -5,12 +5,13 @@ import shutil
 import subprocess
 from contextlib import ExitStack
 from hashlib import sha256
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
 import pytest
-from released_code import FIFTH, FOURTH, SIXTH, TODAY, extended, run, start
+from released_code import FIFTH, FOURTH, NEWEST, SIXTH, TODAY, cases_since, extended, run, since, start, variant
 
 from pyraft.host import Secret
 from pyraft.io import SqliteStorage, StorageDamagedError, StorageMismatchError
@@ -92,7 +93,7 @@ assert said.startswith(sys.argv[2]) and sys.argv[3] in said, said
 """
 
 
-@pytest.mark.parametrize("release", [extended(FIFTH), SIXTH])
+@pytest.mark.parametrize("release", cases_since(FIFTH))
 def test_a_file_goes_back_to_its_release(tmp_path, release):
     run(release, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
     with SqliteStorage(tmp_path / "log.db", create=False) as log:
@@ -102,7 +103,7 @@ def test_a_file_goes_back_to_its_release(tmp_path, release):
 
 
 def test_a_file_keeps_the_owner_that_the_release_has_recorded(tmp_path):
-    run(SIXTH, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
+    run(NEWEST, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
     with SqliteStorage(tmp_path / "log.db", create=False, strict=True) as log:
         for other in ((2, "orders"), (1, "users")):
             with pytest.raises(StorageMismatchError, match="belongs to node 1 of group 'orders'"):
@@ -133,11 +134,7 @@ def test_a_file_that_has_lost_its_write_ahead_log_is_refused(written, tmp_path):
 @pytest.mark.parametrize("has_secret", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["secret", "open"])
 @pytest.mark.parametrize(
     "versions",
-    [
-        *(extended(pair) for one in (FOURTH, FIFTH) for pair in ((one, TODAY), (TODAY, one))),
-        (SIXTH, TODAY),
-        (TODAY, SIXTH),
-    ],
+    [variant(one, pair) for one in since(FOURTH) for pair in ((one, TODAY), (TODAY, one))],
     ids="-leads-".join,
 )
 def test_a_snapshot_goes_one_way_and_a_proposal_the_other(versions, has_secret):
@@ -193,7 +190,7 @@ class Members(ExitStack):
         assert self.ask(id, self.written[-1])["snapshots"] > 0
 
 
-@pytest.mark.parametrize(("older", "newer"), [extended(FOURTH, FIFTH), (FIFTH, SIXTH)])
+@pytest.mark.parametrize(("older", "newer"), [variant(new, old, new) for old, new in pairwise(since(FOURTH))])
 def test_a_group_of_three_versions_is_upgraded_node_by_node(tmp_path, older, newer):
     with Members(tmp_path) as members:
         for id, version in enumerate((older, newer, TODAY), 1):

@@ -11,7 +11,7 @@ from pathlib import Path
 import manual_programs as listed
 import pytest
 from manuals import RUNNER, SECONDS, Reader, blocks_of, blocks_used_by, commands_in, essence, fences_of, pages_of
-from released_code import FOURTH, RELEASES, SIXTH, extended
+from released_code import FOURTH, RELEASES, SIXTH, since, variant
 from waiting import blocking_until
 
 import pyraft.admin
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.long
 
 def variants(codes):
     """Each manual covers the topics of those before it, so `.ci/run` follows only the newest."""
-    return [code if code.release == RELEASES[-1] else extended(code) for code in codes]
+    return [variant(code.release, code) for code in codes]
 
 
 @pytest.fixture
@@ -48,7 +48,8 @@ def test_no_block_is_left_out():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert (len(blocks), len(run), len(checked)) == (421, 235, 8)
+    assert len(blocks) >= 421, "the blocks are still found"
+    assert len(checked) == 8, "a new block is run, unless it cannot be"
 
 
 def test_the_reader_has_the_package_that_the_tests_have(reader):
@@ -61,7 +62,7 @@ def test_a_program(reader, program):
         pytest.importorskip(program.needs)
     for name, number in program.saved.items():
         reader.save(name, blocks_of(program.release, program.page)[number])
-    if program.page == "docs/traces.md" and program.release != SIXTH:
+    if program.page == "docs/traces.md" and program.release not in since(SIXTH):
         reader.save("election.txt", fences_of(program.release, program.page, "text")[0].code)
     earlier = program.follows.blocks() if program.follows else []
     reader.save("program.py", "\n".join([program.before, *earlier, *program.blocks(), program.after]))

@@ -8,7 +8,7 @@ import typing
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
-from released_code import FIFTH, FOURTH, SIXTH, TODAY, run, source_of
+from released_code import FIFTH, FOURTH, SIXTH, TODAY, run, since, source_of
 
 from pyraft import service
 from pyraft.moved import NEW_PATHS
@@ -65,7 +65,7 @@ def test_each_old_path_is_the_same_module():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH])
+@pytest.mark.parametrize("release", since(FOURTH))
 def test_each_module_of_0_4_can_be_imported(release):
     """Also the internal ones. Of the earlier releases, `api.py` checks the public ones."""
     source = source_of(release)

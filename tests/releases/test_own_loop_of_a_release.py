@@ -13,7 +13,7 @@ from uuid import uuid4
 import aiohttp
 import pytest
 from mixed_cluster import Nodes
-from released_code import SIXTH, TODAY, extended
+from released_code import NEWEST, TODAY, extended
 
 from pyraft.io import SqliteStorage
 from raftpb import EntryType, Message, MessageType
@@ -97,7 +97,7 @@ def test_its_directories_open(tmp_path, how):
     """Node 1 has a snapshot and later entries; node 2 applies its whole log again, with the membership changes."""
     with LoopNodes(tmp_path, 2) as nodes:
         nodes.without_snapshots = [2]
-        nodes.run(SIXTH, 1, 2)
+        nodes.run(NEWEST, 1, 2)
         asyncio.run(fill(nodes))
         asyncio.run(nodes.end(how, 1, 2))
         first, second = (contents_of(nodes.nodes[id].data, tmp_path / f"copy-{id}") for id in (1, 2))
@@ -123,7 +123,7 @@ def test_it_is_upgraded_node_by_node_under_writes(tmp_path):
     with LoopNodes(tmp_path, 3, ["--snapshot-entries", 10]) as nodes:
         asyncio.run(upgrade(nodes))
         assert nodes.errors() == []
-    for version in (SIXTH, TODAY):
+    for version in (NEWEST, TODAY):
         assert MessageType.MsgSnap in messages_replayed_from(tmp_path / f"recording-{version}")
 
 
@@ -160,13 +160,13 @@ async def upgrade(nodes):
         serving.append(id)
         await go_on(6)
 
-    nodes.run(SIXTH, 1, 2, 3)
+    nodes.run(NEWEST, 1, 2, 3)
     async with asyncio.TaskGroup() as tasks:
         writer = tasks.create_task(write())
         await go_on(6)
         await restart(1, "stop", TODAY, is_behind=True)  # a snapshot from old to new
         await restart(2, "kill", TODAY)  # while it is down, every write needs both versions
-        await restart(3, "kill", SIXTH, is_behind=True)  # a snapshot from new to old
+        await restart(3, "kill", NEWEST, is_behind=True)  # a snapshot from new to old
         await nodes.add_and_remove(4, adder=3, remover=1)
         await nodes.add_and_remove(5, adder=1, remover=3)
         for id, removed in ((1, 5), (3, 4)):

@@ -8,7 +8,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from mixed_cluster import Nodes
-from released_code import FIFTH, FOURTH, SIXTH, TODAY, run
+from released_code import FIFTH, FOURTH, TODAY, run, since
 
 from pyraft.admin import AdminClient
 
@@ -100,7 +100,7 @@ def test_an_upgrade_ends_the_false_alarm_after_a_deploy_that_added_a_field(tmp_p
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH])
+@pytest.mark.parametrize("release", since(FOURTH))
 def test_a_healthy_cluster_passes_the_check_after_each_restart(tmp_path, release):
     async def scenario():
         await nodes.found(release)

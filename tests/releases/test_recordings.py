@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from released_code import FIFTH, FIRST, FOURTH, REPOSITORY, SECOND, SIXTH, THIRD, extended, run, source_of
+from released_code import FIRST, REPOSITORY, SECOND, THIRD, cases_since, run, source_of
 
 from pyraft import SnapshotStatus
 from rafttest.__main__ import main
@@ -117,11 +117,7 @@ _RECORD = """if True:
     ("release", "settings"),
     [
         (FIRST, ["safe", "asynchronous", "reference"]),
-        (SECOND, []),
-        (THIRD, []),
-        extended(FOURTH, []),
-        extended(FIFTH, []),
-        (SIXTH, []),
+        *cases_since(SECOND, [], always=[SECOND, THIRD]),
     ],
 )
 def test_random_histories_that_the_release_records_now_replay(release, settings, tmp_path, capsys):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import FIFTH, FOURTH, SECOND, SIXTH, TODAY, extended, run
+from released_code import FIFTH, FOURTH, SECOND, TODAY, cases_since, extended, run, since
 
 from examples.raftexample.bookkeeping import Bookkeeping
 from examples.raftexample.client import Client
@@ -82,9 +82,9 @@ class Steps:
 @pytest.mark.parametrize(
     ("release", "lease"),
     [
-        (SIXTH, "read"),
-        extended(SIXTH, "off"),
-        *(extended(one, lease) for one in (FIFTH, FOURTH, SECOND) for lease in ("off", "read")),
+        *cases_since(FOURTH, "read"),
+        extended(SECOND, "read"),
+        *(extended(one, "off") for one in (SECOND, *since(FOURTH))),
     ],
 )
 def test_raftexample(tmp_path, release, lease):
@@ -141,9 +141,7 @@ async def upgrade_raftexample(nodes, release):
         assert {(await client.describe(id))["format"] for id in (1, 2, 3)} == {NEWEST_FORMAT}
 
 
-@pytest.mark.parametrize(
-    ("release", "level"), [(SIXTH, 3), extended(FIFTH, 3), extended(FOURTH, 2), extended(SECOND, 1)]
-)
+@pytest.mark.parametrize(("release", "level"), [*cases_since(FIFTH, 3), extended(FOURTH, 2), extended(SECOND, 1)])
 def test_shardkv(tmp_path, release, level):
     with ShardNodes(tmp_path) as nodes:
         asyncio.run(upgrade_shardkv(nodes, release, level))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import FIFTH, FOURTH, SIXTH, THIRD, TODAY, extended, run, start
+from released_code import FIFTH, FOURTH, THIRD, TODAY, cases_since, extended, run, start
 
 from pyraft import __version__
 from pyraft.admin import AdminClient, AdminError, UnavailableError
@@ -111,8 +111,8 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
         assert nodes.alarms() == []
 
 
-@pytest.mark.parametrize(("release", "old"), [extended(FIFTH, "0.4.0"), (SIXTH, "0.5.0")])
-def test_status_shows_the_progress_of_an_upgrade(tmp_path, release, old):
+@pytest.mark.parametrize("release", cases_since(FIFTH))
+def test_status_shows_the_progress_of_an_upgrade(tmp_path, release):
     def releases(version, id):
         """Return the releases in the table that the command of a version prints for node `id`."""
         asyncio.run(nodes.status(id))
@@ -120,6 +120,7 @@ def test_status_shows_the_progress_of_an_upgrade(tmp_path, release, old):
             r"^\d +127\.0\.0\.1:\d+ .* (\d+\.\d+\.\d+)", nodes.pyraft(version, id, "status"), re.MULTILINE
         )
 
+    old = run(release, "-c", "import pyraft; print(pyraft.__version__)").strip()
     assert __version__ != old
     with ShopNodes(tmp_path, 2) as nodes:
         nodes.run(release, 1, 2)
@@ -169,7 +170,7 @@ class Load:
             assert client.wait(SECONDS) == 0, path.read_text()[-3000:]
 
 
-@pytest.mark.parametrize(("release", "level"), [extended(FOURTH, 2), extended(FIFTH, 3), (SIXTH, 3)])
+@pytest.mark.parametrize(("release", "level"), [extended(FOURTH, 2), *cases_since(FIFTH, 3)])
 def test_one_with_tables_and_a_secret_is_upgraded_node_by_node_under_load(tmp_path, monkeypatch, release, level):
     with ShopNodes(tmp_path, 3, snapshot_entries=60) as nodes, ExitStack() as stack:
         made = "from pyraft.host import Secret; print(text := Secret.generate(), Secret(text).credential())"

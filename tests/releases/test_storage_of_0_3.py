@@ -9,7 +9,7 @@ import sys
 from contextlib import closing
 
 import pytest
-from released_code import FIFTH, FOURTH, SIXTH, THIRD, extended, source_of
+from released_code import FOURTH, THIRD, cases_since, source_of
 
 from examples import sqlite_storage, tcp_transport
 from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, Limits, Request, SqliteStateMachine
@@ -282,7 +282,7 @@ def test_the_storage_says_that_it_converts_a_file(tmp_path, caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [THIRD, FOURTH, extended(FIFTH), SIXTH])
+@pytest.mark.parametrize("release", cases_since(THIRD, always=[THIRD, FOURTH]))
 def test_the_transport_talks_to_that_of_a_release(release):
     async def exchange(classes):
         got = {id: [] for id in classes}
