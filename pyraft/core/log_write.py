@@ -17,7 +17,7 @@ class LogWrite:
 
     Write `snapshot` first, which replaces the log; then `entries`, after deleting whatever is at or above the first
     one's index; then `hard_state`. Each may be missing: None, or an empty list. If `must_sync` is true, all of it must
-    be durable before `finish`; if not, a crash may lose it without harm.
+    be durable before `finish`; if not, a crash may lose it without loss of data.
     """
 
     def __init__(

@@ -32,6 +32,7 @@ from pyraft.io.nodes import AnyNode, applied_of, status_of
 from pyraft.io.owner import Owner
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
+from raftpb.enums import ENTRY_NORMAL
 
 logger = logging.getLogger("pyraft.io")
 
@@ -162,6 +163,8 @@ class SqliteStorage:
     def save(self, ready: Ready | LogWrite, *, defer_commit: bool = False) -> None:
         """Write a Ready's snapshot, entries and hard state in one transaction, and sync it if `must_sync` is true.
 
+        A Ready that commits a membership change is always written and synced.
+
         Args:
             ready: A `Ready`, or a `LogWrite` from a `ReadyLoop`. For a `LogWrite`, call its `finish` afterwards.
             defer_commit: Whether a Ready that has only a new commit index is written later: with the next Ready that
@@ -194,7 +197,7 @@ class SqliteStorage:
             _check_promises_kept(self._hard_state, hard_state)
             hard_state = _covering(hard_state, self._snapshot if snapshot is None else snapshot)
             with self._stopping_on_error():
-                must_sync = getattr(ready, "must_sync", True)
+                must_sync = getattr(ready, "must_sync", True) or self._commits_membership_change(hard_state)
                 if snapshot is not None:
                     self._file.replace(hard_state, snapshot, entries)
                 elif entries or must_sync or not defer_commit:
@@ -208,6 +211,17 @@ class SqliteStorage:
                     self._log.append(entries)
                     self._hard_state = hard_state
         self._file.remove_unused()
+
+    def _commits_membership_change(self, hard_state: HardState) -> bool:
+        """Return True if `hard_state` newly commits a stored membership change.
+
+        A node that forgets such a commit restarts with the old voters, and may wait for ever for one that has left.
+        """
+        with self._reading:
+            first = max(self._hard_state.commit + 1, self._log.first_index())
+            last = min(hard_state.commit, self._log.last_index())
+            committed = self._log.entries(first, last + 1, NO_LIMIT) if first <= last else []
+        return any(entry.type is not ENTRY_NORMAL for entry in committed)
 
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
         """Return True if it is time to make a snapshot. Call it after `advance()` or `ReadyLoop.run()`.
