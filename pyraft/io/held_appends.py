@@ -16,16 +16,25 @@ from raftpb.enums import MSG_APP
 _HOLD_SECONDS: Final = 0.002
 _WAITING_SECONDS: Final = 1.0
 """For this long after a follower forwards a request, commit updates to that follower are not delayed."""
+_PAUSE_FACTOR: Final = 50
+"""After appends were held too long, none is held for this many times the excess, so that little time is lost in all."""
 
 
 class HeldAppends:
-    """Delays at most one empty append per peer, and passes it to `send` if no later append replaces it in time."""
+    """Delays at most one empty append per peer, and passes it to `send` if no later append replaces it in time.
+
+    The timer cannot fire while the loop runs a slow `apply`. The followers would then apply after the leader, and not
+    beside it. So holding pauses whenever it has taken too long.
+    """
 
     def __init__(self, send: Callable[[list[Message]], None]) -> None:
         self._send = send
         self._held: dict[int, Message] = {}
         self._forwarded_at: dict[int, float] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._due = 0.0
+        """When the running timer should fire."""
+        self._paused_until = -math.inf
 
     def note_forwarded(self, peer: int) -> None:
         """Record that `peer` forwarded a request, so its callers are waiting to learn of a commit."""
@@ -34,7 +43,10 @@ class HeldAppends:
     def hold(self, messages: list[Message]) -> list[Message]:
         """Keep the empty appends that can wait, and return the other messages."""
         loop = asyncio.get_running_loop()
-        not_since = loop.time() - _WAITING_SECONDS
+        now = loop.time()
+        if now < self._paused_until:
+            return messages
+        not_since = now - _WAITING_SECONDS
         busy = {m.to for m in messages if m.type is not MSG_APP or m.entries}
         rest = []
         for m in messages:
@@ -46,6 +58,7 @@ class HeldAppends:
             else:
                 self._held[m.to] = m
         if self._held and self._timer is None:
+            self._due = now + _HOLD_SECONDS
             self._timer = loop.call_later(_HOLD_SECONDS, self.flush)
         return rest
 
@@ -71,6 +84,8 @@ class HeldAppends:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+            now = asyncio.get_running_loop().time()
+            self._paused_until = now + _PAUSE_FACTOR * (now - self._due)
 
 
 def _replaces(m: Message, held: Message) -> bool:

@@ -289,7 +289,8 @@ class Transport:
             defer_commit: Whether a new commit index waits for the next write, which saves a transaction and half of the
                 messages when there are few writers. A Ready that changes nothing else is written with the next one, or
                 when the storage is closed. A killed node may therefore restart with an older commit index, as it may
-                after a power failure. A follower that has not lately forwarded a request hears of it up to 2 ms later.
+                after a power failure. A follower that has not lately forwarded a request hears of it about 2 ms later.
+                The commit of a membership change never waits.
 
         Raises:
             StorageError: The write has failed.

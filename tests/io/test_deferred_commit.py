@@ -137,6 +137,30 @@ def test_a_new_vote_is_always_written(play):
     play(scenario)
 
 
+def test_new_term_with_the_same_vote_is_written_at_once(tmp_path):
+    with SqliteStorage(tmp_path / "node" / "raft.db") as storage:
+        for term in (1, 2):
+            storage.save(Ready(hard_state=HardState(term, 3, 0), must_sync=True), defer_commit=True)
+        with SqliteStorage(shutil.copytree(tmp_path / "node", tmp_path / "killed") / "raft.db") as killed:
+            assert killed.initial_state()[0] == HardState(2, 3, 0)
+
+
+@pytest.mark.parametrize("next_ready_comes_first", [False, True])
+def test_holding_pauses_after_a_slow_apply(play, next_ready_comes_first):
+    async def scenario(leader):
+        await leader.handle(committing(COMMIT))
+        asyncio.get_running_loop()._now += 0.102  # An apply blocks the loop, 0.1 s beyond the timer.
+        if next_ready_comes_first:
+            await leader.handle(Ready(entries=[SECOND], messages=[NEXT], must_sync=True))
+        await leader.arrivals()
+        for seconds, expected in ((4.9, [COMMIT]), (0.2, [])):
+            await asyncio.sleep(seconds)
+            await leader.handle(committing(COMMIT))
+            assert await leader.arrivals() == expected
+
+    play(scenario)
+
+
 def test_the_commit_of_a_membership_change_is_sent_at_once(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT, entry=Entry(EntryType.EntryConfChange, 1, 1)))
