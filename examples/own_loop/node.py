@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from msgspec import msgpack
+from msgspec import Raw, ValidationError, msgpack
 
 from pyraft import NodeProxy, ProgressState, ProposalDroppedError, RawNode, ReadState
 from pyraft.io import SqliteStorage, Transport
@@ -27,6 +27,7 @@ _CAUGHT_UP_SECONDS: Final = 0.25
 """A learner has caught up when it is at most this far behind the leader."""
 _HAND_OVER_SECONDS: Final = 1.0
 
+_COMMAND: Final = msgpack.Decoder(Command)
 _BATCH: Final = msgpack.Decoder(tuple[bytes, list[Command]])
 """The data of a normal entry: the tag of its request, and the commands."""
 _CHANGE: Final = msgpack.Decoder(tuple[bytes, str | None])
@@ -74,7 +75,8 @@ class Node(StoreCalls):
 
         # The transport ticks the node, and passes it the messages that arrive.
         async for ready in self._transport.readies(TICK_SECONDS):
-            # 1. Persist the snapshot, the entries and the vote, and send the messages.
+            # 1. Persist the snapshot, the entries and the vote, and send the messages. With `defer_commit`, a new
+            #    commit index travels with the next write, which saves a transaction and half of the messages.
             await self._transport.save_and_send(ready, defer_commit=True)
 
             # 2. Apply what is committed, which answers the writes.
@@ -160,9 +162,14 @@ class Node(StoreCalls):
 
     def write(self, command: Command, size: int, *, is_repeatable: bool) -> asyncio.Future[Result]:
         """Propose a command and return a future for its result. A new leader gets it again only if `is_repeatable`."""
-        return (self._repeatable_writes if is_repeatable else self._writes).add(command, size)
+        encoded = msgpack.encode(command)
+        try:
+            _COMMAND.decode(encoded)  # Once committed, a command that does not decode would stop every member.
+        except ValidationError as error:
+            raise ValueError(f"the command does not match the type Command: {error}") from None
+        return (self._repeatable_writes if is_repeatable else self._writes).add(Raw(encoded), size)
 
-    async def _write_batch(self, repeat: Repeat, commands: list[Command]) -> list[Result]:
+    async def _write_batch(self, repeat: Repeat, commands: list[Raw]) -> list[Result]:
         def propose(tag: bytes) -> None:
             self.raft.propose(msgpack.encode((tag, commands)))
 
@@ -240,10 +247,11 @@ class Node(StoreCalls):
                 while True:
                     status = self.raft.status()
                     others = [one for one in status.progress.values() if one.id != self.id and not one.is_learner]
-                    matches = {one.id: one.match for one in others if one.state is ProgressState.StateReplicate}
-                    if not matches:
+                    reachable = {one.id: one for one in others if one.state is ProgressState.StateReplicate}
+                    if not reachable:
                         return
-                    if status.lead_transferee not in matches:
-                        self.raft.transfer_leader(max(matches, key=matches.__getitem__))
+                    if status.lead_transferee not in reachable:
+                        best = max(reachable.values(), key=lambda one: (one.match, one.recent_active))
+                        self.raft.transfer_leader(best.id)
                         self._transport.wake()
                     await asyncio.sleep(TICK_SECONDS / 10)

@@ -20,15 +20,16 @@ _BATCH_BYTES: Final = 1 << 20
 
 
 class UnavailableError(Exception):
-    """No quorum has answered in time. `may_still_happen` is False if this attempt certainly has no effect."""
+    """A request has no answer. `may_still_happen` is False if this attempt certainly has no effect."""
 
-    def __init__(self, may_still_happen: bool) -> None:
+    def __init__(self, may_still_happen: bool, reason: str = "no quorum has answered in time") -> None:
         super().__init__(may_still_happen)
         self.may_still_happen = may_still_happen
+        self.reason = reason
 
     def __str__(self) -> str:
         outcome = "may have happened, or may still happen" if self.may_still_happen else "has no effect"
-        return f"no quorum has answered in time; this attempt {outcome}"
+        return f"{self.reason}; this attempt {outcome}"
 
 
 class Repeat(Enum):
@@ -65,8 +66,10 @@ class Requests:
             while not outcome.done():
                 # A later term has begun without applying the request. It is probably lost, but may still be in flight.
                 is_lost = 0 < accepted_in_term < self._applied_term
+                if is_lost and repeat is Repeat.NEVER:
+                    raise UnavailableError(may_still_happen=True, reason="the leader has changed")
                 seconds_left = deadline - self._loop.time()
-                if seconds_left <= 0 or (is_lost and repeat is Repeat.NEVER):
+                if seconds_left <= 0:
                     raise UnavailableError(may_still_happen=accepted_in_term > 0)
                 if not accepted_in_term or is_lost or repeat is Repeat.REGULARLY:
                     with suppress(ProposalDroppedError, ReadDroppedError):

@@ -6,14 +6,16 @@ from collections import Counter
 import pytest
 
 from examples.own_loop.members import ChangeRefusedError
-from examples.own_loop.pending import UnavailableError
+from examples.own_loop.pending import Repeat, Requests, UnavailableError
 from examples.own_loop.store import Store
 from examples.own_loop.test_simulation import Simulated
+from pyraft import DropReason, ProposalDroppedError
 from rafttest.loop_sim import run
 from rafttest.loop_sim.clients import ask
 from rafttest.loop_sim.cluster import address_of
 from rafttest.loop_sim.options import FAULT_SHARES
 from rafttest.loop_sim.scenario import Scenario
+from rafttest.virtual.loop import VirtualLoop
 
 pytestmark = pytest.mark.slow
 
@@ -111,6 +113,42 @@ def test_a_write_ends_in_time_if_no_leader_follows(play):
         seconds, result = await group.timed(follower, lambda node: node.put(b"key", b"value", b"id"))
         assert result == MAY_STILL_HAPPEN
         assert seconds == pytest.approx(5, abs=0.01)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("repeat", "reason"), [(Repeat.FOR_NEW_LEADER, "no quorum has answered"), (Repeat.NEVER, "the leader has changed")]
+)
+def test_accepted_write_may_still_happen_when_the_new_leader_refuses_it(repeat, reason):
+    async def scenario():
+        requests = Requests(wake_loop=lambda: None, current_term=lambda: 1)
+        accepted = []
+
+        def accept_once(tag):
+            if accepted:
+                raise ProposalDroppedError(DropReason.NO_LEADER)
+            accepted.append(tag)
+
+        asyncio.get_running_loop().call_later(0.05, requests.note_applied, 2)
+        with pytest.raises(UnavailableError, match=reason) as failure:
+            await requests.run(accept_once, repeat)
+        assert failure.value.may_still_happen
+
+    loop = VirtualLoop(lambda: 0.0)
+    loop.run_until_complete(scenario())
+    loop.end()
+
+
+@pytest.mark.parametrize("paused", [0, 1])
+def test_hand_over_skips_a_voter_that_does_not_answer(play, paused):
+    async def scenario(group):
+        leader, silent, other = group.leader, group.followers[paused], group.followers[1 - paused]
+        group.cluster.machines[silent].pause()
+        await asyncio.sleep(2.5)
+        group.cluster.running[leader].stop()
+        await asyncio.sleep(0.5)
+        assert group.leader == other
 
     play(scenario)
 

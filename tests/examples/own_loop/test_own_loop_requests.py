@@ -82,6 +82,19 @@ def test_bad_input_is_explained_and_never_reaches_the_log(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("command", [(b"key", 1.5, b""), (b"key", None, b""), (b"key", b""), {"key": b""}])
+def test_mistyped_command_is_refused_to_its_caller_alone(tmp_path, command):
+    async def scenario():
+        async with running_node(1, addresses(1), tmp_path) as node:
+            other = node.write((b"key", b"value", b""), 8, is_repeatable=False)
+            with pytest.raises(ValueError, match="does not match the type Command"):
+                await node.write(command, 8, is_repeatable=False)
+            await other
+            assert await node.get(b"key") == b"value"
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("host", [".", "a..b", "a" * 64, "[:::]", "[12]"])
 def test_an_impossible_host_is_refused(host):
     with pytest.raises(ValueError, match=re.escape(host.strip("[]"))):
