@@ -309,6 +309,7 @@ class Connection(AnsweringInJson, HttpConnection):
             self._turn, self._pieces = _GIVEN, []
             self._port.end(self)
         self._api.uploads.release(self)
+        self._api.watches.release(self)
         super().connection_lost(exc)
 
     async def finish_response(

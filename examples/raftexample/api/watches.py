@@ -59,7 +59,8 @@ class Watches:
         self._most = most
         self._group = group
         self._store = store
-        self._count = 0
+        self._connections: set[object] = set()
+        """The open connections that have a watch. A watch ends once its connection is not among them."""
         self._streaming: set[_Watch] = set()
         self._changed = asyncio.Event()
         self._is_closed = False
@@ -69,13 +70,19 @@ class Watches:
         store.on_forget = self._keep
 
     def __len__(self) -> int:
-        return self._count
+        return len(self._connections)
 
     def wake(self) -> None:
         """Wake all watches to check for new changes."""
-        if self._count:
+        if self._connections:
             self._changed.set()
             self._changed = asyncio.Event()
+
+    def release(self, connection: object) -> None:
+        """End the watch of a closed connection, if it has one, and stop counting it."""
+        if connection in self._connections:
+            self.wake()
+            self._connections.remove(connection)
 
     def _keep(self, forgotten: Sequence[Event]) -> None:
         for watch in self._streaming:
@@ -89,10 +96,10 @@ class Watches:
     async def serve(self, asked: Asked) -> web.StreamResponse:
         """Stream the changes below a prefix, until the client leaves."""
         prefix, since, until = asked.raw("prefix") or b"", asked.number("from"), asked.number("to")
-        if self._count >= self._most:
+        if len(self) >= self._most:
             reason = f"{self._most} watches are open here, which is the limit; ask another node"
             raise ProblemError(HTTPStatus.TOO_MANY_REQUESTS, reason)
-        self._count += 1
+        self._connections.add(asked.request.protocol)
         try:
             await self._group.read(forward=asked.flag("forward", True))
             revision = self._store.revision
@@ -108,7 +115,7 @@ class Watches:
                 await self._stream(asked.request, _Watch(response, prefix, since, until, self.note_answer))
             return response
         finally:
-            self._count -= 1
+            self._connections.discard(asked.request.protocol)
 
     async def _stream(self, request: web.Request, watch: _Watch) -> None:
         """Stream lines until the watch is complete, the client leaves, or the watch fails with a final error line."""
@@ -117,7 +124,7 @@ class Watches:
             try:
                 await watch.response.prepare(request)
                 await watch.send_position()
-                await self._follow(watch)
+                await self._follow(watch, request.protocol)
                 await watch.send_position()
             except (HostError, HistoryLostError) as error:
                 await watch.send(problem_of(error).answer)
@@ -127,13 +134,13 @@ class Watches:
         finally:
             self._streaming.remove(watch)
 
-    async def _follow(self, watch: _Watch) -> None:
-        """Send changes until the watch has passed its last requested revision.
+    async def _follow(self, watch: _Watch, connection: object) -> None:
+        """Send changes until the watch has passed its last requested revision, or its connection is closed.
 
         Raises HostError, HistoryLostError; OSError, TimeoutError if the client stops reading.
         """
         loop = asyncio.get_running_loop()
-        while watch.since <= watch.until:
+        while watch.since <= watch.until and connection in self._connections:
             if self._is_closed:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
             changed = self._changed

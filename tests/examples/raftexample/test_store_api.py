@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import socket
 from contextlib import ExitStack, aclosing, nullcontext, suppress
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from store_node import Client, run, serving
+from waiting import until
 
 from examples.raftexample import node
 from examples.raftexample.api import MAX_KEY_BYTES, watches
@@ -235,6 +237,26 @@ def test_there_are_only_so_many_watches(tmp_path: Path, monkeypatch: pytest.Monk
             while len(ask.node.api.watches):
                 await client.put(1, "key", b"")
             assert await anext(client.watch(1))
+
+    run(scenario())
+
+
+def test_watches_whose_clients_have_left_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node, "MAX_WATCHES", 2)
+    monkeypatch.setattr(watches, "_QUIET_SECONDS", 3600.0)
+
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask, client_of(ask) as client, aclosing(client.watch(1)) as staying:
+            await anext(staying)
+            for _ in range(10):
+                async with aclosing(client.watch(1)) as leaving:
+                    await anext(leaving)
+                await until(lambda: len(ask.node.api.watches) == 1)
+            ended = re.compile(rb'_total{[^}]*"/-/watch"[^}]*} 10\b')
+            while not ended.search((await ask("GET", "/-/metrics"))[1]):
+                await asyncio.sleep(0.01)
+            await client.put(1, "key", b"value")
+            assert await anext(staying)
 
     run(scenario())
 
