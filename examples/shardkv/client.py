@@ -23,6 +23,7 @@ from pyraft.host import NotServedError, RequestRefusedError, SessionExpiredError
 from .routes import Routes
 from .shard.commands import Code, Kind, Operation, Reply
 from .shard.machine import Found
+from .shard.operations import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from .shard.questions import ask_scan, ask_value, decode_found
 from .shard.sessions import MAX_REPLIES
 from .slots import META, slot_of
@@ -320,4 +321,5 @@ def _refused(kind: Kind, key: bytes, code: Code) -> KeyValueError:
     text = f"{kind.name} {key[:60]!a}: {code.name}"
     if code is Code.TOO_LARGE:
         text += ", the key or the value is too long, or its group is full and needs fewer slots"
+        text += f"; the limits are {MAX_KEY_BYTES} bytes for a key and {MAX_VALUE_BYTES} bytes for a value"
     return KeyValueError(text)

@@ -293,7 +293,8 @@ def _problem_of(error: Exception) -> ProblemError:
         case msgspec.DecodeError() | UnicodeError() | web.RequestPayloadError():
             return ProblemError(HTTPStatus.BAD_REQUEST, "bad_request", f"the request cannot be read: {error}")
         case web.HTTPRequestEntityTooLarge():
-            return ProblemError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", "the body is too large")
+            reason = f"the body is too large; the limit is {_BODY_BYTES} bytes"
+            return ProblemError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", reason)
         case ChangeRefusedError():
             return ProblemError(HTTPStatus.CONFLICT, "change_refused", str(error))
         case RemovedError():

@@ -156,6 +156,21 @@ def test_a_token_is_not_sent_to_a_port_with_a_clients_certificate(tmp_path):
     run(scenario())
 
 
+def test_a_large_body_is_told_the_limit_and_an_aborted_one_logs_no_error(tmp_path, caplog):
+    async def scenario():
+        async with operated(tmp_path, "main", size=1) as nodes:
+            server = nodes.servers[1]
+            reader, writer = await asyncio.open_connection(*server.address.split(":"))
+            writer.write(b"PATCH /-/members HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n")
+            assert b" 100 " in await reader.readline()
+            writer.close()
+            status, text = await http("PATCH", f"{server.url}/-/members", data=b" " * 100_000)
+            assert (status, json.loads(text)["error"]) == (413, "the body is too large; the limit is 65536 bytes")
+
+    run(scenario())
+    assert [one.getMessage() for one in caplog.records if one.exc_info] == []
+
+
 @pytest.mark.slow
 def test_bad_requests_get_an_error_and_idle_connections_make_way(tmp_path, caplog):
     async def scenario():

@@ -84,9 +84,10 @@ def not_allowed(methods: str, hint: str = "") -> ProblemError:
     return problem
 
 
-def too_large() -> ProblemError:
-    """Return the error for a body that is too large."""
-    return ProblemError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too large", "too_large")
+def too_large(limit: int) -> ProblemError:
+    """Return the error for a body of more than `limit` bytes."""
+    reason = f"the body is too large; the limit is {limit} bytes"
+    return ProblemError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, reason, "too_large")
 
 
 def problem_of(error: Exception) -> ProblemError:
@@ -94,8 +95,6 @@ def problem_of(error: Exception) -> ProblemError:
     match error:
         case ProblemError():
             return error
-        case web.HTTPRequestEntityTooLarge():
-            return too_large()
         case AccessRefusedError():
             problem = ProblemError(error.status, str(error))
             if error.status == HTTPStatus.UNAUTHORIZED:

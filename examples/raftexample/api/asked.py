@@ -80,10 +80,10 @@ class Uploads:
         return admitted.end
 
     async def read(self, request: web.Request, limit: int) -> bytes:
-        """Return all of the body. Raises ProblemError if it is too long, or takes too long."""
+        """Return all of the body. Raises ProblemError if it is too long, takes too long, or is cut off."""
         end = self.release(request.protocol)
         if request.content_length is not None and request.content_length > limit:
-            raise too_large()
+            raise too_large(limit)
         if any(encoding != "identity" for encoding in request.headers.getall("Content-Encoding", ())):
             raise ProblemError(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "a body is taken as it is, not encoded")
         if self.count >= MAX_UPLOADS:
@@ -98,10 +98,14 @@ class Uploads:
             if self._is_closed:
                 raise NotServedError("this node is shutting down", may_still_happen=False) from None
             raise ProblemError(HTTPStatus.REQUEST_TIMEOUT, "the body did not arrive in time") from None
+        except web.HTTPRequestEntityTooLarge:
+            raise too_large(limit) from None
+        except (OSError, web.RequestPayloadError):
+            raise bad_request("the body was cut off") from None
         finally:
             self._arriving.pop(limit_of_time, None)
         if len(body) > limit:
-            raise too_large()
+            raise too_large(limit)
         return body
 
 

@@ -273,7 +273,7 @@ def key_of_put(path: str, headers: Mapping[str, str], length: int) -> bytes:
     key = _key_in(path)
     _refuse_partial_body(headers)
     if length > MAX_VALUE_BYTES:
-        raise too_large()
+        raise too_large(MAX_VALUE_BYTES)
     return key
 
 

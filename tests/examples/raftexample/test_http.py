@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from aiohttp.http_parser import DeflateBuffer
 from store_node import run, serving
+from waiting import until
 
 from examples.raftexample import clients
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_UPLOADS, MAX_VALUE_BYTES
@@ -262,6 +263,41 @@ def test_bodies_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             assert (await ask("PUT", "/" + "%00" * MAX_KEY_BYTES, b"x"))[0] == 204
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "limit"),
+    [("PUT", "/key", MAX_VALUE_BYTES), ("POST", "/-/txn", MAX_VALUE_BYTES), ("POST", "/-/members", MAX_KEY_BYTES)],
+)
+def test_the_refusal_of_a_large_body_names_the_limit(tmp_path: Path, method: str, path: str, limit: int) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            for body in (io.BytesIO(bytes(limit + 1)), chunks(2 * limit), chunks(2 * MAX_VALUE_BYTES)):
+                async with ask.session.request(method, ask.base + path, data=body) as response:
+                    said = await response.json()
+                assert said == {"error": f"the body is too large; the limit is {limit} bytes", "code": "too_large"}
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("line", ["PUT /key?forward=true", "POST /-/txn", "POST /-/members", "PATCH /-/members"])
+@pytest.mark.parametrize("rest", ["Content-Length: 10\r\n\r\n1", "Transfer-Encoding: chunked\r\n\r\n1\r\n1\r\n"])
+def test_an_aborted_upload_is_no_failure_of_the_node(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, line: str, rest: str
+) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            _, writer = await asyncio.open_connection("127.0.0.1", ask.node.client_port)
+            writer.write(f"{line} HTTP/1.1\r\nHost: x\r\n{rest}".encode())
+            await until(lambda: ask.node.api.uploads.count == 1)
+            writer.close()
+            await until(lambda: ask.node.api.uploads.count == 0)
+            metrics = (await ask("GET", "/-/metrics"))[1]
+            assert b'="400"' in metrics
+            assert b'="500"' not in metrics
+
+    run(scenario())
+    assert [record.getMessage() for record in caplog.records if record.exc_info] == []
 
 
 @pytest.mark.slow

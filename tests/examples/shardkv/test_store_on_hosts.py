@@ -260,6 +260,20 @@ def test_a_client_has_all_operations(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_the_refusal_of_a_long_key_or_value_names_the_limits(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (_, routes):
+            await routes.change("join 1")
+            client = ShardClient(routes)
+            long_key = next(key for size in range(65537, 70000) if slot_of(key := b"k" * size) < SLOTS)
+            for key, value in ((long_key, b""), (KEYS[0], bytes(1048577))):
+                with pytest.raises(KeyValueError, match="65536 bytes for a key and 1048576 bytes for a value"):
+                    await client.put(key, value)
+
+    run(scenario())
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["node 9 nonsense 127.0.0.1:2", "node 9 127.0.0.1:1 nonsense 2", "carried 9"])
 def test_a_command_that_would_end_every_node_does_not_reach_the_map(tmp_path: Path, command: str) -> None:
     async def scenario() -> None:
