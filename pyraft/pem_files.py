@@ -14,6 +14,7 @@ import ipaddress
 import logging
 import os
 import re
+import shlex
 import ssl
 import stat
 import sys
@@ -252,7 +253,7 @@ def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
         if "ENCRYPTED" in label or "Proc-Type:" in body:
             if kind == "CERTIFICATE":
                 continue
-            way_out = f"openssl pkey -in {os.fspath(path)} -out plain.key"
+            way_out = f"openssl pkey -in {shlex.quote(os.fspath(path))} -out plain.key"
             raise _refusal(path, f"the key is encrypted with a passphrase; make one without: {way_out}")
         letters = "".join(body.replace("\\r", "").replace("\\n", "").split())  # drop escapes copied from JSON
         rows = (letters[at : at + 64] for at in range(0, len(letters), 64))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,7 +17,7 @@ from typing import Final
 from pyraft.admin import read_secret
 from pyraft.command import command_line, import_root
 from pyraft.processes import Child, Process, Supervisor, check_one_cluster, is_port_free
-from pyraft.user_input import argument, typed_path
+from pyraft.user_input import argument, printable, printable_lines, typed_path
 
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
 
@@ -54,8 +55,9 @@ def main(arguments: list[str]) -> int:
         check_one_cluster(options.data_dir, options.nodes)
     except ValueError as error:
         parser.error(
-            f"-n {options.nodes}: {error}. To grow the cluster, start it with its old -n, start each new node with "
-            "`raftexample serve --join`, and run `raftexample ctl add`. For a new cluster, use another --data-dir"
+            f"-n {options.nodes}: {printable(str(error))}. To grow the cluster, start it with its old -n, start each "
+            "new node with `raftexample serve --join`, and run `raftexample ctl add`. For a new cluster, use another "
+            "--data-dir"
         )
     return asyncio.run(_run(options, rest))
 
@@ -68,7 +70,7 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
     scheme = "https" if options.secure else "http"
     urls = {id: f"{scheme}://127.0.0.1:{options.port + id - 1}" for id in ids}
     certs = _make_certificates(directory) if options.secure else None
-    print(f"{options.nodes} nodes start, with their data in {directory}.", flush=True)
+    print(f"{options.nodes} nodes start, with their data in {printable(str(directory))}.", flush=True)
     nodes = {}
     for id in ids:
         own = ["--id", str(id), "--port", str(options.port + id - 1), "--data-dir", str(directory / f"node-{id}")]
@@ -119,7 +121,7 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
     if not serving:
         return
     variables = {"ENDPOINTS": ",".join(urls[id] for id in serving), "CA_FILE": authority, "TOKEN_FILE": token_file}
-    exports = [f"    export RAFTEXAMPLE_{name}={value}" for name, value in variables.items() if value is not None]
+    exports = [f"    export RAFTEXAMPLE_{name}={shlex.quote(str(value))}" for name, value in variables.items() if value]
     page = f"The dashboard is at {urls[serving[0]]}/-/dashboard"
     lines = [
         f"\n{len(serving)} nodes serve, and node {leader} leads. Ctrl-C stops them.",
@@ -130,7 +132,7 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
         f"    {command_line(__package__)} ctl put colour green",
         f"    {command_line(__package__)} ctl status\n",
     ]
-    print("\n".join(lines), flush=True)
+    print(printable_lines("\n".join(lines)), flush=True)
 
 
 async def _wait_until_it_serves(client: Client, id: int, process: Process) -> int:

@@ -14,7 +14,7 @@ from typing import Final
 from pyraft.command import command_line, what_is_missing
 from pyraft.host import new_event_loop
 from pyraft.processes import check_one_cluster, is_port_free
-from pyraft.user_input import argument, typed_path
+from pyraft.user_input import argument, printable, typed_path
 
 from . import settings
 from .processes import Processes, found_groups
@@ -43,9 +43,9 @@ def main(arguments: list[str]) -> int:
         check_one_cluster(given.data_dir, given.hosts)
     except ValueError as error:
         parser.error(
-            f"--hosts {given.hosts}: {error}. To grow the cluster, start it with its old --hosts, start each new node "
-            "with `shardkv serve` and the old --cluster, and run `shardkv ctl members`. For a new cluster, use "
-            "another --data-dir"
+            f"--hosts {given.hosts}: {printable(str(error))}. To grow the cluster, start it with its old --hosts, "
+            "start each new node with `shardkv serve` and the old --cluster, and run `shardkv ctl members`. For a new "
+            "cluster, use another --data-dir"
         )
     if not any(map(is_port_free, range(given.port, given.port + given.hosts))):
         parser.exit(1, f"{parser.prog}: no node can listen at its port: stop what runs there, or use another --port\n")
@@ -82,7 +82,7 @@ async def _greet(processes: Processes, groups: int, page: str) -> None:
     if page:
         print(f"\nhttp://{page}/ shows the map of slots.")
     print(
-        f"\n{len(servers)} nodes serve {count} groups; their data is in {processes.directory}.\n"
+        f"\n{len(servers)} nodes serve {count} groups; their data is in {printable(str(processes.directory))}.\n"
         "Ctrl-C stops them. In another terminal:\n\n"
         f"    export SHARDKV_SERVERS={','.join(servers)}\n"
         f"    {command_line(__package__)} ctl put colour green\n"

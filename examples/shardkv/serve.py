@@ -14,7 +14,7 @@ from importlib import import_module
 from typing import Final
 
 from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop, tune_garbage_collector
-from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
+from pyraft.user_input import argument, escape_record, printable, typed_list, typed_members, typed_path, typed_text
 
 from . import certificates, exits, open_ports, settings
 from .node import MAX_CONNECTIONS, Node
@@ -50,7 +50,7 @@ def main(arguments: list[str]) -> int:
     try:
         options, group_options, state = settings.read(given)
     except ValueError as error:
-        parser.error(str(error))
+        parser.error(printable(str(error)))
     except (DataDirectoryError, OSError) as error:
         return exits.report(given.id, error)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

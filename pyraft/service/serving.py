@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from pyraft.host import GroupError, new_event_loop, tune_garbage_collector
 from pyraft.service.service import Service, end_process
+from pyraft.user_input import printable
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +78,7 @@ async def _run(service: Service) -> int:
             raise
         return 0
     except GroupError as error:
-        print(f"pyraft: {error}", file=sys.stderr)
+        print(printable(f"pyraft: {error}"), file=sys.stderr)
         return 1
     tune_garbage_collector()
     try:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import io
 import logging
 import os
+import shlex
 import stat
 import sys
 from pathlib import Path
@@ -61,12 +62,13 @@ def _check(path: str, found: os.stat_result) -> None:
     of_others = stat.S_IRWXO | (stat.S_IWGRP if found.st_uid == 0 else stat.S_IRWXG)
     if not mode & of_others or not stat.S_ISREG(found.st_mode) or os.statvfs(path).f_flag & os.ST_RDONLY:
         return
+    way_out = f"chmod 600 {shlex.quote(path)}"
     if mode & stat.S_IWOTH:
-        raise ValueError(f"{path} has secrets, and every user may change it (mode {mode:04o}): chmod 600 {path}")
+        raise ValueError(f"{path} has secrets, and every user may change it (mode {mode:04o}): {way_out}")
     if (key := (os.path.abspath(path), mode)) not in _warned:
         _warned.add(key)
         name = printable(path)
-        logger.warning("%s has secrets, and is open to other users (mode %04o): chmod 600 %s", name, mode, name)
+        logger.warning("%s has secrets, and is open to other users (mode %04o): %s", name, mode, printable(way_out))
 
 
 def write_secret(path: StrPath, data: bytes) -> None:

@@ -34,6 +34,16 @@ def test_the_refusal_names_the_way_to_grow(tmp_path, capsys, local, flag):
     assert not (tmp_path / "node-2").exists()
 
 
+@pytest.mark.parametrize(("local", "flag"), [(raftexample, "-n"), (shardkv, "--hosts")])
+def test_the_refusal_escapes_the_name_of_the_directory(tmp_path, capsys, local, flag):
+    directory = tmp_path / "\x1b[2J"
+    directory.mkdir()
+    give_data(directory, 1)
+    with pytest.raises(SystemExit, match="2"):
+        local([flag, "3", "--data-dir", str(directory)])
+    assert r"\x1b[2J has a cluster" in capsys.readouterr().err
+
+
 def test_shardkv_does_not_start_on_the_ports_of_another_cluster(tmp_path, capsys):
     with socket.create_server(("127.0.0.1", 0)) as other, pytest.raises(SystemExit, match="1"):
         shardkv(["--hosts", "1", "--port", str(other.getsockname()[1]), "--data-dir", str(tmp_path)])

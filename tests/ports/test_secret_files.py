@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -46,6 +47,15 @@ def test_the_rule(tmp_path, monkeypatch, caplog, use, mode, is_read_only, outcom
     else:
         assert use(path) == use(str(path)) == (OLD if use is read_secret else None)
     assert ["chmod 600" in line for line in warnings(caplog)] == [True] * (outcome == "warned")
+
+
+def test_the_chmod_of_a_refusal_can_be_pasted(tmp_path):
+    path = tmp_path / "Ann's token"
+    path.touch()
+    path.chmod(0o666)
+    with pytest.raises(ValueError, match="chmod") as caught:
+        read_secret(path)
+    assert shlex.split(str(caught.value).rpartition(": ")[2]) == ["chmod", "600", str(path)]
 
 
 def test_a_token_follows_the_links_that_kubernetes_swaps(tmp_path):

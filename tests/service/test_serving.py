@@ -33,8 +33,8 @@ def test_a_signal_ends_a_start_that_waits_for_a_repair(monkeypatch):
 
 def test_a_group_that_cannot_be_opened_gets_one_line(monkeypatch, capsys):
     async def refuse(*_, **__):
-        raise GroupError("this node was removed")
+        raise GroupError("this node was removed\x1b[2J")
 
     monkeypatch.setattr(Host, "open_group", refuse)
     assert serve(None, "error") == 1
-    assert capsys.readouterr().err == "pyraft: this node was removed\n"
+    assert capsys.readouterr().err == "pyraft: this node was removed\\x1b[2J\n"

@@ -61,7 +61,8 @@ def main(arguments: list[str]) -> int:
         print(printable_lines(f"raftexample convert: {error}"), file=sys.stderr)
         return 1
     except (OSError, LogError, sqlite3.Error) as error:
-        print(f"raftexample convert: {error}. Check space and permissions, and run this again", file=sys.stderr)
+        text = f"raftexample convert: {error}. Check space and permissions, and run this again"
+        print(printable_lines(text), file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         print("raftexample convert: interrupted. Run the same command again to finish", file=sys.stderr)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -48,14 +49,14 @@ def read_record(path: Path) -> Record | None:
     except OSError as error:
         raise DataDirectoryError(path, f"cannot be used: {error}", "Check the path and its permissions") from error
     except (ValueError, TypeError) as error:
-        way_out = f"Start the node with --data-dir {new}, which does not need this file"
+        way_out = f"Start the node with --data-dir {shlex.quote(str(new))}, which does not need this file"
         raise DataDirectoryError(new / CONVERSION_FILE, f"is damaged: {error}", way_out) from error
     if is_outdated:
         raise DataDirectoryError(
             path,
             "the old version has written to it after the conversion",
             f"To keep those writes, move the folder {CONVERTED} out of every node's directory, and run `raftexample "
-            f"convert` again. To go on without them, start this node with --data-dir {new}",
+            f"convert` again. To go on without them, start this node with --data-dir {shlex.quote(str(new))}",
         )
     return record
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from argparse import Namespace
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from pyraft.user_input import typed_list
+from pyraft.user_input import printable, typed_list
 
 _CERTIFICATES: Final = """Made in {directory}: ca.pem, node-1.pem to node-{last}.pem with their keys, and tokens.
 Node N takes, besides its other options:
@@ -31,12 +32,12 @@ def certs(options: Namespace) -> int:
     try:
         make(options.directory, range(1, options.nodes + 1), hosts, options.days)
     except FileExistsError as error:
-        print(f"ctl: {error.filename} is there already; choose an empty directory", file=sys.stderr)
+        print(printable(f"ctl: {error.filename} is there already; choose an empty directory"), file=sys.stderr)
         return 1
     except OSError as error:
-        print(f"ctl: {error.filename}: {error.strerror}", file=sys.stderr)
+        print(printable(f"ctl: {error.filename}: {error.strerror}"), file=sys.stderr)
         return 1
-    print(_CERTIFICATES.format(directory=options.directory, last=options.nodes))
+    print(_CERTIFICATES.format(directory=printable(shlex.quote(str(options.directory))), last=options.nodes))
     return 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -211,7 +212,7 @@ def test_a_node_whose_port_is_taken_is_not_among_those_that_serve(tmp_path: Path
 def test_a_cluster_on_this_machine_may_have_certificates_and_tokens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--secure", "--data-dir", "data"]
+    command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--secure", "--data-dir", "my data"]
     port = free_ports(2)[0]
     command += ["--port", str(port), "--peer-port", str(port + 1)]
     with subprocess.Popen(
@@ -227,7 +228,7 @@ def test_a_cluster_on_this_machine_may_have_certificates_and_tokens(
         try:
             for line in process.stdout:
                 if line.strip().startswith("export "):
-                    monkeypatch.setenv(*line.split()[1].split("=", 1))
+                    monkeypatch.setenv(*shlex.split(line)[1].split("=", 1))
                 if line.endswith("ctl status\n"):
                     break
             assert main(["put", "key", "value"]) == 0
