@@ -36,6 +36,7 @@ from pyraft.host import (
     tune_garbage_collector,
 )
 from pyraft.host.support import QuietLog, is_of_disk, report_crash
+from pyraft.user_input import printable
 
 from . import logs
 from .api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command
@@ -278,7 +279,7 @@ class Node:
 def complain(text: str) -> None:
     """Print one error line to stderr."""
     with contextlib.suppress(OSError):  # stderr may be a file on the disk that failed
-        print(f"raftexample: {text}", file=sys.stderr, flush=True)
+        print(f"raftexample: {printable(text)}", file=sys.stderr, flush=True)
 
 
 async def run(options: Settings) -> int:
@@ -306,7 +307,7 @@ async def run(options: Settings) -> int:
     tune_garbage_collector()
     node.host.failure.add_done_callback(lambda _: stop.set())
     if options.go_compat:
-        removal = asyncio.create_task(wait_until_removed(node.host, node.group))
+        removal = asyncio.create_task(wait_until_removed(node.host, node.group, options))
         removal.add_done_callback(lambda _: stop.set())
     await stop.wait()
     if not node.host.failure.done():

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from pyraft.admin import TokenFile, check_secret
+from pyraft.admin import TokenFile, check_secret, read_secret
 from pyraft.host import TlsFiles
 from pyraft.pem_files import Reloading, client_context, load_certificate, read_pem, renewing_context
 
@@ -62,6 +62,16 @@ def read_credentials(settings: Settings) -> Credentials:
     except OSError as error:
         raise ValueError(f"{error.filename}: {error.strerror}") from None
     return Credentials(clients, tokens, peers, stream, others, ends)
+
+
+def reader_token(path: Path | None) -> str:
+    """Return the first token with the role `read` in a tokens file, or "". Raises OSError, ValueError."""
+    if path is not None and path.is_file():  # a pipe can be read only once
+        for line in read_secret(path).splitlines():
+            match line.split():
+                case [name, role, token, *_] if role.lower() == "read" and not name.startswith("#"):
+                    return token
+    return ""
 
 
 def _for_clients(certificate: Path, key: Path) -> ssl.SSLContext:

@@ -66,6 +66,14 @@ def test_a_port_that_is_taken_may_be_free_later(tmp_path, capsys, option):
     assert capsys.readouterr().err.count("cannot listen") == 1
 
 
+def test_an_error_at_the_start_escapes_the_name_of_the_directory(tmp_path, capsys):
+    (tmp_path / "\x1b[2J").touch()
+    assert exit_code(alone(tmp_path / "\x1b[2J")) == 1
+    said = capsys.readouterr().err
+    assert r"\x1b[2J" in said
+    assert "\x1b" not in said
+
+
 def test_a_name_that_is_unknown_may_be_known_later(tmp_path, monkeypatch):
     def unknown(*_, **__):
         raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")

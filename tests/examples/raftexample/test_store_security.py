@@ -9,6 +9,7 @@ import logging
 import os
 import random
 import re
+import shlex
 import shutil
 import socket
 import ssl
@@ -28,12 +29,13 @@ from examples.raftexample import node as node_module
 from examples.raftexample.api.members import MembersApi
 from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.ctl import main as ctl
+from examples.raftexample.removal import wait_until_removed
 from examples.raftexample.security.authority import make
-from examples.raftexample.security.credentials import read_credentials
+from examples.raftexample.security.credentials import read_credentials, reader_token
 from examples.raftexample.security.roles import Role
 from examples.raftexample.settings import parse
 from examples.raftexample.store import Store
-from pyraft.admin import Access, AccessRefusedError, Tokens
+from pyraft.admin import Access, AccessRefusedError, Tokens, write_secret
 from pyraft.admin.http_port import unread_bytes
 from pyraft.host import Host, HostOptions, TlsFiles
 from pyraft.processes import free_ports
@@ -297,6 +299,29 @@ def test_hosts_that_are_called_like_nodes_are_in_no_other_certificate(tmp_path: 
         certificate = x509.load_pem_x509_certificate((tmp_path / f"node-{id}.pem").read_bytes())
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert names.get_values_for_type(x509.DNSName) == [f"node-{id}", "localhost"]
+
+
+@pytest.mark.slow
+def test_a_removed_node_learns_from_secured_voters_that_it_may_exit(folder: Path, tmp_path: Path) -> None:
+    with StoreCluster(tmp_path, 2, *options(folder), "--go-compat") as cluster:
+        cluster.lead(1)
+        assert cluster.run(ask(cluster, folder, Who("operator"), "DELETE", "/2", None))[0] == 204
+        node = cluster.nodes[2]
+        before_it_is_refused = 20
+        cluster.run(asyncio.wait_for(wait_until_removed(node.host, node.group, node.options), before_it_is_refused))
+
+
+@pytest.mark.parametrize(("more", "expected"), [("", ""), ("cy Read third # of Cy\n", "third")])
+def test_a_node_borrows_only_the_token_of_a_reader(tmp_path: Path, more: str, expected: str) -> None:
+    write_secret(tmp_path / "tokens", f"#old read zeroth\nann admin first\nbo write second\n{more}".encode())
+    assert reader_token(tmp_path / "tokens") == expected
+
+
+def test_the_command_that_certs_prints_can_be_pasted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    directory = tmp_path / "Ann's $certs"
+    assert ctl(["certs", str(directory)]) == 0
+    words = shlex.split(capsys.readouterr().out.partition("Then: ")[2].partition("\n")[0])
+    assert words[words.index("--ca-file") + 1] == str(directory / "ca.pem")
 
 
 def test_make_refuses_to_overwrite(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
