@@ -345,7 +345,7 @@ class Pairs:
         """Start freeing the disk space of deleted keys if there are many, and return whether more work remains.
 
         The call only starts a flush, after which RocksDB compacts the files with many deletions. It avoids
-        `compact_range`, which would hold the GIL until the compaction ends.
+        `compact_range`, which would not return until the compaction ends, and keep `save` and `sync` waiting.
         """
         if not self._working.acquire(blocking=False):
             return True

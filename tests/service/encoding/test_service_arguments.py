@@ -12,6 +12,7 @@ from uuid import UUID, uuid4
 import pytest
 from msgspec import Meta, Struct, defstruct
 
+from pyraft.host import NotServedError
 from pyraft.service import ArgumentError, NewerVersionError, ResultError, Service, State, VersionError, command, query
 
 pytest_plugins = ["pytest_pyraft"]
@@ -159,6 +160,10 @@ class Bank(State):
     def everything(self) -> bytes:
         return bytes(17 << 20)
 
+    @command
+    def take_everything(self) -> bytes:
+        return bytes(17 << 20)
+
 
 @pytest.mark.slow
 async def test_a_default_is_copied_for_each_call(raft_cluster):
@@ -187,6 +192,12 @@ async def test_the_attributes_of_an_exception_have_their_annotated_types(raft_cl
 async def test_a_result_that_is_too_long_for_a_client_is_no_fault_of_the_arguments(raft_cluster):
     with pytest.raises(ResultError, match=r"Bank\.everything has run, but its answer has \d+ bytes"):
         await (await raft_cluster(Service(Bank), size=1, replay=False)).client().call(Bank.everything)
+
+
+async def test_a_command_whose_result_is_too_long_for_a_client_is_not_served_but_may_have_run(raft_cluster):
+    with pytest.raises(NotServedError, match="the limit is 16777216") as caught:
+        await (await raft_cluster(Service(Bank), size=1, replay=False)).client().call(Bank.take_everything)
+    assert caught.value.may_still_happen
 
 
 async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
