@@ -136,9 +136,11 @@ class Config:
     """
 
     max_uncommitted_entries_size: int = 64 * MEBIBYTE
-    """The maximum payload bytes of a leader's entries that are not applied yet. A proposal that would exceed it is
-    dropped, unless no bytes are outstanding. This stops the log from growing without bound while the leader has no
-    quorum. By default, etcd has no limit.
+    """The maximum payload bytes of the entries that a leader has appended in its term and not applied yet. A proposal
+    that would exceed it is dropped, unless no bytes are outstanding. This stops the log from growing without bound
+    while the leader has no quorum. As in etcd, the count begins at zero in each term, so every election can add this
+    much to a log that does not commit. To bound the whole log, stop proposing while `last_index` is far ahead of
+    `commit` in `basic_status()`. By default, etcd has no limit.
     """
 
     max_inflight_msgs: int = 256
