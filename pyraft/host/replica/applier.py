@@ -111,6 +111,16 @@ class Applier:
             return self._async_apply.why_waiting
         return "" if self._skipper is None else self._skipper.why_waiting
 
+    @property
+    def is_blocked(self) -> bool:
+        """True if applying waits for one long call, a failed request, a save or a capture."""
+        return self.owner.is_saving or bool(self.why_waiting)
+
+    @property
+    def saves_for_member(self) -> bool:
+        """True if a save or capture runs while a member waits for a snapshot, which any leader would have to make."""
+        return self.owner.is_saving and (self._driven.wants_snapshot or self.snapshots.files.is_awaited)
+
     def removing(self, ids: frozenset[int], force: bool) -> AbstractContextManager[None]:
         """Return a context in which a failed request can be skipped without waiting for the learners among `ids`.
 
@@ -149,8 +159,7 @@ class Applier:
             self._skipper.propose()
         if self.is_readable and (self.digests.is_quiet_after(ticks, self._state.index) or self._owes_digest()):
             self.send_digest()
-        if self._driven.wants_snapshot:
-            self._driven.wants_snapshot = False
+        if self._driven.wants_snapshot and not self.snapshots.has_begun:  # true until a snapshot lists the new member
             self.snapshots.request()
         if self.snapshots.is_due():
             self._replica.wake()

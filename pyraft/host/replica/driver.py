@@ -243,7 +243,7 @@ class Driver(Duties):
                 self.step(request)
         self.requests.on_ticks(missed, count, self.applier.why_waiting)
         self.sender.on_tick()
-        self.transfers.on_ticks(count)
+        self.transfers.on_ticks(count, self.applier.is_blocked, self.applier.saves_for_member)
         self.sender.announce_own(ENTRY_REQUESTS, self.applier.pace.level())
         self.fitness.on_ticks(count, self.state.is_async and bool(self.applier.why_waiting))
         if self.state.unfinished is None or self.state.is_async:

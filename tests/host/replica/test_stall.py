@@ -1,14 +1,19 @@
-"""A leader that does not apply what is committed gives way, but only to a voter that does."""
+"""A leader that does not apply what is committed gives way, but only to a voter that does, and not for work that any
+leader must do.
+"""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from host_cluster import Notebook
-from virtual_hosts import client_address, play
+from virtual_hosts import address, client_address, play
 
-from pyraft.host import Client, NotServedError
+from pyraft.host import Client, GroupOptions, NotServedError
+
+SHORT_LOG = GroupOptions(catch_up_entries=0)
 
 
 class Rows(Notebook):
@@ -26,10 +31,57 @@ class Rows(Notebook):
         return super().apply(requests)
 
 
-async def start(hosts, make=Rows):
+class Copied(Notebook):
+    """Needs `capture_seconds` in a thread for a capture."""
+
+    captures_in_thread = True
+    captures = 0
+    capture_seconds = 0.0
+
+    def capture(self):
+        self.captures += 1
+        asyncio.get_running_loop().spend(self.capture_seconds)
+        return super().capture()
+
+
+class CopiedRows(Rows, Copied):
+    pass
+
+
+class Stored(Copied):
+    """A durable state machine that needs `save_seconds` for a commit, and is empty after a restart."""
+
+    save_seconds = 0.0
+    _saved = b""
+
+    def saved(self):
+        return self._saved
+
+    def save(self, saved):
+        asyncio.get_running_loop().spend(self.save_seconds)
+        self._saved = saved
+
+    def sync(self):
+        pass
+
+    def capture(self):
+        data = super().capture()()
+
+        def write(writer):
+            with writer.open("lines") as file:
+                file.write(data)
+
+        return SimpleNamespace(write=write, close=lambda: None)
+
+    def install_files(self, reader):
+        self.install(reader.read("lines"))
+        self._saved = reader.saved
+
+
+async def start(hosts, make=Rows, options=None):
     """Return the state machines by node. Node 1 leads."""
     hosts.make_notebook = make
-    await hosts.start_all("main")
+    await hosts.start_all("main", options=options)
     await hosts.lead(1)
     await hosts.propose(1)
     await asyncio.sleep(1)
@@ -83,13 +135,108 @@ def test_a_leader_gives_way_if_only_its_calls_are_too_slow(seconds):
     play(scenario)
 
 
-@pytest.mark.slow
-def test_a_leader_with_a_plain_apply_gives_way_while_applying_is_paused():
+def test_a_leader_gives_way_during_a_long_capture_that_no_member_waits_for():
     async def scenario(hosts):
-        await start(hosts, Notebook)
-        hosts.group(1).driver._driven.pause_applying()  # as for a thread that saves or captures the state
+        (await start(hosts, Copied))[1].capture_seconds = 20
+        snapshot = hosts.on(1, hosts.group(1).snapshot())
+        await asyncio.sleep(0.5)
         await hosts.propose(2)
         await hosts.until(lambda: hosts.group(2).leader in (2, 3), 7)
+        await snapshot
+
+    play(scenario)
+
+
+def test_a_leader_gives_way_during_a_long_save():
+    async def scenario(hosts):
+        (await start(hosts, Stored))[1].save_seconds = 20
+        async with writes(hosts, 0.3):
+            await hosts.until(lambda: hosts.group(2).leader in (2, 3), 9)
+
+    play(scenario)
+
+
+def test_a_transfer_gets_a_client_its_reads_back_from_a_leader_whose_capture_hangs():
+    async def scenario(hosts):
+        async def read():
+            async with Client(list(map(client_address, machines)), seconds=12) as client:
+                return await client.read(b"")
+
+        machines = await start(hosts, Copied)
+        for id in machines:
+            await hosts.serve_clients(id, query=lambda _: b"row")
+        machines[1].capture_seconds = 20
+        snapshot = hosts.on(1, hosts.group(1).snapshot())
+        await asyncio.sleep(1)
+        assert await hosts.on(1, hosts.group(1).transfer()) in (2, 3)
+        assert await hosts.on(2, read()) == b"row"
+        assert not snapshot.done()
+        await snapshot
+
+    play(scenario)
+
+
+async def compact(hosts, machines):
+    """Drop the logs of `machines`, whose captures take 9 s from then on."""
+    for id, machine in machines.items():
+        await hosts.read(id)
+        await hosts.on(id, hosts.group(id).snapshot())
+        machine.captures, machine.capture_seconds = 0, 9
+
+
+@pytest.mark.parametrize("make", [Copied, Stored, CopiedRows])
+def test_the_leader_stays_and_captures_once_for_a_new_member(make):
+    async def scenario(hosts):
+        machines = await start(hosts, make, SHORT_LOG)
+        term = hosts.group(1).term
+        await compact(hosts, machines)
+        for machine in machines.values():
+            machine.seconds_each = 0.1  # `Rows` needs one long call for what was committed during the capture.
+        await hosts.start(4, "main")
+        async with writes(hosts, 0.25):
+            await hosts.on(2, hosts.group(2).change(add={4: address(4)}, seconds=30))
+            await asyncio.sleep(15)
+        assert (hosts.group(2).leader, hosts.group(2).term) == (1, term)
+        assert [machine.captures for machine in machines.values()] == [1, 0, 0]
+
+    play(scenario)
+
+
+def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_down():
+    async def scenario(hosts):
+        machines = await start(hosts, Stored, SHORT_LOG)
+        term = hosts.group(1).term
+        hosts.kill(3)
+        del machines[3]
+        await hosts.propose(1)
+        await asyncio.sleep(3)
+        await compact(hosts, machines)
+        async with writes(hosts, 0.25):
+            await hosts.start(3, "main")
+            assert await hosts.serves(3)
+            assert (hosts.group(2).leader, hosts.group(2).term, machines[1].captures) == (1, term, 1)
+            machines[1].save_seconds = 20
+            await hosts.until(lambda: hosts.group(2).leader in (2, 3), 9)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("bursts", [(16, 16), (12, 18)])
+def test_the_leader_stays_while_equal_members_work_off_a_queue_of_short_calls(bursts):
+    async def scenario(hosts):
+        async def write():
+            for count in bursts:
+                for _ in range(count):
+                    hosts.group(1).submit(bytes(260_000))  # A call takes four of these.
+                    await asyncio.sleep(0.001)
+                await asyncio.sleep(0.4)
+
+        for machine in (await start(hosts)).values():
+            machine.seconds_each = 0.25
+        term = hosts.group(1).term
+        await hosts.on(1, write())
+        await asyncio.sleep(12)
+        assert (hosts.group(2).leader, hosts.group(2).term) == (1, term)
 
     play(scenario)
 

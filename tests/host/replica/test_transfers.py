@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 from virtual_hosts import Hosts, play
 
+from pyraft.host import ChangeRefusedError, NotServedError
 from raftpb import MessageType
 
 
@@ -59,5 +60,64 @@ def test_an_operator_does_not_wait_for_the_back_off():
         await asyncio.sleep(1.5)
         del hosts.hosts[1]._transport.send
         assert await hosts.on(1, hosts.group(1).transfer(2, seconds=0.1)) == 2
+
+    play(scenario)
+
+
+async def lead_until_quorum_check(hosts: Hosts) -> None:
+    """Start the nodes, and return when the quorum check of leader 1 has just marked all followers as silent."""
+    await hosts.start_all("main")
+    await hosts.lead(1)
+    await asyncio.sleep(1)
+    hosts.latency = 0.02
+    async with asyncio.timeout(2):
+        while any(hosts.group(1).status().core.progress[id].recent_active for id in (2, 3)):
+            await asyncio.sleep(0.005)
+
+
+@pytest.mark.parametrize("seconds", [2.0, None])
+def test_a_transfer_without_a_target_succeeds_just_after_a_quorum_check(seconds):
+    async def scenario(hosts: Hosts) -> None:
+        await lead_until_quorum_check(hosts)
+        assert await hosts.on(1, hosts.group(1).transfer(seconds=seconds)) in (2, 3)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("how", ["drain", "remove"])
+def test_a_leader_that_must_go_hands_over_just_after_a_quorum_check(how):
+    async def scenario(hosts: Hosts) -> None:
+        await lead_until_quorum_check(hosts)
+        term, group = hosts.group(1).term, hosts.group(1)
+        await hosts.on(1, hosts.hosts[1].drain(seconds=1) if how == "drain" else group.change(remove=[1], wait=False))
+        await hosts.until(lambda: hosts.group(2).leader in (2, 3), 0.9)
+        assert hosts.group(2).term == term + 1
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("seconds", "waited"), [(2.0, 0.5), (0.2, 0.2)])
+def test_a_transfer_is_refused_if_no_voter_answers_in_half_an_election_timeout_or_the_callers_time(seconds, waited):
+    async def scenario(hosts: Hosts) -> None:
+        await lead_until_quorum_check(hosts)
+        hosts.cut_off(1)
+        began = hosts.loop.time()
+        with pytest.raises(ChangeRefusedError, match="no other voter that answers"):
+            await hosts.on(1, hosts.group(1).transfer(seconds=seconds))
+        assert hosts.loop.time() - began == pytest.approx(waited, abs=0.01)
+
+    play(scenario)
+
+
+def test_a_transfer_that_waits_for_an_answer_ends_when_the_host_closes():
+    async def scenario(hosts: Hosts) -> None:
+        await lead_until_quorum_check(hosts)
+        hosts.cut_off(1)
+        transfer = hosts.on(1, hosts.group(1).transfer())
+        await asyncio.sleep(0.1)
+        await hosts.on(1, hosts.hosts[1].close())
+        with pytest.raises(NotServedError, match="shutting down") as raised:
+            await transfer
+        assert not raised.value.may_still_happen
 
     play(scenario)

@@ -1,7 +1,7 @@
 """Detects a leader that has stopped applying entries while another voter keeps up, and so should transfer leadership.
 
-Clients are served only by the leader, and only from what it has applied. The cause does not matter here: an
-`async def apply` may wait for a database, or a thread may hold the state machine.
+Clients are served only by the leader, and only from what it has applied. This module only measures the delay.
+`Transfers.on_ticks` decides whether its cause justifies a transfer.
 
 An equally slow member announces its lag within the request timeout or two election timeouts, whichever is longer
 (`pyraft.host.replica.fitness`). So the leader waits one election timeout more than that, and picks a successor that was
@@ -32,7 +32,7 @@ class Stall:
         """By voter, the clock when it was last seen to be behind."""
 
     def stop(self) -> None:
-        """Discard the samples, because this node is not the leader."""
+        """Discard the samples, because this node is not the leader, or any leader would have to wait as it does."""
         self._waiting = None
 
     def successors(self, ticks: int) -> list[int]:

@@ -17,13 +17,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum, auto
 from typing import Final
 
 from pyraft import Progress, ProgressState, Status
 from pyraft.host.base.announcements import DRAINING
-from pyraft.host.errors import ChangeRefusedError
+from pyraft.host.errors import ChangeRefusedError, NotServedError
 from pyraft.host.replica.leading.slow_disk import SlowDisk
 from pyraft.host.replica.leading.stall import Stall
 from pyraft.host.replica.replica import Replica
@@ -162,11 +163,11 @@ class Transfers:
 
     # -- transfers that are decided within this group
 
-    async def transfer(self, to: int, seconds: float) -> int:
+    async def transfer(self, to: int, seconds: float | None) -> int:
         """Transfer leadership to node `to` (0: the best voter) and return its id. Implements `Group.transfer`."""
         replica, began = self._replica, self._clock()
         leadership, until = replica.leadership, replica.life.until
-        target = to or self._best_other_voter()
+        target = to or await self._find_other_voter(seconds)
         if target is None:
             raise ChangeRefusedError("no other voter that answers is known here")
         if target == leadership.leader:
@@ -175,18 +176,42 @@ class Transfers:
             raise ChangeRefusedError(f"node {target} is not a voter, so it cannot lead")
         if replica.is_behind(target) and not replica.is_behind(leadership.leader):
             reason = f"node {target} has not caught up, and would keep the group from serving"
-            await until(
-                lambda: not replica.is_behind(target), leadership.changed, seconds, reason, may_still_happen=False
-            )
-            return await self.transfer(target, seconds and seconds - (self._clock() - began))
+            left = self._seconds_left(seconds, began)
+            await until(lambda: not replica.is_behind(target), leadership.changed, left, reason, may_still_happen=False)
+            return await self.transfer(target, self._seconds_left(seconds, began))
         if refusal := self._ask_core(_Attempt(Reason.ASKED, target, began)):
             raise ChangeRefusedError(refusal)
         reason = f"node {target} does not lead yet; it may not answer, or lag behind"
-        await until(lambda: leadership.leader == target, leadership.changed, seconds, reason)
+        await until(lambda: leadership.leader == target, leadership.changed, self._seconds_left(seconds, began), reason)
         return target
 
-    def on_ticks(self, ticks: int) -> None:
-        """Advance by `ticks`: repeat a long attempt, and hand over if this leader is removed, slow or stalled."""
+    def _seconds_left(self, seconds: float | None, began: float) -> float | None:
+        return None if seconds is None else seconds - (self._clock() - began)
+
+    async def _find_other_voter(self, seconds: float | None) -> int | None:
+        """Return the best other voter. A leader waits for one to answer, for half an election timeout at most.
+
+        A new term and each quorum check clear `recent_active` of all followers, until they answer the next heartbeat.
+        """
+        replica = self._replica
+
+        def is_decided() -> bool:
+            return not replica.leads or self._best_other_voter() is not None
+
+        if not is_decided() and replica.state.members.voters - {replica.id}:
+            replica.wake()  # a quiesced group sends no heartbeats
+            limit = self._timeout / 2 if seconds is None else min(seconds, self._timeout / 2)
+            with suppress(NotServedError):
+                await replica.life.until(is_decided, replica.leadership.changed, limit, "")
+            replica.life.check_open()
+        return self._best_other_voter()
+
+    def on_ticks(self, ticks: int, is_blocked: bool, saves_for_member: bool) -> None:
+        """Advance by `ticks`: repeat a long attempt, and hand over if this leader is removed, slow or stalled.
+
+        `is_blocked` and `saves_for_member` are the `Applier`'s. Work that any leader must do moves no leadership: the
+        time of a member's snapshot does not count as a stall, and a leader that works off a queue of short calls stays.
+        """
         replica = self._replica
         if not replica.leads:
             self._disk.stop()
@@ -200,7 +225,9 @@ class Transfers:
             self._disk.stop()
         elif self._disk.is_slower(ticks, replica.log.ticks_under_way, replica.node.basic_status()):
             self._give_way_for_disk()
-        if successors := self._stall.successors(ticks):
+        if saves_for_member:
+            self._stall.stop()
+        elif (successors := self._stall.successors(ticks)) and is_blocked:
             self._give_way_when_stalled(successors)
 
     def _give_way_when_removed(self) -> None:
@@ -242,7 +269,8 @@ class Transfers:
 def best_voter(ids: Collection[int], progress: Mapping[int, Progress]) -> int | None:
     """Return the active voter among `ids` with the most replicated entries, or None.
 
-    A voter that is receiving a snapshot is skipped, because requests would have to wait for it.
+    A voter that is receiving a snapshot is skipped, because requests would have to wait for it. Just after a quorum
+    check no voter is active, so None justifies no refusal: ask again at the next tick.
     """
     able = [
         one

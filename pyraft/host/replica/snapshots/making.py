@@ -170,6 +170,11 @@ class Snapshots:
         return self._state.snapshot_problem or self._failure
 
     @property
+    def has_begun(self) -> bool:
+        """True between `begin` and `end` of a snapshot."""
+        return self._task is not None
+
+    @property
     def is_making(self) -> bool:
         """True while this node is writing snapshot files."""
         return (self._task is not None and not self._task.done()) or self.files.is_making

@@ -58,6 +58,7 @@ class StateFiles:
         none.
         """
         self._making_files: asyncio.Task[None] | None = None
+        self._waiting_followers = 0
         self._timer: asyncio.TimerHandle | None = None
         self.is_clearing = False
         """True while an on-demand copy is being removed. No snapshot starts meanwhile, since it could be identical."""
@@ -66,6 +67,11 @@ class StateFiles:
     def is_making(self) -> bool:
         """True while an on-demand copy is being written."""
         return self._making_files is not None and not self._making_files.done()
+
+    @property
+    def is_awaited(self) -> bool:
+        """True while a follower waits for an on-demand copy."""
+        return self._waiting_followers > 0
 
     def has_files(self, snapshot: Snapshot) -> bool:
         """Return True if `snapshot` includes the state machine's files and is not known to be damaged."""
@@ -84,7 +90,11 @@ class StateFiles:
             if self.has_files(snapshot):
                 reader = await self._open(snapshot)
             else:
-                reader = await self.open_files(snapshot.metadata.index)
+                self._waiting_followers += 1
+                try:
+                    reader = await self.open_files(snapshot.metadata.index)
+                finally:
+                    self._waiting_followers -= 1
             self.begun.add(to, reader)
         return reader
 
