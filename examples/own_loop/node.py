@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from msgspec import Raw, ValidationError, msgpack
+from msgspec import ValidationError, msgpack
 
 from pyraft import NodeProxy, ProgressState, ProposalDroppedError, RawNode, ReadState
 from pyraft.io import SqliteStorage, Transport
@@ -162,14 +162,13 @@ class Node(StoreCalls):
 
     def write(self, command: Command, size: int, *, is_repeatable: bool) -> asyncio.Future[Result]:
         """Propose a command and return a future for its result. A new leader gets it again only if `is_repeatable`."""
-        encoded = msgpack.encode(command)
-        try:
-            _COMMAND.decode(encoded)  # Once committed, a command that does not decode would stop every member.
+        try:  # Once committed, a command that does not decode would stop every member.
+            _COMMAND.decode(msgpack.encode(command))
         except ValidationError as error:
             raise ValueError(f"the command does not match the type Command: {error}") from None
-        return (self._repeatable_writes if is_repeatable else self._writes).add(Raw(encoded), size)
+        return (self._repeatable_writes if is_repeatable else self._writes).add(command, size)
 
-    async def _write_batch(self, repeat: Repeat, commands: list[Raw]) -> list[Result]:
+    async def _write_batch(self, repeat: Repeat, commands: list[Command]) -> list[Result]:
         def propose(tag: bytes) -> None:
             self.raft.propose(msgpack.encode((tag, commands)))
 
