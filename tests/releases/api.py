@@ -29,9 +29,10 @@ INDEX = "docs/api/index.md"
 OWN_LOOP = (
     "examples.own_loop.startup.running_node",
     "examples.own_loop.pending.UnavailableError",
+    "examples.own_loop.test_simulation.Simulated",
     *(f"examples.own_loop.node.Node.{name}" for name in ("put", "get", "add_member", "remove_member")),
 )
-"""The public names of an example that exports nothing, and that the manual imports only from a copy."""
+"""The public names of an example that exports nothing, and that the manual uses only in a copy or a command."""
 
 Break = tuple[str, str]
 """What is broken, as its import path or command, and the kind of break."""

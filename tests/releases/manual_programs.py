@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from manuals import blocks_of, fences_of, text_of
-from released_code import FIFTH, FIRST, FOURTH, NEWEST, SECOND, THIRD
+from released_code import FIFTH, FIRST, FOURTH, NEWEST, SECOND, SIXTH, THIRD
 
 
 @dataclass
@@ -64,7 +64,9 @@ _PAGES_IN_STEPS = {
         *("admin", "changing-a-model", "commands", "contributing/simulators", "differences", "event-loops"),
         *("guide/testing-with-traces", "host", "jobs", "keys", "locks", "members", "membership", "reads", "recording"),
         *("simulator", "snapshots", "state-machines", "streams", "tables", "testing-a-service", "testing", "threads"),
+        "guide/simulating-your-loop",
     ),
+    SIXTH: ("simulator", "state-machines"),
     FIFTH: (
         *("changing-a-model", "commands", "event-loops", "host", "jobs", "keys", "locks", "members", "other-libraries"),
         *("reads", "snapshots", "state-machines", "tables", "testing-a-service", "threads"),
@@ -141,6 +143,11 @@ async with await Host.open(options) as host:
     print(words.pairs.get(b"tea"))
 words.close()
 """
+_QUEUE = """
+from rafttest.linearizability import Operation, check
+def history(popped): return [Operation(("push", 7), 1, 0, 1), Operation(("pop", 8), popped, 2, 3)]
+print(*(bool(check(QueueModel(), history(popped))) for popped in (7, None)))
+"""
 
 PROGRAMS = [
     Program(NEWEST, "README.md", (0,), prints=_WORDS),
@@ -152,6 +159,7 @@ PROGRAMS = [
         saved={"data.py": 0, "shop.py": 1, "web.py": 2},
         prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
     ),
+    Program(NEWEST, "docs/guide/simulating-your-loop.md", after=_QUEUE, prints="True False\n"),
     Program(NEWEST, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
     Program(NEWEST, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
     Program(NEWEST, "docs/security.md"),
@@ -165,7 +173,7 @@ PROGRAMS = [
         prints="b'hello' b'read' (1, 2, 3) b'state' True\n",
     ),
     Program(
-        NEWEST, "docs/state-machines.md", (5,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
+        NEWEST, "docs/state-machines.md", (6,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
     ),
     Program(NEWEST, "docs/storage.md", after=_RESTART, prints="1\n"),
     Program(NEWEST, "docs/traces.md"),
@@ -277,7 +285,7 @@ OWN_LOOPS = [
     Code(FOURTH, "docs/guide/own-loop.md", (0,)),
 ]
 OWN_LOOPS_IN_STEPS = [Code(release, "docs/guide/own-loop.md", tuple(range(7))) for release in (NEWEST, FIFTH)]
-WORKERS = [Code(release, "README.md", (1,)) for release in (NEWEST, FOURTH)]
+WORKERS = [Code(NEWEST, "docs/guide/first-tables.md"), Code(FOURTH, "README.md", (1,))]
 CLIENTS = [Code(NEWEST, "docs/clients.md"), Code(NEWEST, "docs/deploying.md")]
 CLIENT_OF_THE_STORE = Code(NEWEST, "docs/raftexample.md")
 SHOP = Code(FOURTH, "docs/service.md", (1,))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from api import EXCUSES, complaints
-from released_code import FIFTH, FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, SIXTH, THIRD, source_of
+from released_code import FIFTH, FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, SEVENTH, SIXTH, THIRD, source_of
 
 PAGE = (ROOT / "docs/api/index.md").read_text()
 ROWS = [
@@ -130,6 +130,19 @@ PLANTED = [
         "def remove_member(",
         "def remove(",
         f"{SIXTH}: examples.own_loop.node.Node.remove_member: removed",
+    ),
+    (
+        "rafttest/loop_sim/program.py",
+        "def has_no_effect(",
+        "def is_void(",
+        f"{SEVENTH}: rafttest.loop_sim.Program.has_no",
+    ),
+    ("rafttest/cli/sim_loop.py", '"--pages"', '"--html"', f"{SEVENTH}: rafttest sim-loop --pages: flag removed"),
+    (
+        "examples/own_loop/test_simulation.py",
+        "class Simulated(",
+        "class Node(",
+        f"{SEVENTH}: examples.own_loop.test_simulation.Simulated: removed",
     ),
     (
         "pyraft/core/config.py",

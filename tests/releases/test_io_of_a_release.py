@@ -40,8 +40,8 @@ def snapshot_of(size):
         pytest.param((FOURTH, 25_600, 0), id="format-1"),
         extended((FIFTH, 256 << 10, 0), id="format-2-inline"),
         pytest.param((FIFTH, 3 << 20, 1), id="format-2-snapshot-file"),
-        pytest.param((SIXTH, 256 << 10, 0), id="format-3-inline"),
-        pytest.param((SIXTH, 3 << 20, 1), id="format-3-snapshot-file"),
+        *(variant(one, (one, 256 << 10, 0), id=f"{one}-inline") for one in since(SIXTH)),
+        *(variant(one, (one, 3 << 20, 1), id=f"{one}-snapshot-file") for one in since(SIXTH)),
     ],
 )
 def written(request, tmp_path_factory):

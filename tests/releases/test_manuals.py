@@ -4,20 +4,33 @@ import ast
 import builtins
 import re
 import shlex
+import shutil
 import socket
 from contextlib import suppress
 from pathlib import Path
 
 import manual_programs as listed
 import pytest
-from manuals import RUNNER, SECONDS, Reader, blocks_of, blocks_used_by, commands_in, essence, fences_of, pages_of
-from released_code import FOURTH, RELEASES, SIXTH, since, variant
+from manuals import (
+    RUNNER,
+    SECONDS,
+    Reader,
+    blocks_of,
+    blocks_used_by,
+    commands_in,
+    essence,
+    fences_of,
+    pages_of,
+    text_of,
+)
+from released_code import FOURTH, RELEASES, SEVENTH, SIXTH, cases_since, since, source_of, variant
 from waiting import blocking_until
 
 import pyraft.admin
 import pyraft.host
 import pyraft.service
 import raftpb
+import rafttest.loop_sim
 
 pytestmark = pytest.mark.long
 
@@ -170,6 +183,28 @@ def test_the_own_loop_replaces_a_member_and_outlives_a_kill(reader, code):
         node.wait()
     nodes = {id: reader.start("node.py", id) for id in (2, 3, 4)}
     assert (retry(3, "get color"), retry(4, "get key20")) == ("ok blue\n", "ok 20\n")
+
+
+@pytest.mark.parametrize("release", cases_since(SEVENTH))
+def test_a_copy_of_the_own_loop_passes_its_simulation(reader, release):
+    """The guide to the simulator copies today's example. A reader who followed it earlier has the release's."""
+    shutil.copytree(source_of(release) / "examples" / "own_loop", reader.folder / "my_store")
+    assert " passed " in reader.run("-m", "pytest", "my_store")
+
+
+@pytest.mark.parametrize("release", cases_since(SEVENTH))
+def test_the_loop_simulator_keeps_the_names_of_its_faults_and_violations(reader, release):
+    def names_under(heading):
+        section = text_of(release, "docs/reference/loop-simulator.md").split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        names = re.findall(r"`([\w-]+)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
+        assert len(names) >= 10
+        return names
+
+    program = "pyraft.examples.own_loop.test_simulation:Simulated"
+    without = ",".join(names_under("Faults"))
+    reader.run("-m", "rafttest", "sim-loop", program, "--seed", 1, "--seconds", 1, "--without", without)
+    source = "".join(path.read_text() for path in Path(rafttest.loop_sim.__file__).parent.rglob("*.py"))
+    assert [name for name in names_under("Checks") if f'"{name}"' not in source] == []
 
 
 @pytest.mark.parametrize("code", variants(listed.WORKERS), ids=str)

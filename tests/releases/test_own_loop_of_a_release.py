@@ -13,7 +13,7 @@ from uuid import uuid4
 import aiohttp
 import pytest
 from mixed_cluster import Nodes
-from released_code import NEWEST, TODAY, extended
+from released_code import SIXTH, TODAY, cases_since, extended
 
 from pyraft.io import SqliteStorage
 from raftpb import EntryType, Message, MessageType
@@ -93,11 +93,12 @@ async def check(nodes, id):
 
 
 @pytest.mark.parametrize("how", [extended("stop"), "kill"])
-def test_its_directories_open(tmp_path, how):
+@pytest.mark.parametrize("release", cases_since(SIXTH))
+def test_its_directories_open(tmp_path, release, how):
     """Node 1 has a snapshot and later entries; node 2 applies its whole log again, with the membership changes."""
     with LoopNodes(tmp_path, 2) as nodes:
         nodes.without_snapshots = [2]
-        nodes.run(NEWEST, 1, 2)
+        nodes.run(release, 1, 2)
         asyncio.run(fill(nodes))
         asyncio.run(nodes.end(how, 1, 2))
         first, second = (contents_of(nodes.nodes[id].data, tmp_path / f"copy-{id}") for id in (1, 2))
@@ -119,15 +120,16 @@ def contents_of(directory, copy):
         return index, [entry.type for entry in log.entries(index + 1, log.last_index() + 1, 2**30)]
 
 
-def test_it_is_upgraded_node_by_node_under_writes(tmp_path):
+@pytest.mark.parametrize("release", cases_since(SIXTH))
+def test_it_is_upgraded_node_by_node_under_writes(tmp_path, release):
     with LoopNodes(tmp_path, 3, ["--snapshot-entries", 10]) as nodes:
-        asyncio.run(upgrade(nodes))
+        asyncio.run(upgrade(nodes, release))
         assert nodes.errors() == []
-    for version in (NEWEST, TODAY):
+    for version in (release, TODAY):
         assert MessageType.MsgSnap in messages_replayed_from(tmp_path / f"recording-{version}")
 
 
-async def upgrade(nodes):
+async def upgrade(nodes, release):
     written = {}
     serving = [1, 2, 3]
     writing = asyncio.Lock()
@@ -149,6 +151,10 @@ async def upgrade(nodes):
 
     async def restart(id, how, version, is_behind=False):
         """With `is_behind`, the node starts when only a snapshot can help it, and is recorded."""
+        if is_behind:
+            # It must leave as a follower. A new leader keeps entries for a silent node if it probes it at the index of
+            # its own snapshot, because that looks like a snapshot under way.
+            await restart(id, how, release)
         async with writing:
             serving.remove(id)
         await nodes.end(how, id)
@@ -160,13 +166,13 @@ async def upgrade(nodes):
         serving.append(id)
         await go_on(6)
 
-    nodes.run(NEWEST, 1, 2, 3)
+    nodes.run(release, 1, 2, 3)
     async with asyncio.TaskGroup() as tasks:
         writer = tasks.create_task(write())
         await go_on(6)
         await restart(1, "stop", TODAY, is_behind=True)  # a snapshot from old to new
         await restart(2, "kill", TODAY)  # while it is down, every write needs both versions
-        await restart(3, "kill", NEWEST, is_behind=True)  # a snapshot from new to old
+        await restart(3, "kill", release, is_behind=True)  # a snapshot from new to old
         await nodes.add_and_remove(4, adder=3, remover=1)
         await nodes.add_and_remove(5, adder=1, remover=3)
         for id, removed in ((1, 5), (3, 4)):

@@ -1,4 +1,4 @@
-"""Runs on 69813da: `python -m examples.own_loop` with the same flags, but the node keeps its whole log."""
+"""Runs from 69813da on: `python -m examples.own_loop` with the same flags, but the node keeps its whole log."""
 
 import runpy
 
