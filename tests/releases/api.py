@@ -86,6 +86,8 @@ def load(tree: Path) -> griffe.ModulesCollection:
 def find(modules: griffe.ModulesCollection, path: str) -> griffe.Object | None:
     try:
         found = modules[path]
+        if not found.is_alias and found.is_module and found.name in found.members and _is_exported(modules, path):
+            found = found.members[found.name]  # a package exports a function that has the name of its module
         return found.final_target if found.is_alias else found
     except (KeyError, griffe.AliasResolutionError):
         return None

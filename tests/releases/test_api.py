@@ -137,6 +137,12 @@ PLANTED = [
         "def is_void(",
         f"{SEVENTH}: rafttest.loop_sim.Program.has_no",
     ),
+    (
+        "rafttest/loop_sim/run.py",
+        "    program: Program",
+        "    app: Program",
+        f"{SEVENTH}: rafttest.loop_sim.run(program)",
+    ),
     ("rafttest/cli/sim_loop.py", '"--pages"', '"--html"', f"{SEVENTH}: rafttest sim-loop --pages: flag removed"),
     (
         "examples/own_loop/test_simulation.py",
