@@ -16,8 +16,10 @@ from raftpb.enums import MSG_APP
 _HOLD_SECONDS: Final = 0.002
 _WAITING_SECONDS: Final = 1.0
 """For this long after a follower forwards a request, commit updates to that follower are not delayed."""
+_LATE_SECONDS: Final = 0.005
+"""Appends that are held for longer are late. On a busy machine, any timer may need a few milliseconds."""
 _PAUSE_FACTOR: Final = 50
-"""After appends were held too long, none is held for this many times the excess, so that little time is lost in all."""
+"""After appends were late, none is held for this many times the excess, so that little time is lost in all."""
 
 
 class HeldAppends:
@@ -32,8 +34,7 @@ class HeldAppends:
         self._held: dict[int, Message] = {}
         self._forwarded_at: dict[int, float] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._due = 0.0
-        """When the running timer should fire."""
+        self._held_since = 0.0
         self._paused_until = -math.inf
 
     def note_forwarded(self, peer: int) -> None:
@@ -58,7 +59,7 @@ class HeldAppends:
             else:
                 self._held[m.to] = m
         if self._held and self._timer is None:
-            self._due = now + _HOLD_SECONDS
+            self._held_since = now
             self._timer = loop.call_later(_HOLD_SECONDS, self.flush)
         return rest
 
@@ -85,7 +86,7 @@ class HeldAppends:
             self._timer.cancel()
             self._timer = None
             now = asyncio.get_running_loop().time()
-            self._paused_until = now + _PAUSE_FACTOR * (now - self._due)
+            self._paused_until = now + _PAUSE_FACTOR * (now - self._held_since - _LATE_SECONDS)
 
 
 def _replaces(m: Message, held: Message) -> bool:

@@ -149,7 +149,7 @@ def test_new_term_with_the_same_vote_is_written_at_once(tmp_path):
 def test_holding_pauses_after_a_slow_apply(play, next_ready_comes_first):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
-        asyncio.get_running_loop()._now += 0.102  # An apply blocks the loop, 0.1 s beyond the timer.
+        asyncio.get_running_loop()._now += 0.105  # An apply blocks the loop, and the append is 0.1 s late.
         if next_ready_comes_first:
             await leader.handle(Ready(entries=[SECOND], messages=[NEXT], must_sync=True))
         await leader.arrivals()
