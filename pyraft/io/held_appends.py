@@ -20,6 +20,8 @@ _LATE_SECONDS: Final = 0.005
 """Appends that are held for longer are late. On a busy machine, any timer may need a few milliseconds."""
 _PAUSE_FACTOR: Final = 50
 """After appends were late, none is held for this many times the excess, so that little time is lost in all."""
+_FORGIVEN_SECONDS: Final = 2.5
+"""This much of a pause is waived after as long without one, so that a rare short stall of the loop starts none."""
 
 
 class HeldAppends:
@@ -86,7 +88,8 @@ class HeldAppends:
             self._timer.cancel()
             self._timer = None
             now = asyncio.get_running_loop().time()
-            self._paused_until = now + _PAUSE_FACTOR * (now - self._held_since - _LATE_SECONDS)
+            if (excess := now - self._held_since - _LATE_SECONDS) > 0:
+                self._paused_until = max(self._paused_until, now - _FORGIVEN_SECONDS) + _PAUSE_FACTOR * excess
 
 
 def _replaces(m: Message, held: Message) -> bool:

@@ -153,10 +153,23 @@ def test_holding_pauses_after_a_slow_apply(play, next_ready_comes_first):
         if next_ready_comes_first:
             await leader.handle(Ready(entries=[SECOND], messages=[NEXT], must_sync=True))
         await leader.arrivals()
-        for seconds, expected in ((4.9, [COMMIT]), (0.2, [])):
+        for seconds, expected in ((2.4, [COMMIT]), (0.2, [])):
             await asyncio.sleep(seconds)
             await leader.handle(committing(COMMIT))
             assert await leader.arrivals() == expected
+
+    play(scenario)
+
+
+def test_holding_goes_on_after_one_short_stall_and_pauses_after_many(play):
+    async def scenario(leader):
+        held = []
+        for _ in range(6):
+            await leader.handle(committing(COMMIT))
+            held.append(await leader.arrivals() == [])
+            asyncio.get_running_loop()._now += 0.025
+            await leader.arrivals()
+        assert held == [True, True, True, False, False, False]
 
     play(scenario)
 
