@@ -19,8 +19,8 @@ from pyraft.service.calls.environment import CLIENT_NAME, WALL_CLOCK
 from pyraft.service.server.node import CURRENT
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service.history import History
+from rafttest.virtual.application_loop import ApplicationLoop
 from rafttest.virtual.host_machine import HostMachine, make_disk
-from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork
 
 _LATENCY_SECONDS: Final = 0.001
@@ -30,7 +30,7 @@ _SETTLE_SECONDS: Final = 0.1
 _MOST_NODES: Final = 250
 
 
-class _Loop(VirtualLoop):
+class _Loop(ApplicationLoop):
     """A virtual-time event loop that owns a simulated network and the clusters running on it."""
 
     def __init__(self, seed: int, latency: float) -> None:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -21,6 +20,7 @@ from typing import Any, Final
 
 from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.network import VirtualNetwork
+from rafttest.virtual.process import outside
 
 Cause = Callable[[], object]
 """A function that injects a fault. If it returns a coroutine, the next fault of that kind waits for it to finish."""
@@ -127,8 +127,7 @@ class FaultLoop(ABC):
         await asyncio.sleep(self.draw_seconds(mean))
 
     def _later(self, seconds: float, call: Callable[[], object]) -> None:
-        # The empty context keeps the timer out of the calling process, which may die or be paused.
-        self._network.loop.call_later(seconds, call, context=Context())
+        self._network.loop.call_later(seconds, call, context=outside())
 
     def _up(self) -> list[VirtualMachine]:
         return [machine for machine in self.machines() if machine.is_up]

@@ -17,15 +17,16 @@ import sys
 import threading
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from rafttest.seeds import pulse
+from rafttest.virtual.executors import Job, Pool
 from rafttest.virtual.process import PROCESS, Process
 from rafttest.virtual.real_threads import ANYIO, RealThreads
 
@@ -37,8 +38,8 @@ else:  # at run time, only the loop methods that a host uses are implemented
     _Loop = asyncio.AbstractEventLoop
 
 _MANY_TASKS: Final = 4096
-_MOST_ENDINGS: Final = 8
-"""The maximum number of attempts to close a coroutine at shutdown, since it may ignore GeneratorExit."""
+_MAX_AWAITS: Final = 20
+"""How many awaits of a task are aborted before `unwind` gives up on it."""
 _LEAST_WAIT: Final = 1e-9
 """Seconds added to a timer on a drifting clock. Without them, rounding could make it fire too early forever."""
 
@@ -91,8 +92,11 @@ class Step:
     def when(self) -> float:
         return self.time
 
+    def get_context(self) -> Context:
+        return self.context
 
-class _Future(asyncio.Future[Any]):
+
+class VirtualFuture(asyncio.Future[Any]):
     """A future that remembers the simulated process that created it."""
 
     def __init__(self, **options: Any) -> None:
@@ -100,41 +104,30 @@ class _Future(asyncio.Future[Any]):
         super().__init__(**options)
 
 
-class _Task(asyncio.Task[Any]):
-    """A task hashed by serial number, so that sets of tasks iterate deterministically."""
+class VirtualTask(asyncio.Task[Any]):
+    """A task that its virtual loop knows, hashed by serial number so that sets of tasks iterate deterministically.
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], serial: int, **options: Any) -> None:
-        self._serial = serial
-        self._process = PROCESS.get()
-        super().__init__(coroutine, **options)
-        self._log_destroy_pending = False  # killed processes leave pending tasks, so do not warn about them
+    It takes the arguments of `asyncio.Task`, and on another loop it is an ordinary task.
+    """
 
-    def has_unseen_exception(self) -> bool:
-        """Return True if the task raised an exception that was never retrieved, and its process is still alive."""
-        is_unseen = bool(getattr(self, "_log_traceback", False))
-        return is_unseen and (self._process is None or self._process.is_alive)
+    def __init__(self, coro: Any, *, loop: Any = None, context: Context | None = None, **options: Any) -> None:
+        loop = asyncio.get_event_loop() if loop is None else loop
+        if not isinstance(loop, VirtualLoop):
+            self._serial = id(self)
+            super().__init__(coro, loop=loop, context=context, **options)
+            return
+        loop._tasks_made = self._serial = loop._tasks_made + 1
+        context = loop._context_for_task(context)
+        super().__init__(coro, loop=loop, context=context, **options)
+        loop._track(self, context.get(PROCESS))
 
     def __hash__(self) -> int:
         return self._serial
 
 
-class Job:
-    """An executor job. Its work happens at one instant, but it occupies a virtual thread before and after that."""
-
-    def __init__(self, work: partial[Any], done: asyncio.Future[Any]) -> None:
-        self.work = work
-        self.done = done
-        self.context = copy_context()
-        self.has_begun = self.has_ended = False
-
-
-class _Threads:
-    """The threads of one executor in one process."""
-
-    def __init__(self, count: int) -> None:
-        self.count = count
-        self.waiting: deque[Job] = deque()
-        self.running: list[Job] = []
+def has_unseen_exception(task: Any) -> bool:
+    """Return True if `task` raised an exception that was never retrieved, and its process is still alive."""
+    return bool(task._log_traceback) and (task._process is None or task._process.is_alive)
 
 
 class VirtualLoop(_Loop):
@@ -143,11 +136,15 @@ class VirtualLoop(_Loop):
     network: Network
     runs_jobs_in_parallel = False
     """If True, an executor runs up to `max_workers` jobs at once, so jobs may finish out of order."""
+    default_workers = 1
+    """The `max_workers` of the default executor."""
     job: Job | None = None
     """The executor job that is running right now, or None."""
 
     def __init__(self, thread_seconds: Callable[[], float] = lambda: 0.0) -> None:
         self.steps = 0
+        self.running: Process | None = None
+        """The process whose step is running right now."""
         self.failures: list[dict[str, Any]] = []
         """The contexts passed to the exception handler. Each indicates a bug."""
         self.late_until = 0.0
@@ -163,11 +160,25 @@ class VirtualLoop(_Loop):
         self._ready: deque[Step] = deque()
         self._timers: list[tuple[float, int, Step]] = []
         self._timers_made = 0
-        self._tasks: list[_Task] = []
+        self._tasks: dict[Any, Process | None] = {}
+        """The tasks in the order of their creation, each with its process."""
         self._tasks_made = 0
-        self._threads: dict[tuple[Process | None, Executor | None], _Threads] = {}
+        self._pools: dict[tuple[Process | None, Executor | None], Pool] = {}
         self._is_running = False
         self._has_ended = False
+
+    # -- processes
+
+    def current_process(self) -> Process | None:
+        """Return the process of the calling code."""
+        return PROCESS.get()
+
+    def _adopt(self, context: Context) -> Context:
+        """Return the context for a callback whose `context` names no process. Here it belongs to none."""
+        return context
+
+    def _context_for_task(self, given: Context | None) -> Context:
+        return copy_context() if given is None else given
 
     # -- time and steps
 
@@ -182,7 +193,7 @@ class VirtualLoop(_Loop):
 
     def time(self) -> float:
         """Return the virtual time in seconds, as the clock of the calling process's machine shows it."""
-        return self._time_of(PROCESS.get())
+        return self._time_of(self.current_process())
 
     def _time_of(self, process: Process | None) -> float:
         return self._now if process is None else self._now * process.clock_rate
@@ -192,6 +203,8 @@ class VirtualLoop(_Loop):
     ) -> Step:
         if context is None:
             context = copy_context()
+        if PROCESS not in context:
+            context = self._adopt(context)
         step = Step(callback, args, context, context.get(PROCESS), self._now)
         self._ready.append(step)
         return step
@@ -215,25 +228,31 @@ class VirtualLoop(_Loop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        if context is None:
-            context = copy_context()
+        context = self._context_for_timer(context)
         process = context.get(PROCESS)
         step = Step(callback, args, context, process, when)
-        if process is not None and process.clock_rate != 1.0:
-            when = when / process.clock_rate + _LEAST_WAIT
         self._timers_made += 1
-        heappush(self._timers, (when, self._timers_made, step))
+        heappush(self._timers, (self._moment_of(when, process), self._timers_made, step))
         return step
+
+    def _context_for_timer(self, given: Context | None) -> Context:
+        context = copy_context() if given is None else given
+        return context if PROCESS in context else self._adopt(context)
+
+    def _moment_of(self, when: float, process: Process | None) -> float:
+        """Return the virtual time at which the clock of `process` shows `when`."""
+        return when if process is None or process.clock_rate == 1.0 else when / process.clock_rate + _LEAST_WAIT
 
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
-        if context is None:
-            context = copy_context()
+        context = self._context_for_timer(context)
         return self.call_at(self._time_of(context.get(PROCESS)) + delay, callback, *args, context=context)
 
     def run_until_complete(self, future: Any) -> Any:
         """Run until `future`, or the coroutine, is done; return its result."""
+        if self._is_running:
+            raise RuntimeError("This event loop is already running")
         events._set_running_loop(self)
         self._is_running = True
         self._own_thread = threading.current_thread()
@@ -242,7 +261,7 @@ class VirtualLoop(_Loop):
             self._run_until(task.done)
             return task.result()
         finally:
-            self._is_running = False
+            self._is_running, self.running = False, None
             events._set_running_loop(None)
 
     def _run_until(self, is_done: Callable[[], bool]) -> None:
@@ -260,15 +279,17 @@ class VirtualLoop(_Loop):
                     process.held.append(step)
                 continue
             self.steps += 1
+            self.running = process
             try:
                 step.context.run(call, *step.arguments)
             except (SystemExit, KeyboardInterrupt):
                 raise
             except BaseException as error:
-                if process is None:
+                if process is None and self.get_exception_handler() is None:
                     raise
                 message = f"a callback has failed: {call!r}"
                 self.call_exception_handler({"message": message, "exception": error, "process": process})
+            self.running = None
 
     def _pass_time(self) -> None:
         """Collect steps from real threads, or else jump to the next timer. Raises RuntimeError if there is neither."""
@@ -294,24 +315,48 @@ class VirtualLoop(_Loop):
     # -- futures and tasks
 
     def create_future(self) -> asyncio.Future[Any]:
-        return _Future(loop=self)
+        return VirtualFuture(loop=self)
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        self._tasks_made += 1
-        task = _Task(coro, self._tasks_made, loop=self, **options)
-        self._tasks.append(task)
+        return VirtualTask(coro, loop=self, **options)
+
+    def _track(self, task: Any, process: Process | None) -> None:
+        task._process = process
+        task._log_destroy_pending = False  # killed processes leave pending tasks, so do not warn about them
+        self._tasks[task] = process
         if len(self._tasks) > _MANY_TASKS:
-            self._tasks = [task for task in self._tasks if not task.done() or task.has_unseen_exception()]
-        return task
+            for one in [one for one in self._tasks if one.done() and not has_unseen_exception(one)]:
+                self._forget(one)
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.pop(task, None)
+
+    def tasks_of(self, process: Process) -> list[asyncio.Task[Any]]:
+        return [task for task, owner in self._tasks.items() if owner is process and not task.done()]
+
+    def unwind(self, task: asyncio.Task[Any]) -> None:
+        """Run the `finally` blocks of a task that will take no further step. Each `await` in them fails at once.
+
+        Closing the coroutine would skip async generators, and in compiled code it can leave an exception set in the
+        thread. A cancellation would not get past a TaskGroup, which waits for its tasks.
+        """
+        self._forget(task)
+        coroutine: Any = task.get_coro()
+        with suppress(BaseException):
+            for _ in range(_MAX_AWAITS):
+                coroutine.throw(_Ended())
 
     def find_failures(self) -> list[dict[str, Any]]:
         """Return the failures seen by the exception handler, plus task exceptions that were never retrieved."""
         unseen = [
             {"message": "a task's exception was never retrieved", "exception": task.exception(), "task": task}
             for task in self._tasks
-            if task.done() and task.has_unseen_exception()
+            if task.done() and has_unseen_exception(task)
         ]
         return self.failures + unseen
+
+    def get_exception_handler(self) -> Any:
+        return None
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Record a failure, unless it stems from a dead process, whose futures may be freed while another one runs."""
@@ -320,13 +365,13 @@ class VirtualLoop(_Loop):
             self.failures.append(context)
 
     def end(self) -> None:
-        """Close all pending coroutines. Callbacks that their `finally` blocks schedule never run."""
+        """Unwind all pending tasks. Callbacks that their `finally` blocks schedule never run."""
         self._has_ended = True
         events._set_running_loop(self)
         try:
-            for task in self._tasks:
-                if not task.done():
-                    _close(cast(Coroutine[Any, Any, Any], task.get_coro()))
+            while self._tasks:  # A `finally` block may create further tasks.
+                for task in list(self._tasks):
+                    self._forget(task) if task.done() else self.unwind(task)
         finally:
             events._set_running_loop(None)
             self._real_threads.end()
@@ -357,21 +402,26 @@ class VirtualLoop(_Loop):
         Jobs start in order per executor. A job of `asyncio.to_thread` runs in a real thread instead if a virtual thread
         is free and `thread_seconds` returns 0.
         """
-        if getattr(executor, "_shutdown", False):
+        pool = self._pool_of(executor)
+        if pool.is_shut_down or getattr(executor, "_shutdown", False):
             raise RuntimeError("cannot schedule new futures after shutdown")
-        key = (PROCESS.get(), executor)
-        if key not in self._threads:
-            self._threads[key] = _Threads(getattr(executor, "_max_workers", 1) if self.runs_jobs_in_parallel else 1)
-        threads, job = self._threads[key], Job(partial(func, *args), self.create_future())
-        if len(threads.running) < threads.count:
+        job = Job(partial(func, *args), self.create_future())
+        if len(pool.running) < pool.size:
             seconds = self._thread_seconds()
             if seconds == 0 and _is_from_to_thread(func):
                 return self._run_in_real_thread(job.work)
-            threads.running.append(job)
-            self.call_later(seconds + self.job_delay(executor), self._work, threads, job)
+            pool.running.append(job)
+            self.call_later(seconds + self.job_delay(executor), self._begin_job, pool, job)
         else:
-            threads.waiting.append(job)
+            pool.waiting.append(job)
         return job.done
+
+    def _pool_of(self, executor: Executor | None) -> Pool:
+        key = (self.current_process(), executor)
+        if key not in self._pools:
+            workers = getattr(executor, "_max_workers", self.default_workers)
+            self._pools[key] = Pool(executor, workers if self.runs_jobs_in_parallel else 1)
+        return self._pools[key]
 
     def _run_in_real_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run `work` in a real thread, where it can block on the loop, e.g. with `asyncio.run_coroutine_threadsafe`."""
@@ -389,43 +439,35 @@ class VirtualLoop(_Loop):
         self._real_threads.start(run)
         return result
 
-    def _work(self, threads: _Threads, job: Job) -> None:
-        result: object = None
-        failure: Exception | None = None
+    def _begin_job(self, pool: Pool, job: Job) -> None:
         job.has_begun = not job.done.cancelled()
-        self._spent, self.job = self._thread_seconds(), job
-        try:
-            result = job.work()
-        except Exception as error:
-            failure = error
-        finally:
-            self.job = None
-        self.call_later(self._spent, self._end_job, threads, job, result, failure)
+        self._spent = self._thread_seconds()
+        self._work_on(pool, job)
+        self.call_later(self._spent, self._end_job, pool, job)
 
-    def _end_job(self, threads: _Threads, job: Job, result: object, failure: Exception | None) -> None:
+    def _work_on(self, pool: Pool, job: Job) -> None:
+        """Do the work of `job`, unless the shutdown of its executor has done that."""
+        if not job.has_worked:
+            caller, self.job = self.job, job
+            try:
+                pool.work_on(job)
+            finally:
+                self.job = caller
+
+    def _end_job(self, pool: Pool, job: Job) -> None:
         job.has_ended = True
-        threads.running.remove(job)
-        if threads.waiting:
-            threads.running.append(following := threads.waiting.popleft())
-            self.call_soon(self._work, threads, following, context=following.context)
-        if job.done.cancelled():
-            return
-        if failure is not None:
-            job.done.set_exception(failure)
-        else:
-            job.done.set_result(result)
-
-    def tasks_of(self, process: Process) -> list[asyncio.Task[Any]]:
-        return [task for task in self._tasks if task._process is process and not task.done()]
+        pool.running.remove(job)
+        if pool.waiting:
+            pool.running.append(following := pool.waiting.popleft())
+            self.call_soon(self._begin_job, pool, following, context=following.context)
+        job.deliver()
 
     def threads_of(self, process: Process) -> list[str]:
         """Describe the jobs of a process that have not ended, and its executors that were not shut down."""
         found = []
-        for (owner, executor), threads in self._threads.items():
+        for (owner, executor), pool in self._pools.items():
             if owner is process:
-                jobs = [
-                    job for job in (*threads.running, *threads.waiting) if job.has_begun or not job.done.cancelled()
-                ]
+                jobs = [job for job in (*pool.running, *pool.waiting) if job.has_begun or not job.done.cancelled()]
                 found += [f"the job {getattr(job.work.func, '__qualname__', '')}" for job in jobs]
                 if not getattr(executor, "_shutdown", True):
                     found.append(f"the threads for {getattr(executor, '_thread_name_prefix', '')}")
@@ -474,10 +516,5 @@ def _is_from_to_thread(work: object) -> bool:
     return isinstance(work, partial) and isinstance(getattr(work.func, "__self__", None), Context)
 
 
-def _close(coroutine: Coroutine[Any, Any, Any]) -> None:
-    """Close a suspended coroutine, retrying if it ignores GeneratorExit."""
-    for _ in range(_MOST_ENDINGS):
-        if getattr(coroutine, "cr_frame", None) is None:
-            return
-        with suppress(BaseException):
-            coroutine.close()
+class _Ended(BaseException):
+    """Unwinds a task whose process or loop has ended."""

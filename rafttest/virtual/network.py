@@ -13,17 +13,17 @@ import socket
 from collections import deque
 from collections.abc import Callable, Collection
 from contextvars import Context, copy_context
+from itertools import count
 from random import Random
 from typing import Any, Final, cast
 
+from rafttest.virtual.connection import OUTSIDE, End, Place, reset_by_peer
 from rafttest.virtual.loop import VirtualLoop
-from rafttest.virtual.process import PROCESS, Process
+from rafttest.virtual.process import Process, outside
 
-Place = tuple[str, int]
-
-_OUTSIDE: Final = 0
-"""The machine number for code that runs outside any simulated process."""
+LOOPBACK: Final = "127.0.0.1"
 _FIRST_PORT: Final = 40000
+_CLIENT_PORTS: Final = range(50000, 65000)
 _ACCEPT_AGAIN_SECONDS: Final = 1.0
 
 
@@ -31,8 +31,9 @@ class VirtualSocket:
     """A simulated socket that listens or is about to connect. An established connection is an `End`."""
 
     def __init__(self, network: VirtualNetwork) -> None:
-        self.process = PROCESS.get()
+        self.process = network.loop.current_process()
         self.place: Place = ("", 0)
+        self.is_listening = True
         self.end: End | None = None
         self.waiting: deque[End] = deque()
         """Connections that were not accepted yet."""
@@ -109,150 +110,6 @@ class VirtualServer:
         """Return at once."""
 
 
-class End(asyncio.Transport):
-    """One end of a simulated TCP connection."""
-
-    def __init__(self, network: VirtualNetwork, process: Process | None) -> None:
-        super().__init__()
-        self.machine = process.machine if process is not None else _OUTSIDE
-        self.process = process
-        self.other: End = self
-        self.protocol: Any = None
-        self.extra_info: dict[str, Any] = {}
-        self.unsent = 0
-        """The number of bytes written that the other end has not yet read."""
-        self.last_arrival = 0.0
-        self.is_gone = False
-        """True once this end can no longer send or receive."""
-        self._network = network
-        self._loop = network.loop
-        self._context = Context()
-        self._inbox: deque[bytes | None] = deque()
-        """Received data that the protocol has not read yet. None marks the end of the stream."""
-        self._is_reading = True
-        self._has_finished = False
-        self._is_closing = False
-        self._high = 1 << 16
-        self._is_full = False
-
-    def attach(self, protocol: Any) -> None:
-        """Deliver incoming data to `protocol`, running its callbacks in the caller's context."""
-        self.protocol = protocol
-        self._context = copy_context()
-        protocol.connection_made(self)
-        if self.is_gone:
-            self._loop.call_soon(self._lose, _reset_by_peer())
-        elif self._inbox:
-            self._loop.call_soon(self._read)
-
-    # -- for the protocol
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return self.extra_info.get(name, default)
-
-    def is_closing(self) -> bool:
-        return self._is_closing
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set the high-water mark, capped by the network's `most_unsent`. `low` is ignored."""
-        self._high = min(high or 1 << 16, self._network.most_unsent)
-
-    def get_write_buffer_size(self) -> int:
-        """Return the number of bytes written that the other end has not yet read."""
-        return self.unsent
-
-    def can_write_eof(self) -> bool:
-        return True
-
-    def write(self, data: Any) -> None:
-        if self._is_closing or self._has_finished or not data or not self._may_act():
-            return
-        self.unsent += len(data)
-        self._network.carry(self, bytes(data))
-        if self.unsent > self._high and not self._is_full:
-            self._is_full = True
-            self._network.note("writers paused")
-            self.protocol.pause_writing()
-
-    def write_eof(self) -> None:
-        if not self._has_finished and self._may_act():
-            self._has_finished = True
-            self._network.carry(self, None)
-
-    def pause_reading(self) -> None:
-        self._is_reading = False
-
-    def resume_reading(self) -> None:
-        self._is_reading = True
-        if self._inbox:
-            self._loop.call_soon(self._read, context=self._context)
-
-    def is_reading(self) -> bool:
-        return self._is_reading and not self._is_closing
-
-    def close(self) -> None:
-        """Close the connection. Data already written still arrives."""
-        if not self._is_closing:
-            self.write_eof()
-            self._lose(None)
-
-    def abort(self) -> None:
-        """Reset the connection. Data already written may be lost."""
-        if not self._is_closing:
-            if self._may_act():
-                self._network.reset(self)
-            self._lose(None)
-
-    def _may_act(self) -> bool:
-        return not self.is_gone and (self.process is None or self.process.call_system())
-
-    # -- for the network
-
-    def arrive(self, data: bytes | None) -> None:
-        """Receive `data` from the network; None means end of stream."""
-        if self.is_gone or self._is_closing:
-            return
-        self._inbox.append(data)
-        if self.protocol is not None and self._is_reading:
-            self._loop.call_soon(self._read, context=self._context)
-
-    def lose(self, error: Exception) -> None:
-        """Break the connection, and report `error` to the protocol."""
-        self.is_gone = True
-        if not self._is_closing and self.protocol is not None:
-            self._loop.call_soon(self._lose, error, context=self._context)
-
-    def _lose(self, error: Exception | None) -> None:
-        if self._is_closing:
-            return
-        self._is_closing = True
-        self._inbox.clear()
-        if self.protocol is not None:
-            self._loop.call_soon(self.protocol.connection_lost, error, context=self._context)
-
-    def _read(self) -> None:
-        while self._inbox and self._is_reading and not self._is_closing:
-            data = self._inbox.popleft()
-            if data is None:
-                if not self.protocol.eof_received():
-                    self.close()
-                return
-            self.other.arrived(len(data))
-            self.protocol.data_received(data)
-
-    def arrived(self, size: int) -> None:
-        """Record that the other end has read `size` bytes."""
-        self.unsent -= size
-        if self._is_full and self.unsent <= self._high // 4:
-            self._is_full = False
-            if not self._is_closing:
-                self._loop.call_soon(self._resume, context=self._context)
-
-    def _resume(self) -> None:
-        if not self._is_closing and not self._is_full:
-            self.protocol.resume_writing()
-
-
 class VirtualNetwork:
     """The simulated network. `latency` gives the one-way seconds between two machines, and `note` counts rare
     events.
@@ -284,7 +141,8 @@ class VirtualNetwork:
         self._ends: list[End] = []
         self._waiting: list[tuple[int, int, Callable[[], None]]] = []
         """Deliveries held back by a partition, as (from, to, callback)."""
-        self._outside = Context()
+        self._outside = outside()
+        self._serials = count(1)
 
     # -- sockets
 
@@ -299,7 +157,9 @@ class VirtualNetwork:
             port = _FIRST_PORT + len(self._listening) + self._random.randrange(1000)
         holder = self._listening.get((host, port))
         if holder is not None and (holder.process is None or holder.process.is_alive):
-            raise OSError(errno.EADDRINUSE, "address already in use")
+            is_other = holder.process is not None and holder.process is not listening.process
+            hint = " by another simulated machine, so give each its own port" if is_other else ""
+            raise OSError(errno.EADDRINUSE, f"address already in use{hint}")
         self._listening[host, port] = listening
         return host, port
 
@@ -343,10 +203,10 @@ class VirtualNetwork:
 
     async def connect(self, sock: VirtualSocket, place: Place) -> None:
         """Connect `sock` to the listener at `place`. Raises OSError."""
-        process = PROCESS.get()
-        machine = process.machine if process is not None else _OUTSIDE
+        process = self.loop.current_process()
+        machine = process.machine if process is not None else OUTSIDE
         listening = self._listening.get(place)
-        target = listening.process.machine if listening is not None and listening.process is not None else _OUTSIDE
+        target = listening.process.machine if listening is not None and listening.process is not None else OUTSIDE
         answer: asyncio.Future[End | None] = self.loop.create_future()
 
         def reach() -> None:
@@ -354,8 +214,10 @@ class VirtualNetwork:
             end: End | None = None
             if target in self.dark:
                 return
-            if there is not None and (there.process is None or there.process.is_alive):
-                end, other = End(self, process), End(self, there.process)
+            if there is not None and there.is_listening and (there.process is None or there.process.is_alive):
+                serial = next(self._serials)
+                own = sock.place if sock.place[1] else (LOOPBACK, _CLIENT_PORTS[serial % len(_CLIENT_PORTS)])
+                end, other = End(self, process, own, 2 * serial), End(self, there.process, place, 2 * serial + 1)
                 end.other, other.other = other, end
                 self._ends += (end, other)
                 there.arrive(other)
@@ -418,7 +280,7 @@ class VirtualNetwork:
         """Send a connection reset to the other end. It may overtake data in flight."""
         end.is_gone = True
         at = end.last_arrival + 1e-9 if self._random.random() < 0.5 else 0.0
-        self._later(end.machine, end.other.machine, lambda: end.other.lose(_reset_by_peer()), at)
+        self._later(end.machine, end.other.machine, lambda: end.other.lose(reset_by_peer()), at)
 
     # -- faults
 
@@ -464,8 +326,8 @@ class VirtualNetwork:
         for end in self._ends:
             if not end.is_gone and not end.other.is_gone and self._random.random() < share:
                 broken += 1
-                end.lose(_reset_by_peer())
-                end.other.lose(_reset_by_peer())
+                end.lose(reset_by_peer())
+                end.other.lose(reset_by_peer())
         return broken
 
     def silence_some(self, share: float) -> None:
@@ -480,7 +342,3 @@ def directions_between(some: Collection[int], others: Collection[int]) -> set[tu
     """Return both directions between each of `some` machines and each of the `others` that is not among them."""
     outwards = {(one, other) for one in some for other in others if other not in some}
     return outwards | {(other, one) for one, other in outwards}
-
-
-def _reset_by_peer() -> ConnectionResetError:
-    return ConnectionResetError(errno.ECONNRESET, "connection reset by peer")

@@ -16,6 +16,13 @@ PROCESS: Final[ContextVar[Process | None]] = ContextVar("process", default=None)
 """The simulated process that the running code belongs to; None for the simulator's own code."""
 
 
+def outside() -> Context:
+    """Return a context for the simulator's own code, which no kill or pause of a process affects."""
+    context = Context()
+    context.run(PROCESS.set, None)
+    return context
+
+
 class Process:
     """One run of a program on the machine numbered `machine`, whose clock runs at `clock_rate` times simulated time."""
 

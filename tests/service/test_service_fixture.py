@@ -19,6 +19,12 @@ from rafttest.service import run, start_cluster
 api = FastAPI(lifespan=app.lifespan)
 
 
+@api.middleware("http")
+async def pass_on(request, call_next):
+    """A middleware runs the route in a task group of anyio."""
+    return await call_next(request)
+
+
 def slow_item(seconds: float = 0.0) -> str:
     time.sleep(seconds)
     return "tea"

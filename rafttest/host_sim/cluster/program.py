@@ -23,8 +23,8 @@ from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP, Simulation
 from rafttest.virtual.database import Database
 from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.executors import Job
 from rafttest.virtual.files import FilesOfProcess
-from rafttest.virtual.loop import Job
 from rafttest.virtual.process import Process
 
 T = TypeVar("T")

@@ -8,8 +8,9 @@ from contextvars import Context
 from random import Random
 from typing import Final
 
+from rafttest.virtual.connection import End
 from rafttest.virtual.loop import VirtualLoop
-from rafttest.virtual.network import End, VirtualNetwork
+from rafttest.virtual.network import VirtualNetwork
 from rafttest.virtual.process import PROCESS, Process
 
 _PIECE_BYTES: Final = 8 << 10
