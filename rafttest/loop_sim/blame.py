@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
 import traceback
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Final
+from typing import Any, Final
+
+from rafttest.virtual.loop import VirtualLoop
 
 _LIBRARIES: Final = frozenset({"pyraft", "raftpb", "rafttest", *sys.stdlib_module_names})
 
@@ -21,10 +25,26 @@ def line_of_call() -> str:
     """Return ` at file:line` for the user's innermost frame in the running step of the loop, or an empty string."""
     frames = []
     for frame, line in traceback.walk_stack(sys._getframe()):
-        if frame.f_globals.get("__name__") == "rafttest.virtual.loop":
+        if frame.f_code is VirtualLoop._run_until.__code__:
             break  # The user's test is further out, and is not to blame.
         frames.append((frame, line))
     return _users_line(frames)
+
+
+def line_of_function(*candidates: Any) -> str:
+    """Return ` at file:line` for the user's first function or generator among `candidates`, or an empty string.
+
+    A `partial` stands for its function and its arguments, since a library may wrap the user's function in one.
+    """
+    for one in candidates:
+        if isinstance(one, partial):
+            if line := line_of_function(one.func, *one.args, *one.keywords.values()):
+                return line
+        elif inspect.isgenerator(one) or inspect.isfunction(one) or inspect.ismethod(one):
+            code = one.gi_code if inspect.isgenerator(one) else one.__code__
+            if "site-packages" not in (path := Path(code.co_filename)).parts:
+                return f" at {path.name}:{code.co_firstlineno}"
+    return ""
 
 
 def _users_line(innermost_first: Iterable[tuple[FrameType, int]]) -> str:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from raftpb import ConfState, Entry, Message, MessageType
 from rafttest.loop_sim.blame import line_of_call
 from rafttest.loop_sim.report import Report
-from rafttest.loop_sim.states import first_difference
+from rafttest.loop_sim.states import differing_attribute, first_difference, without_attributes
 
 
 class Stored(NamedTuple):
@@ -49,8 +49,9 @@ class Checker:
         for entry in entries:
             other, known = self._entries.setdefault(entry.index, (node, entry))
             if known != entry:
+                who = "before its restart it" if other == node else f"node {other}"
                 sentence = (
-                    f"Node {node} applies an entry of term {entry.term} at index {entry.index}, but node {other} has "
+                    f"Node {node} applies an entry of term {entry.term} at index {entry.index}, but {who} has "
                     f"applied a different one there, of term {known.term}. A storage has lost or changed what it saved."
                 )
                 self._report.fail("equal-logs", sentence, node)
@@ -68,8 +69,9 @@ class Checker:
         configuration = _describe(conf_state)
         other, known = self._configurations.setdefault(index, (node, configuration))
         if known != configuration:
+            who = "before its restart it" if other == node else f"node {other}"
             sentence = (
-                f"At index {index}, node {node} has {configuration}, but node {other} had {known}. Every node must "
+                f"At index {index}, node {node} has {configuration}, but {who} had {known}. Every node must "
                 "bootstrap with the same list, and make the same calls of apply_conf_change."
             )
             self._report.fail("equal-members", sentence, node)
@@ -91,7 +93,14 @@ class Checker:
         other, known = self._states[index]
         if known == state:
             return
-        path, here, there = first_difference(state, known)
+        contents = without_attributes(state), without_attributes(known)
+        if contents[0] == contents[1]:
+            self._report.note_unchecked(
+                f"The nodes differ in {differing_attribute(state, known)}, but collections are compared by their items "
+                "alone. If that attribute is replicated, return it from Program.state. If not, return only the items."
+            )
+            return
+        path, here, there = first_difference(*contents)
         sentence = (
             f"At index {index}, {path} is {here} on {owner}, but was {there} on {other}. The state must depend only on "
             "the applied entries, and a snapshot must be a complete copy of it."

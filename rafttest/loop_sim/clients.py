@@ -122,7 +122,7 @@ class Clients:
             if outcome.is_answered:
                 self._note_answer(number, node, Operation(call, outcome.result, begin, sim.loop.now))
                 return outcome
-            sim.report.note(Kind.ANSWER, node.id, f"fails call {number}", f": {outcome.problem}")
+            sim.report.note(Kind.NOTE, node.id, f"fails call {number}", f": {outcome.problem}")
             if not may_retry or (not may_take_effect and random.random() < 0.5):
                 break
             await asyncio.sleep(random.choice((0.1, 1.0)) * random.random())

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+import os
+import warnings
 from functools import partial
+from itertools import combinations
 from pathlib import Path
 from typing import Any, Final
 
 from rafttest.loop_sim.disk import Disk
-from rafttest.loop_sim.network import LOOPBACK
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.program import Place
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.view.timeline import Kind
 from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import LOOPBACK
 from rafttest.virtual.process import Process
 
 _FIRST_PORT: Final = 7100
-_MOST_CANCELLATIONS: Final = 20
-"""Maximum number of times to cancel a task that keeps awaiting after the run."""
 
 
 def address_of(id: int) -> str:
@@ -78,8 +78,37 @@ class Cluster:
         random = self._sim.random
         await asyncio.sleep(3.0 if node.has_exited else random.choice((0.02, 0.5, 3.0)) * random.random())
         if not node.has_exited or node.id in self.members():
-            node.disk.prepare_restart()
-            self._start(node.id, node.disk, is_first_start=False)
+            self._sim.loop.call_soon(self._replace, node)  # The dead process could cancel the current task.
+
+    def _replace(self, node: NodeProcess) -> None:
+        self._release(node)
+        node.disk.prepare_restart()
+        self._start(node.id, node.disk, is_first_start=False)
+
+    def _release(self, node: NodeProcess) -> None:
+        """Run the `finally` blocks of a dead process on its discarded files, so that it releases their locks."""
+        loop = self._sim.loop
+        os.chdir(node.place.directory)
+        self._sim.last_process = None
+        with warnings.catch_warnings(action="ignore"):  # such as of coroutines that were never awaited
+            for task in reversed(loop.tasks_of(node.process)):
+                node.process.context.copy().run(loop.unwind, task)
+            node.forget_program()
+
+    def calling_node(self) -> NodeProcess | None:
+        """Return the node whose code is running, if there is one."""
+        return self.processes.get(self._sim.loop.current_process())
+
+    def find_shared_state(self) -> str:
+        """Return a sentence if the states of two nodes contain the same object, and otherwise an empty string."""
+        for one, other in combinations(self.running.values(), 2):
+            for key in one.state_collections.keys() & other.state_collections.keys():
+                return (
+                    f"The states of nodes {one.id} and {other.id} contain the same "
+                    f"{type(one.state_collections[key]).__name__}. All nodes share module and class variables here, "
+                    "so create the state in Program.start."
+                )
+        return ""
 
     def members(self) -> list[int]:
         """Return the voters and learners at the highest index that any node has applied."""
@@ -103,17 +132,8 @@ class Cluster:
         asyncio._set_running_loop(sim.loop)
         try:
             for node in self.processes.values():
-                for task in reversed(sim.loop.tasks_of(node.process)):
-                    node.process.context.copy().run(_cancel_now, task)
+                self._release(node)
         finally:
             sim.loop.end()
             for node in self.processes.values():
                 node.disk.close_files()
-
-
-def _cancel_now(task: asyncio.Task[Any]) -> None:
-    """Cancel a task without the loop. Closing its coroutine would not end one that awaits in a `finally` block."""
-    coroutine: Any = task.get_coro()
-    with suppress(BaseException):
-        for _ in range(_MOST_CANCELLATIONS):
-            coroutine.throw(asyncio.CancelledError())

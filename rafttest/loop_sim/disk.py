@@ -11,12 +11,11 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
-from contextvars import Context
 from pathlib import Path
 from typing import Protocol
 
 from rafttest.loop_sim.simulation import Simulation
-from rafttest.virtual.process import Process
+from rafttest.virtual.process import Process, outside
 
 
 class _Closable(Protocol):
@@ -69,7 +68,7 @@ class Disk:
             loop.spend(seconds)
         elif not process.is_paused:
             process.is_paused = True
-            loop.call_later(seconds, loop.resume, process, context=Context())
+            loop.call_later(seconds, loop.resume, process, context=outside())
 
     def lose_power(self) -> int:
         """Drop the last unsynced transactions, and return how many."""

@@ -19,8 +19,9 @@ from raftpb import Message, MessageType
 from rafttest.loop_sim.checker import Stored, is_promise
 from rafttest.loop_sim.disk import Disk
 from rafttest.loop_sim.program import Place
+from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.simulation import Simulation
-from rafttest.loop_sim.states import freeze
+from rafttest.loop_sim.states import freeze, without_attributes
 from rafttest.view.timeline import Kind
 from rafttest.virtual.process import Process
 
@@ -56,6 +57,9 @@ class NodeProcess:
         self.has_deferred_write = False
         self.applied = 0
         self.last_warning = ""
+        self.signal_handlers: dict[int, Any] = {}
+        self.state_collections: dict[int, object] = {}
+        """The mutable collections in the state when it was last copied, by their `id`."""
         self._empty_states = empty_states
         self._origin = ""
         self._state_index = 0
@@ -86,8 +90,19 @@ class NodeProcess:
             pass
         except Exception as error:
             self.fail(error)
-        self.has_exited = not self.is_stopping
-        self.process.die()
+        self.exit()
+
+    def exit(self) -> None:
+        """End the process, because its program has finished."""
+        if self.process.is_alive:
+            self.has_exited = not self.is_stopping
+            self.process.die()
+
+    def forget_program(self) -> None:
+        """Drop the references to the objects of a dead process, whose finalizers may release a lock."""
+        self.handle = None
+        self.signal_handlers.clear()
+        self.state_collections.clear()
 
     async def _run_program(self) -> None:
         started = self.sim.program.start(self.place)
@@ -113,8 +128,25 @@ class NodeProcess:
         if self._stop_requested is not None:
             self._stop_requested.set_result(None)
         else:
-            handler = self.sim.loop.signal_handlers.get((self.process, signal.SIGTERM), self._main.cancel)
-            self.sim.loop.call_soon(handler, context=self.process.context.copy())
+            self.sim.loop.call_soon(self._ask_to_stop, context=self.process.context.copy())
+
+    def _ask_to_stop(self) -> None:
+        if callable(handler := self.signal_handlers.get(signal.SIGTERM)):
+            handler(signal.SIGTERM, None)
+        else:
+            self._main.cancel()
+
+    def receive_signal(self, number: int) -> None:
+        """Deliver a signal that the process has sent to itself."""
+        handler = self.signal_handlers.get(number, signal.SIG_DFL)
+        if not self.process.is_alive or handler == signal.SIG_IGN:
+            return
+        if callable(handler):
+            handler(number, None)
+        elif number == signal.SIGINT:  # `asyncio.run` has a handler for it.
+            self._main.cancel()
+        else:
+            self.exit()
 
     def fail(self, error: BaseException, advice: str = "") -> None:
         """Fail the run with `error`, unless the process is already dead and merely finishing its step."""
@@ -190,10 +222,16 @@ class NodeProcess:
         if record.levelno < logging.WARNING or not self.process.is_alive:
             return
         error = record.exc_info[1] if record.exc_info else None
-        self.last_warning = record.getMessage() + (f": {error!r}" if error is not None else "")
+        try:
+            message = record.getMessage()
+        except Exception:  # `logging` does not let a wrong format end a program.
+            message = str(record.msg)
+        self.last_warning = message + (f": {error!r}" if error is not None else "")
         self.sim.report.note_log(self.id, self.last_warning)
-        if error is not None and record.name.startswith("pyraft."):
-            self.fail(error)
+        if error is not None:
+            self.sim.report.count("exceptions logged")
+            if record.name.startswith("pyraft."):
+                self.fail(error)
 
     # -- between two steps
 
@@ -209,7 +247,7 @@ class NodeProcess:
                 f"Node {self.id} has taken {_MOST_STEPS} steps without waiting, so virtual time cannot pass. Let each "
                 "of its loops wait for an event or a timer; asyncio.sleep(0) does not."
             )
-            sim.report.fail("progress", sentence, self.id)
+            sim.report.fail(UNSUPPORTED, sentence, self.id)
         if self.raw is not None and not self.is_stopping:  # A stopping program may have closed its files.
             try:
                 self._inspect(self.raw)
@@ -254,8 +292,8 @@ class NodeProcess:
             return
         state = self._frozen_state()
         if self.place.is_first_start and not self._empty_states:
-            self._empty_states.append(state)
-        elif self.applied and self._empty_states and state not in self._empty_states:
+            self._empty_states.append(without_attributes(state))
+        elif self.applied and self._empty_states and without_attributes(state) not in self._empty_states:
             self._compare_state(self.applied, state)
 
     def _compare_state(self, index: int, state: Any) -> None:
@@ -267,4 +305,5 @@ class NodeProcess:
         def note_skipped(kind: type) -> None:
             self.sim.report.note_unchecked(f"The state has an object of type {kind.__name__}, which was not compared.")
 
-        return freeze(self.sim.program.state(self.handle), note_skipped)
+        self.state_collections.clear()
+        return freeze(self.sim.program.state(self.handle), note_skipped, self.state_collections)

@@ -8,14 +8,18 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, NoReturn, Protocol
 
+from pyraft.user_input import printable_lines
 from raftpb import Message
 from rafttest.loop_sim.blame import line_of_call, line_of_error
 from rafttest.seeds.violation import Violation
 from rafttest.view.timeline import WORLD, Kind
-from rafttest.virtual.process import PROCESS
+from rafttest.virtual.loop import VirtualLoop
 
 UNSUPPORTED: Final = "unsupported"
 """The violation name used when the simulator cannot run a program."""
+
+_STILL_OPEN: Final = ("lock hold by current process", "is already open in this process")
+"""How RocksDB and LMDB refuse a path that the real process has open."""
 
 
 class Refusal(BaseException):
@@ -36,9 +40,9 @@ class Observer(Protocol):
 
 
 class Report:
-    """The record of one run. `now` returns the virtual time, and `on_end` is called when the run ends."""
+    """The record of one run. `on_end` is called when the run ends."""
 
-    def __init__(self, now: Callable[[], float], on_end: Callable[[], None]) -> None:
+    def __init__(self, loop: VirtualLoop, on_end: Callable[[], None]) -> None:
         self.counts: Counter[str] = Counter()
         self.unchecked: list[str] = []
         self.lines: list[str] = []
@@ -49,7 +53,7 @@ class Report:
         """Index in `lines` of the event that caused the violation. None means the end of the run."""
         self.is_over = False
         self.observer: Observer | None = None
-        self._now = now
+        self._loop = loop
         self._on_end = on_end
         self._hash = hashlib.blake2b(digest_size=16)
 
@@ -68,9 +72,9 @@ class Report:
     def note(self, kind: Kind, node: int, text: str, detail: str = "") -> int:
         """Add an event, and return its position. The hash leaves out `detail`, which may show an object's address."""
         if not self.is_over:
-            line = f"{self._now():.6f} {f'node {node} ' if node != WORLD else ''}{text}"
+            line = f"{self._loop.now:.6f} {f'node {node} ' if node != WORLD else ''}{text}"
             self._hash.update(line.encode())
-            self.lines.append(f"{line}{detail}\n")
+            self.lines.append(printable_lines(f"{line}{detail}\n"))
             if self.observer is not None:
                 self.observer.add(kind, node, text + detail)
         return len(self.lines) - 1
@@ -78,14 +82,14 @@ class Report:
     def note_log(self, node: int, text: str) -> None:
         """Add a line of a node's log. The hash leaves it out, because it depends on the caller's log levels."""
         if not self.is_over:
-            self.lines.append(f"{self._now():.6f} node {node} logs: {text}\n")
+            self.lines.append(printable_lines(f"{self._loop.now:.6f} node {node} logs: {text}\n"))
             if self.observer is not None:
                 self.observer.add(Kind.NOTE, node, f"logs: {text}")
 
     def note_message(self, kind: Kind, node: int, m: Message) -> None:
         """Add a message that `node` sends, receives or misses."""
         if not self.is_over:
-            self._hash.update(b"%f %d %d %d %d %d" % (self._now(), node, m.to, m.type, m.term, m.index))
+            self._hash.update(b"%f %d %d %d %d %d" % (self._loop.now, node, m.to, m.type, m.term, m.index))
             if self.observer is not None:
                 self.observer.add_message(kind, node, m)
 
@@ -100,7 +104,7 @@ class Report:
     def fail(self, invariant: str, sentence: str, node: int = WORLD, cause: int | None = None) -> None:
         """End the run with a violation. This raises nothing, so the program cannot catch it."""
         if not self.is_over:
-            self.violation = Violation(invariant, sentence)
+            self.violation = Violation(invariant, printable_lines(sentence))
             self.blamed_node, self.cause = node, cause
             self.end()
 
@@ -110,16 +114,27 @@ class Report:
             return
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        self.lines += traceback.format_exception(error)
+        self.lines += map(printable_lines, traceback.format_exception(error))
         who = "The Program" if node == WORLD else f"Node {node}"
         text = f": {error}" if str(error) else ""
         sentence = f"{who} raises {type(error).__name__}{line_of_error(error)}{text}".removesuffix(".")
-        self.fail("no-exception", f"{sentence}. {advice}".strip(), node)
+        if isinstance(error, ModuleNotFoundError):
+            self.fail(UNSUPPORTED, f"{sentence}. Install that module where the simulator runs.", node)
+        elif any(words in text for words in _STILL_OPEN):
+            way_out = "Open the database by a path in place.directory, and close it in a `finally` or `with` block."
+            self.fail(UNSUPPORTED, f"{sentence}. All nodes and their restarts share one real process. {way_out}", node)
+        else:
+            self.fail("no-exception", f"{sentence}. {advice}".strip(), node)
 
-    def refuse(self, action: str, advice: str) -> NoReturn:
+    def add_hint(self, sentence: str) -> None:
+        """Append a possible cause to the violation."""
+        if self.violation is not None and self.violation.invariant != UNSUPPORTED:
+            self.violation = Violation(self.violation.invariant, f"{self.violation.detail} {sentence}")
+
+    def refuse(self, action: str, advice: str, line: str = "") -> NoReturn:
         """End the run because the running process does something that cannot be simulated, and raise Refusal."""
-        process = PROCESS.get()
+        process = self._loop.current_process()
         if process is not None and process.is_alive:
-            sentence = f"Node {process.machine} {action}{line_of_call()}, which cannot be simulated. {advice}"
+            sentence = f"Node {process.machine} {action}{line or line_of_call()}, which cannot be simulated. {advice}"
             self.fail(UNSUPPORTED, sentence, process.machine)
         raise Refusal(action)

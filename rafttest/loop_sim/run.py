@@ -11,7 +11,7 @@ import tempfile
 import threading
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import chdir, contextmanager
+from contextlib import ExitStack, chdir, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -20,16 +20,18 @@ from unittest.mock import patch
 from pyraft.user_input import StrPath
 from rafttest.loop_sim.cluster import Cluster
 from rafttest.loop_sim.options import SECONDS, SIZE, LoopSeed, Options
+from rafttest.loop_sim.patches import Patches
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.scenario import Scenario
 from rafttest.loop_sim.seams import watch_pyraft
 from rafttest.loop_sim.simulation import Simulation
-from rafttest.loop_sim.stdlib import Patches, replace_stdlib
+from rafttest.loop_sim.stdlib import replace_stdlib
 from rafttest.loop_sim.timeline import Drawing
 from rafttest.seeds.violation import Violation
 from rafttest.view.page import page
 from rafttest.view.timeline import WORLD
+from rafttest.virtual.process import outside
 
 _LAST_EVENTS: Final = 40
 _MEMORY_DIRECTORY: Final = "/dev/shm"
@@ -130,7 +132,7 @@ def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path
     if again.violation is None or again.trace_hash != failure.trace_hash:
         return (
             "no page: a second run of this seed went differently. The program depends on something that is not "
-            "simulated, such as a global variable, datetime.now() or `from time import time`."
+            "simulated, such as a global variable, datetime.now(), or the order of a set of objects."
         )
     path = directory / f"{type(program).__name__}-seed-{one.seed}.html"
     try:
@@ -145,32 +147,40 @@ def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) 
     options = one.options()
     if asyncio._get_running_loop() is not None:
         raise RuntimeError("the simulator has its own event loop; call run() from a function that is not async")
-    with _ONE_RUN_AT_A_TIME, _temporary_home() as home:
-        sim = Simulation(options, program)
-        cluster = Cluster(sim, home)
-        drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
-        with Patches(cluster.processes) as patches:
-            replace_stdlib(patches, sim)
-            watch_pyraft(patches)
-            try:
-                _play(sim, cluster)
-                html = "" if drawing is None else page(drawing.finish())
-                result = _result(sim, keeps_all)
-            finally:
-                with _quiet_finalizers():
-                    cluster.unwind()
-                    cluster.processes.clear()
-                    del cluster, drawing, sim
-                    gc.collect(0)  # The collector was off, so all objects of the run are in the youngest generation.
-    return result, html
+    with _ONE_RUN_AT_A_TIME, _temporary_home() as home, _own_garbage():
+        return outside().run(_simulate_in, home, options, program, keeps_all=keeps_all, draws=draws)
+
+
+def _simulate_in(home: Path, options: Options, program: Program, *, keeps_all: bool, draws: bool) -> tuple[Result, str]:
+    sim = Simulation(options, program)
+    cluster = Cluster(sim, home)
+    drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
+    with Patches(cluster.calling_node) as patches:
+        replace_stdlib(patches, sim)
+        watch_pyraft(patches)
+        patches.install()
+        try:
+            _play(sim, cluster)
+            return _result(sim, keeps_all), "" if drawing is None else page(drawing.finish())
+        finally:
+            cluster.unwind()
 
 
 def _play(sim: Simulation, cluster: Cluster) -> None:
     sim.start_task(Scenario(sim, cluster).play())
-    try:
-        sim.loop.run_until_complete(sim.ended)
-    except SystemExit as error:  # from a task or a callback of the program
-        sim.report.fail_by_exception(error, WORLD if sim.last_process is None else sim.last_process.machine)
+    while not sim.ended.done():
+        try:
+            sim.loop.run_until_complete(sim.ended)
+        except SystemExit as error:  # asyncio passes it on from any task or callback.
+            node = cluster.processes.get(sim.last_process)
+            if node is None:
+                sim.report.fail_by_exception(error, WORLD)
+            elif error.code:
+                node.fail(error)
+            else:
+                node.exit()
+    if hint := cluster.find_shared_state():
+        sim.report.add_hint(hint)
 
 
 def _result(sim: Simulation, keeps_all: bool) -> Result:
@@ -196,10 +206,26 @@ def _temporary_home() -> Iterator[Path]:
 
 
 @contextmanager
-def _quiet_finalizers() -> Iterator[None]:
-    """Suppress warnings about resources that killed processes left open. They would fail a later test."""
-    with warnings.catch_warnings(action="ignore"), patch.object(sys, "unraisablehook", lambda _: None):
-        yield
+def _own_garbage() -> Iterator[None]:
+    """Collect garbage only at the end of the block, and silence the finalizers of what killed processes have left.
+
+    A collection during the run would call finalizers at a time that the seed does not determine. One after it would
+    fail a later test with their warnings. Frozen objects are thawed meanwhile, so that `Patches` can reach them.
+    """
+    with ExitStack() as stack:
+        if gc.isenabled():
+            stack.callback(gc.enable)
+            gc.disable()
+        if gc.get_freeze_count():
+            stack.callback(gc.freeze)
+            gc.unfreeze()
+        stack.enter_context(warnings.catch_warnings(action="ignore", category=ResourceWarning))
+        stack.enter_context(patch.object(sys, "unraisablehook", lambda _: None))
+        try:
+            yield
+        finally:
+            warnings.simplefilter("ignore")
+            gc.collect(0)  # The collector was off, so all objects of the run are in the youngest generation.
 
 
 def _how_to_repeat(one: LoopSeed, program: Program) -> str:

@@ -104,7 +104,10 @@ class Scenario:
             if not node.is_serving:
                 return id, f"the context manager of node {id} has not yielded."
         if self._cluster.leader() is None:
-            return WORLD, "there is no leader. Are the nodes bootstrapped and ticked, and are their messages sent?"
+            return WORLD, (
+                "there is no leader. Are the nodes bootstrapped and ticked, and are their messages sent? A clock "
+                "function that was stored in an object before the run still shows the real time."
+            )
         return None
 
     async def _try_calls(self) -> Problem | None:

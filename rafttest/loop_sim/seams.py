@@ -20,9 +20,9 @@ from pyraft.io import network as io_network
 from pyraft.io.log_file import LogFile
 from raftpb import Message
 from rafttest.loop_sim.event_loop import NO_TLS
-from rafttest.loop_sim.network import resolve
 from rafttest.loop_sim.node import CoreView, NodeProcess
-from rafttest.loop_sim.stdlib import Patches
+from rafttest.loop_sim.patches import Patches
+from rafttest.virtual.application_socket import resolve
 
 
 def _create_config(node: NodeProcess, real: Any, config: Config) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextvars import Context
 from random import Random
 from typing import Any, Final
 
@@ -15,7 +14,7 @@ from rafttest.loop_sim.options import Options
 from rafttest.loop_sim.program import Program, defines
 from rafttest.loop_sim.report import Report
 from rafttest.view.timeline import WORLD
-from rafttest.virtual.process import Process
+from rafttest.virtual.process import Process, outside
 
 _QUICK_JOB_SECONDS: Final = 0.002
 
@@ -37,7 +36,7 @@ class Simulation:
         self._delays = Random(f"{options.seed} delays")
         self.loop = ProgramLoop(self._thread_seconds, program.errors)
         self.ended = self.loop.create_future()
-        self.report = self.loop.report = Report(lambda: self.loop.now, lambda: self.ended.set_result(None))
+        self.report = self.loop.report = Report(self.loop, lambda: self.ended.set_result(None))
         self.network = self.loop.network = Network(self.loop, self._delays, self._latency, lambda _: None)
         self.network.split = 0.1
         self.checker = Checker(self.report, options.size, knows_applied=defines(program, "applied"))
@@ -55,7 +54,7 @@ class Simulation:
 
     def start_task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run `work` outside all processes. An exception ends the run."""
-        context = Context()
+        context = outside()
         task = context.run(self.loop.create_task, work)
         task.add_done_callback(self._check_task, context=context)
         return task

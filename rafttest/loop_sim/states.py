@@ -5,12 +5,20 @@ from __future__ import annotations
 import reprlib
 from collections import deque
 from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import date, time, timedelta
+from decimal import Decimal
 from enum import Enum
 from random import Random
 from types import ModuleType
 from typing import Any, Final
+from uuid import UUID
+
+from sortedcontainers import SortedList
 
 _PLAIN: Final = frozenset({int, str, bytes, bool, type(None)})
+_BUILT_IN_COLLECTIONS: Final = frozenset({dict, list, tuple, set, frozenset, deque})
 _RUNTIME_MODULES: Final = frozenset({"asyncio", "logging", "threading", "concurrent"})
 """Objects from these modules are not copied: they are process-local, and they reference the whole interpreter."""
 
@@ -22,68 +30,102 @@ class _Attributes(dict[str, Any]):
     """The frozen copy of an object: its attributes by name."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Collection:
+    """The frozen copy of a collection that also has attributes. They may be state, or only serve to keep the items."""
+
+    type_name: str = field(compare=False)
+    items: Any
+    attributes: _Attributes
+
+
 def short(value: object) -> str:
     """Return a `repr` that fits into a sentence."""
     return _SHORT.repr(value)
 
 
-def freeze(state: object, on_skip: Callable[[type], None]) -> Any:
+def freeze(state: object, on_skip: Callable[[type], None], collections: dict[int, object] | None = None) -> Any:
     """Return a deep copy that is equal to the copy of any state with the same contents.
 
     Lists and tuples are alike, because a decoder may return either. The order of a dictionary does not count. `on_skip`
-    gets the type of each object that cannot be copied, such as a connection.
+    gets the type of each object that cannot be copied, such as a connection. `collections` is filled with the mutable
+    collections in the state, by their `id`.
     """
-    ancestors: set[int] = set()
+    return _Copier(on_skip, {} if collections is None else collections, set()).copy(state)
 
-    def copy(value: Any) -> Any:
+
+@dataclass(frozen=True, slots=True)
+class _Copier:
+    on_skip: Callable[[type], None]
+    collections: dict[int, object]
+    ancestors: set[int]
+
+    def copy(self, value: Any) -> Any:
         if type(value) in _PLAIN or isinstance(value, Enum):
             return value
         if isinstance(value, float):
             return value if value == value else "nan"  # noqa: PLR0124
-        if id(value) in ancestors:
+        if id(value) in self.ancestors:
             return "(a cycle)"
-        ancestors.add(id(value))
+        self.ancestors.add(id(value))
         try:
-            return copy_parts(value)
+            items = self._copy_items(value)
+            return self._copy_object(value) if items is None else self._add_attributes(value, items)
         finally:
-            ancestors.remove(id(value))
+            self.ancestors.remove(id(value))
 
-    def copy_key(key: Any) -> Any:
-        frozen = copy(key)
+    def _copy_key(self, key: Any) -> Any:
+        frozen = without_attributes(self.copy(key))
         try:
             hash(frozen)
         except TypeError:
             return repr(frozen)
         return frozen
 
-    def copy_parts(value: Any) -> Any:
+    def _copy_items(self, value: Any) -> Any:
+        """Return the copy of a collection's items, or None if `value` is not a collection."""
+        if isinstance(value, dict | list | set | deque):
+            self.collections[id(value)] = value
         if isinstance(value, Mapping):
             if _PLAIN.issuperset(map(type, value)) and _PLAIN.issuperset(map(type, value.values())):
                 return dict(value)
-            return {copy_key(key): copy(item) for key, item in value.items()}
-        if isinstance(value, list | tuple | deque):
-            return tuple(value if _PLAIN.issuperset(map(type, value)) else map(copy, value))
+            return {self._copy_key(key): self.copy(item) for key, item in value.items()}
+        if isinstance(value, list | tuple | deque | SortedList):
+            return tuple(value if _PLAIN.issuperset(map(type, value)) else map(self.copy, value))
         if isinstance(value, Set):
-            return frozenset(value if _PLAIN.issuperset(map(type, value)) else map(copy_key, value))
+            return frozenset(value if _PLAIN.issuperset(map(type, value)) else map(self._copy_key, value))
+        return None
+
+    def _add_attributes(self, collection: Any, items: Any) -> Any:
+        kind = type(collection)
+        if kind in _BUILT_IN_COLLECTIONS or isinstance(collection, SortedList):
+            return items
+        if not (names := _attribute_names(collection)):
+            return items
+        quiet = _Copier(lambda _: None, {}, self.ancestors)
+        return _Collection(kind.__name__, items, quiet._copy_attributes(collection, names))
+
+    def _copy_attributes(self, value: Any, names: list[str]) -> _Attributes:
+        return _Attributes({name: self.copy(getattr(value, name, None)) for name in names})
+
+    def _copy_object(self, value: Any) -> Any:
         if isinstance(value, bytes | bytearray | memoryview):
             return bytes(value)
         if isinstance(value, Random):
             return value.getstate()
         if isinstance(value, int | str):
             return value
+        if isinstance(value, date | time | timedelta | Decimal | UUID):
+            return f"{type(value).__name__} {value}"
         if callable(value) and hasattr(value, "__qualname__"):  # a function or a class
             return value.__qualname__
         if not isinstance(value, ModuleType) and type(value).__module__.partition(".")[0] not in _RUNTIME_MODULES:
             if names := _attribute_names(value):
-                return _Attributes({name: copy(getattr(value, name, None)) for name in names})
-            try:
-                return copy(value.__reduce_ex__(2)[1:3])  # Copy a date, Decimal or array by its pickle state.
-            except TypeError:
-                pass
-        on_skip(type(value))
+                return self._copy_attributes(value, names)
+            with suppress(Exception):  # Each library has its own error for what cannot be pickled.
+                return self.copy(value.__reduce_ex__(2)[1:3])  # Copy an array, for example, by its pickle state.
+        self.on_skip(type(value))
         return None
-
-    return copy(state)
 
 
 def _attribute_names(value: object) -> list[str]:
@@ -96,6 +138,28 @@ def _attribute_names(value: object) -> list[str]:
 
 def _is_slot(name: str, member: object) -> bool:
     return type(member).__name__ == "member_descriptor" and not name.startswith("__")
+
+
+def without_attributes(frozen: Any) -> Any:
+    """Return a frozen state in which each collection has only its items."""
+    if isinstance(frozen, _Collection):
+        return without_attributes(frozen.items)
+    if isinstance(frozen, dict):
+        return type(frozen)({key: without_attributes(item) for key, item in frozen.items()})
+    return tuple(map(without_attributes, frozen)) if isinstance(frozen, tuple) else frozen
+
+
+def differing_attribute(one: Any, other: Any) -> str:
+    """Return `Type.name` of an attribute in which two frozen states with equal items differ."""
+    collections = [side for side in (one, other) if isinstance(side, _Collection)]
+    if not collections:
+        keys = one if isinstance(one, dict) else range(len(one))
+        return next(differing_attribute(one[key], other[key]) for key in keys if one[key] != other[key])
+    here, there = (side.attributes if isinstance(side, _Collection) else {} for side in (one, other))
+    for name in here | there:
+        if name not in here or name not in there or here[name] != there[name]:
+            return f"{collections[0].type_name}.{name}"
+    return differing_attribute(one.items, other.items)
 
 
 def first_difference(one: Any, other: Any, path: str = "state") -> tuple[str, str, str]:

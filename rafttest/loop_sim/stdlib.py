@@ -1,15 +1,12 @@
-"""What a simulated process gets in place of the standard library's clocks, random numbers, threads and sockets.
-
-Code outside the simulated processes, such as another thread of the test runner, keeps the real functions. Everything is
-put back when the run ends, however it ends.
-"""
+"""What a simulated process gets in place of the standard library's clocks, random numbers, threads and signals."""
 
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
+import logging.config
 import os
+import queue
 import random
 import signal
 import socket
@@ -17,28 +14,30 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import AsyncGenerator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from importlib import import_module
 from typing import Any, Final
-from unittest.mock import patch
 
-from rafttest.loop_sim.event_loop import REPLACE_IT, USE_STREAMS
+from rafttest.loop_sim.blame import line_of_function
+from rafttest.loop_sim.event_loop import REPLACE_IT, RETURN_MAIN, USE_TASK
 from rafttest.loop_sim.node import NodeProcess
+from rafttest.loop_sim.patches import Patches, Substitute
 from rafttest.loop_sim.simulation import Simulation
-from rafttest.virtual.process import PROCESS, Process
-
-Substitute = Callable[..., Any]
-"""A replacement function. It takes the calling node, the real function, and the arguments of the call."""
+from rafttest.virtual.application_loop import USE_STREAMS
+from rafttest.virtual.loop import VirtualTask
+from rafttest.virtual.process import outside
 
 _EPOCH: Final = 1_800_000_000.0
 _SKEW_SECONDS: Final = 0.43
 """Each machine's wall clock is this many seconds ahead of the previous machine's."""
 
-_USE_EXECUTOR: Final = "Pass the work to asyncio.to_thread or loop.run_in_executor, and await it."
+_WAITS_FOR_THREAD: Final = ("waits for another thread", f"Await the result in the event loop. {USE_TASK}")
 _REFUSED: Final = (
-    (threading.Thread, "start", "starts a thread", _USE_EXECUTOR),
-    (threading.Condition, "wait", "waits for another thread", "Await the result in the event loop instead."),
+    (threading.Thread, "start", "starts a thread", USE_TASK),
+    (threading.Condition, "wait", *_WAITS_FOR_THREAD),
+    (asyncio.BaseEventLoop, "__init__", "creates an event loop", RETURN_MAIN),
     (socket.socket, "__init__", "opens a real socket", USE_STREAMS),
     (socket, "getaddrinfo", "asks a name server", USE_STREAMS),
     (subprocess.Popen, "__init__", "starts a process", REPLACE_IT),
@@ -46,36 +45,34 @@ _REFUSED: Final = (
 )
 
 
-class Patches(ExitStack):
-    """Replaces functions for the simulated `processes`, until the block ends."""
-
-    def __init__(self, processes: Mapping[Process | None, NodeProcess]) -> None:
-        super().__init__()
-        self._processes = processes
-
-    def substitute(self, owner: object, name: str, replacement: Substitute) -> None:
-        """Send the calls of `owner.name` that come from a simulated process to `replacement`."""
-        real, processes = getattr(owner, name), self._processes
-
-        def call(*arguments: Any, **options: Any) -> Any:
-            node = processes.get(PROCESS.get())
-            return real(*arguments, **options) if node is None else replacement(node, real, *arguments, **options)
-
-        self.enter_context(patch.object(owner, name, call))
+class SimpleQueue(queue.SimpleQueue[Any]):
+    """Stands in for `queue.SimpleQueue`, whose `get` cannot be replaced and would block all nodes."""
 
 
 def replace_stdlib(patches: Patches, sim: Simulation) -> None:
-    """Replace the standard library's sources of nondeterminism."""
+    """Replace the standard library's sources of nondeterminism, and refuse what cannot be simulated."""
     _seed_random_numbers(patches, sim)
     _replace_clocks(patches, sim)
-    _contain_process(patches, sim)
+    _replace_threads(patches, sim)
+    _replace_tasks(patches, sim)
+    _contain_process(patches)
     _capture_logs(patches)
+    patches.substitute(sys.modules["importlib._bootstrap"], "_find_and_load", _import_outside)
     for owner, name, action, advice in _REFUSED:
         patches.substitute(owner, name, partial(_refuse, sim, action, advice))
 
 
 def _refuse(sim: Simulation, action: str, advice: str, *_: object, **__: object) -> None:
     sim.report.refuse(action, advice)
+
+
+def _import_outside(_: NodeProcess, real: Any, *arguments: Any) -> Any:
+    """Load a module as if before the run. Only the first run loads it, so that must not change the course of a run."""
+    state = random.getstate()
+    try:
+        return outside().run(real, *arguments)
+    finally:
+        random.setstate(state)
 
 
 def _seed_random_numbers(patches: Patches, sim: Simulation) -> None:
@@ -87,57 +84,92 @@ def _seed_random_numbers(patches: Patches, sim: Simulation) -> None:
     patches.callback(random.setstate, random.getstate())
     random.seed(entropy.getrandbits(64))
     patches.substitute(random.Random, "seed", seed)
-    for owner, name in ((os, "urandom"), (random, "_urandom")):  # SystemRandom and `secrets` use the second.
-        patches.substitute(owner, name, lambda _, __, size: entropy.randbytes(size))
+    patches.substitute(os, "urandom", lambda _, __, size: entropy.randbytes(size))
 
 
 def _replace_clocks(patches: Patches, sim: Simulation) -> None:
     loop = sim.loop
 
-    def sleep(_: NodeProcess, __: Any, seconds: float) -> None:
-        if loop.job is None:
-            sim.report.refuse("calls time.sleep in the event loop", "Use `await asyncio.sleep` instead.")
-        loop.spend(seconds)
-
     def in_nanoseconds(clock: Substitute, *arguments: Any) -> int:
         return int(clock(*arguments) * 1e9)
 
     clocks: dict[str, Substitute] = {
-        "time": lambda node, _: _EPOCH + loop.now + _SKEW_SECONDS * node.id,
+        "time": lambda node, _: _EPOCH + loop.now + loop.slept + _SKEW_SECONDS * node.id,
         "monotonic": lambda *_: loop.time(),
         "perf_counter": lambda *_: loop.time(),
     }
     for name, clock in clocks.items():
         patches.substitute(time, name, clock)
         patches.substitute(time, f"{name}_ns", partial(in_nanoseconds, clock))
-    patches.substitute(time, "sleep", sleep)
 
 
-def _contain_process(patches: Patches, sim: Simulation) -> None:
-    """Isolate process-wide calls (signals, exit, fsync) so that they affect neither other nodes nor the test runner."""
+def _replace_threads(patches: Patches, sim: Simulation) -> None:
     loop = sim.loop
 
+    def sleep(_: NodeProcess, __: Any, seconds: float) -> None:
+        if loop.job is None:
+            sim.report.refuse("calls time.sleep in the event loop", "Use `await asyncio.sleep` instead.")
+        loop.sleep_in_job(seconds)
+
+    def get(_: NodeProcess, real: Any, items: SimpleQueue, block: bool = True, timeout: float | None = None) -> Any:
+        if block and timeout != 0 and items.empty():
+            if loop.job is None or timeout is None:
+                sim.report.refuse(*_WAITS_FOR_THREAD)
+            loop.sleep_in_job(timeout)
+        return real(items, block=False)
+
+    def run_in_worker(_: NodeProcess, __: Any, *call: Any, **___: Any) -> None:
+        advice = (
+            "Define FastAPI's handlers, dependencies and generators with `async def`. Elsewhere, use asyncio.to_thread."
+        )
+        sim.report.refuse("runs a plain function in a thread of anyio", advice, line_of_function(*call))
+
+    patches.substitute(time, "sleep", sleep)
+    patches.substitute(SimpleQueue, "get", get)
+    patches.replace(queue.SimpleQueue, SimpleQueue)
+    patches.substitute(ThreadPoolExecutor, "shutdown", lambda _, __, *more, **options: loop.shut_down(*more, **options))
+    if "anyio" in sys.modules:
+        patches.substitute(import_module("anyio.to_thread"), "run_sync", run_in_worker)
+
+
+def _replace_tasks(patches: Patches, sim: Simulation) -> None:
     def close_generator(generator: AsyncGenerator[Any, Any]) -> None:
         if not sim.report.is_over:
-            loop.create_task(generator.aclose())
+            sim.loop.create_task(generator.aclose())
 
-    def set_handler(_: NodeProcess, __: Any, number: int, handler: Any) -> Any:
-        if callable(handler):
-            loop.add_signal_handler(number, handler, number, None)
-        return signal.SIG_DFL
-
+    patches.replace(asyncio.Task, VirtualTask)  # Task factories and some libraries create their tasks themselves.
     patches.substitute(asyncio, "all_tasks", lambda node, *_, **__: node.tasks())
+    patches.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
+    sys.set_asyncgen_hooks(firstiter=None, finalizer=close_generator)
+
+
+def _contain_process(patches: Patches) -> None:
+    """Isolate process-wide calls (signals, exit, fsync) so that they affect neither other nodes nor the test runner."""
+
+    def set_handler(node: NodeProcess, _: Any, number: int, handler: Any) -> Any:
+        previous = node.signal_handlers.get(number, signal.SIG_DFL)
+        node.signal_handlers[number] = handler
+        return previous
+
+    def kill(node: NodeProcess, real: Any, process_id: int, number: int) -> None:
+        if number and process_id == os.getpid():
+            node.receive_signal(number)
+        else:
+            real(process_id, number)
+
+    def exit_at_once(node: NodeProcess, _: Any, status: int) -> None:
+        if not status:
+            node.exit()
+        sys.exit(status)
+
     patches.substitute(signal, "signal", set_handler)
-    patches.substitute(os, "_exit", lambda _, __, status: sys.exit(status))
+    patches.substitute(signal, "getsignal", lambda node, _, number: node.signal_handlers.get(number, signal.SIG_DFL))
+    patches.substitute(signal, "raise_signal", lambda node, _, number: node.receive_signal(number))
+    patches.substitute(os, "kill", kill)
+    patches.substitute(os, "_exit", exit_at_once)
     for name in ("fsync", "fdatasync"):
         if hasattr(os, name):
             patches.substitute(os, name, lambda node, *_: node.disk.wait_for_sync(node.process))
-    patches.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
-    sys.set_asyncgen_hooks(firstiter=None, finalizer=close_generator)
-    # Garbage collection would run finalizers at times that the seed does not determine.
-    if gc.isenabled():
-        patches.callback(gc.enable)
-        gc.disable()
 
 
 def _capture_logs(patches: Patches) -> None:
@@ -145,4 +177,5 @@ def _capture_logs(patches: Patches) -> None:
         node.logged(record)
 
     patches.substitute(logging.Logger, "callHandlers", handle)
-    patches.substitute(logging, "basicConfig", lambda *_, **__: None)
+    for owner, name in ((logging, "basicConfig"), (logging.config, "dictConfig"), (logging.config, "fileConfig")):
+        patches.substitute(owner, name, lambda *_, **__: None)

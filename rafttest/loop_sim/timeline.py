@@ -21,7 +21,7 @@ class Drawing:
 
         def describe(data: bytes) -> str:
             try:
-                return program.describe(data)
+                return str(program.describe(data))
             except Exception:  # A label that cannot be decoded must not prevent the page.
                 return quote(data)
 

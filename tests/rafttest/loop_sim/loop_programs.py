@@ -7,7 +7,7 @@ import pickle
 import struct
 from contextlib import asynccontextmanager, closing, suppress
 from functools import cache, reduce
-from types import ModuleType
+from importlib.util import module_from_spec, spec_from_file_location
 
 from code_blocks import ROOT, blocks_of, patched
 
@@ -33,7 +33,7 @@ def tutorial(uses_aio=False):
     """Return docs/guide/node.py as a module, as it is or with the manual's changes for `pyraft.aio`."""
     path = ROOT / "docs/guide/node.py"
     diffs = [block.code for block in blocks_of("docs/event-loops.md", "diff")] if uses_aio else []
-    module = ModuleType("node")
+    module = module_from_spec(spec_from_file_location("node", path))
     exec(compile(reduce(patched, diffs, path.read_text()), path, "exec"), vars(module))
     return module
 
@@ -113,6 +113,25 @@ async def running(replica):
         loop = tasks.create_task(replica.run())
         yield replica
         loop.cancel()
+
+
+def doing(action):
+    """Return the tutorial's program, whose nodes call `action` when they have started."""
+
+    class Doing(Tutorial):
+        @asynccontextmanager
+        async def start(self, place):
+            async with super().start(place) as replica:
+                if asyncio.iscoroutine(result := action()):
+                    await result
+                yield replica
+
+    return Doing()
+
+
+def with_replica(**methods):
+    """Return the tutorial's program with other methods in its Replica."""
+    return type("Changed", (Tutorial,), {"replica": type("Replica", (TUTORIAL.Replica,), methods)})()
 
 
 class AioTutorial(Tutorial):

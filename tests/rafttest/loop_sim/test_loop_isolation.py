@@ -4,6 +4,7 @@ import asyncio
 import gc
 import logging
 import os
+import queue
 import random
 import signal
 import socket
@@ -18,7 +19,7 @@ from pathlib import Path
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
-from loop_programs import OwnIo, Tutorial
+from loop_programs import OwnIo, Tutorial, doing
 
 from examples.own_loop.test_simulation import Simulated
 from pyraft.io import SqliteStorage
@@ -43,22 +44,8 @@ def test_a_seed_is_one_history_in_every_process_and_build(program):
     assert f"trace {trace_hash}\n" in subprocess.check_output(line, env=environment, text=True)
 
 
-def doing(action):
-    """Return the tutorial's program, whose nodes call `action` when they have started."""
-
-    class Doing(Tutorial):
-        @asynccontextmanager
-        async def start(self, place):
-            async with super().start(place) as replica:
-                if asyncio.iscoroutine(result := action()):
-                    await result
-                yield replica
-
-    return Doing()
-
-
 def interpreter():
-    modules = (os, time, random, asyncio, socket, signal, logging, sys)
+    modules = (os, time, random, asyncio, socket, signal, logging, queue, sys)
     classes = (random.Random, threading.Thread, threading.Condition, socket.socket, subprocess.Popen, logging.Logger)
     owners = (*modules, *classes, *(owner for owner, _, _ in SEAMS))
     functions = [{name: value for name, value in vars(owner).items() if callable(value)} for owner in owners]
@@ -124,6 +111,7 @@ def test_a_killed_process_runs_its_finally_blocks_only_on_discarded_files(tmp_pa
         (lambda: Future().result(), "waits for another thread"),
         (lambda: socket.socket(), "opens a real socket"),  # noqa: PLW0108
         (lambda: time.sleep(1), "calls time.sleep"),
+        (lambda: asyncio.new_event_loop(), "creates an event loop"),  # noqa: PLW0108
         (lambda: subprocess.run(["true"], check=False), "starts a process"),
         (lambda: asyncio.get_running_loop().create_datagram_endpoint(asyncio.Protocol), "uses datagrams"),
         (lambda: asyncio.get_running_loop().add_reader(0, print), "waits for a file descriptor"),

@@ -10,6 +10,7 @@ from random import Random
 
 import msgspec
 import pytest
+from sortedcontainers import SortedDict, SortedSet
 
 from raftpb import ConfState
 from rafttest.loop_sim.states import first_difference, freeze
@@ -81,3 +82,15 @@ def test_an_object_that_cannot_be_copied_is_reported():
     with closing(sqlite3.connect(":memory:")) as connection:
         freeze({"database": connection}, skipped.append)
     assert skipped == [sqlite3.Connection]
+
+
+def test_date_is_shown_as_text():
+    assert first_difference(frozen(date(2020, 1, 1)), frozen(date(2020, 1, 2)))[2] == "'date 2020-01-02'"
+
+
+@pytest.mark.parametrize("make", [SortedSet, lambda keys: SortedDict(dict.fromkeys(keys))])
+def test_caches_of_a_sorted_collection_do_not_count(make):
+    grown = make(range(3000))
+    for key in range(10, 3000):
+        grown.pop(key) if isinstance(grown, dict) else grown.remove(key)
+    assert frozen(grown) == frozen(make(range(10)))

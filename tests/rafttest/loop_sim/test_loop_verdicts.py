@@ -9,7 +9,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from loop_programs import TUTORIAL, AioTutorial, AsyncWrites, OwnIo, Tutorial, TutorialMain
+from loop_programs import TUTORIAL, AioTutorial, AsyncWrites, OwnIo, Tutorial, TutorialMain, with_replica
 
 from pyraft import Config, Peer, RawNode
 from pyraft.host import Secret
@@ -52,11 +52,6 @@ def test_a_correct_program_passes_more_seeds(program, size, tmp_path, monkeypatc
     for seed in range(2, 6):
         result = run(seed, program=program(), size=size, pages=tmp_path)
         assert result, str(result)
-
-
-def with_replica(**methods):
-    """Return the tutorial's program with other methods in its Replica."""
-    return type("Changed", (Tutorial,), {"replica": type("Replica", (TUTORIAL.Replica,), methods)})()
 
 
 def first_violation(program):

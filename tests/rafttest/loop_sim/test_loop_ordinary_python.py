@@ -1,0 +1,225 @@
+"""The simulator of own loops does not blame ordinary Python, and lets nothing escape from a simulated process."""
+
+import asyncio
+import contextvars
+import gc
+import logging
+import os
+import queue
+import signal
+import sys
+import time
+import warnings
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from time import monotonic
+
+import pytest
+from loop_programs import TUTORIAL, Tutorial, TutorialMain, doing, with_replica
+
+from rafttest.loop_sim import run
+from rafttest.loop_sim.options import FAULT_SHARES
+
+pytestmark = pytest.mark.slow
+
+ONLY_RESTARTS = [name for name in FAULT_SHARES if name != "last-blackout"]
+
+
+def run_briefly(program, pages=None):
+    return run(1, program=program, seconds=0, without=ONLY_RESTARTS, pages=pages)
+
+
+def by_default(clock=time.monotonic):
+    return clock()
+
+
+def by_keyword(*, clock=time.monotonic):
+    return clock()
+
+
+def in_closure(clock):
+    return lambda: clock()  # noqa: PLW0108
+
+
+@dataclass
+class Stamp:
+    at: float = field(default_factory=time.monotonic)
+
+
+class Clocks:
+    plain = time.monotonic
+    static = staticmethod(time.monotonic)
+
+
+CLOCKS = [lambda: monotonic(), by_default, by_keyword, in_closure(time.monotonic), lambda: Stamp().at]  # noqa: PLW0108
+CLOCKS += [lambda: Clocks().plain(), lambda: Clocks().static(), lambda: contextvars.Context().run(time.monotonic)]
+
+
+def test_clocks_are_virtual_wherever_they_were_imported_and_real_afterwards():
+    def compare():
+        assert [clock() for clock in CLOCKS] == [asyncio.get_running_loop().time()] * len(CLOCKS)
+
+    result = run_briefly(doing(compare))
+    assert result, str(result)
+    assert {type(one) for one in (monotonic, *by_default.__defaults__, Clocks.plain, Clocks.static)} == {type(len)}
+
+
+def test_import_during_a_run_changes_neither_the_run_nor_the_module(tmp_path, monkeypatch):
+    (tmp_path / "imported_late.py").write_text(
+        "import os, random, socket\nfrom time import monotonic\nfrom asyncio import Task\n"
+        "os.urandom(4), random.random(), socket.socket().close()\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    first, second = (run_briefly(doing(lambda: __import__("imported_late"))) for _ in range(2))
+    assert first, str(first)
+    assert first.trace_hash == second.trace_hash
+    module = sys.modules.pop("imported_late")
+    assert (module.monotonic, module.Task) == (time.monotonic, asyncio.Task)
+
+
+async def exit_in_task():
+    sys.exit()
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda: sys.exit(0),
+        lambda: os._exit(0),
+        lambda: asyncio.create_task(exit_in_task()),
+        lambda: signal.raise_signal(signal.SIGTERM),
+        lambda: os.kill(os.getpid(), signal.SIGINT),
+    ],
+)
+def test_clean_exit_ends_one_process(end):
+    class Exiting(TutorialMain):
+        def start(self, place):
+            if place.is_first_start and place.id == 2:
+                asyncio.get_running_loop().call_later(1, end)
+            return super().start(place)
+
+    result = run_briefly(Exiting())
+    assert result, str(result)
+    assert result.counts["orderly stops"] == 1
+
+
+def test_exit_with_an_error_status_is_a_violation():
+    program = doing(lambda: asyncio.get_running_loop().call_soon(sys.exit, 3))
+    assert "raises SystemExit" in run_briefly(program).violation.detail
+
+
+@pytest.mark.parametrize(
+    "wait", [lambda: time.sleep(0), lambda: queue.SimpleQueue().get(timeout=1), lambda: queue.SimpleQueue().get()]
+)
+def test_loop_in_a_job_is_refused_with_the_way_out(wait):
+    def loop():
+        while True:
+            with suppress(queue.Empty):
+                wait()
+
+    violation = run_briefly(doing(lambda: asyncio.to_thread(loop))).violation
+    assert violation.invariant == "unsupported"
+    assert "from an asyncio task" in violation.detail
+
+
+SHARED_CONTEXT = contextvars.Context()
+
+
+@pytest.mark.parametrize(
+    "spawn",
+    [
+        lambda work: asyncio.create_task(work, context=contextvars.Context()),
+        lambda work: asyncio.create_task(work, context=SHARED_CONTEXT),
+        lambda work: contextvars.Context().run(asyncio.create_task, work),
+        lambda work: asyncio.get_running_loop().call_later(0, asyncio.create_task, work, context=contextvars.Context()),
+    ],
+)
+def test_task_with_an_empty_context_dies_with_its_process(spawn):
+    newest, steps = {}, []
+
+    async def count(id, replica):
+        while True:
+            await asyncio.sleep(0.1)
+            steps.append((id, newest[id] is replica, os.getcwd().endswith(f"node-{id}/disk")))
+
+    class Counting(Tutorial):
+        @asynccontextmanager
+        async def start(self, place):
+            async with super().start(place) as newest[place.id]:
+                spawn(count(place.id, newest[place.id]))
+                yield newest[place.id]
+
+    assert run_briefly(Counting())
+    assert set(steps) == {(id, True, True) for id in (1, 2, 3)}
+
+
+@pytest.mark.parametrize("chains", [False, True])
+def test_exception_that_an_own_handler_takes_is_listed_unless_it_is_passed_on(chains):
+    def install_and_fail():
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: chains and loop.default_exception_handler(context))
+        loop.call_soon(lambda: 1 / 0)
+
+    result = run_briefly(doing(install_and_fail))
+    assert bool(result) != chains
+    assert "ZeroDivisionError at test_loop_ordinary_python.py" in (
+        str(result.violation) if chains else result.unchecked[0]
+    )
+
+
+def test_killed_processes_leave_no_warning_for_a_later_test():
+    class Untidy(Tutorial):
+        @asynccontextmanager
+        async def start(self, place):
+            async with super().start(place) as replica:
+                replica.journal, replica.never_awaited, replica.cycle = open("journal", "a"), asyncio.sleep(1), replica  # noqa: SIM115
+                yield replica
+
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        assert run_briefly(Untidy())
+        gc.collect()
+    assert [str(warning.message) for warning in caught] == []
+
+
+class Revisioned(dict):
+    def __init__(self, items, revision):
+        super().__init__(items)
+        self._revision = revision
+
+
+@pytest.mark.parametrize("differs", [False, True])
+def test_attribute_of_a_collection_is_listed_if_the_nodes_differ_in_it(differs):
+    program = Tutorial()
+    program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id)]
+    result = run_briefly(program)
+    assert result, str(result)
+    assert any("Revisioned._revision" in sentence for sentence in result.unchecked) == differs
+
+
+def test_state_in_a_class_variable_gets_a_hint():
+    def apply_entry(replica, entry):
+        TUTORIAL.Replica.apply_entry(replica, entry)
+        replica.seen.append(entry.index)
+
+    program = with_replica(apply_entry=apply_entry, seen=[])
+    program.state = lambda replica: {"seen": replica.seen}
+    assert "contain the same list. All nodes share" in run_briefly(program).violation.detail
+
+
+def test_failure_is_explained_without_escapes_and_whatever_describe_returns(tmp_path):
+    def apply_entry(replica, entry):
+        TUTORIAL.Replica.apply_entry(replica, entry)
+        if replica.state:
+            logging.warning("%d\x1b[2J", "a wrong format")
+            raise ValueError("\x1b[2J")
+
+    program = with_replica(apply_entry=apply_entry)
+    program.describe = len
+    result = run_briefly(program, pages=tmp_path)
+    assert "raises ValueError" in result.violation.detail
+    assert "\x1b" not in "".join([str(result), *result.last_events])
+    assert list(tmp_path.glob("*.html"))
+
+
+def test_missing_module_is_not_a_violation_of_raft():
+    assert run_briefly(doing(lambda: __import__("not_installed"))).violation.invariant == "unsupported"
