@@ -12,9 +12,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import json
-import re
-import subprocess
 import sys
 import time
 from collections import Counter
@@ -23,15 +20,14 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from pathlib import Path
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from pyraft.user_input import InputError, argument, parse_json, read_lines, typed_list, typed_path, typed_text
+from pyraft.user_input import argument, typed_list, typed_path, typed_text
 from rafttest.progress_bar import ProgressBar
 from rafttest.seeds.dask import spread_on_cluster
 from rafttest.seeds.processes import HANG_SECONDS, WorkerDiedError, spread_on_processes
+from rafttest.seeds.results import Kept, Results, current_commit
 from rafttest.seeds.violation import Violation
-from rafttest.trace.rewrite import replace_file
 
 _MOST_SHRUNK: Final = 3
 """The maximum number of failing seeds that one campaign shrinks."""
@@ -112,72 +108,6 @@ class Simulator(Generic[R]):
     """A `--minutes` campaign that has run at least this many seeds fails if it missed a coverage point."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Kept:
-    """One line of the results file. `command` and `commit` identify the simulator and the source version."""
-
-    command: str
-    commit: str
-    seed: int
-    arguments: str
-    events: int
-    trace_hash: str
-    counts: dict[str, int]
-    unchecked: Sequence[str]
-    violation: str
-
-    @staticmethod
-    def of(command: str, commit: str, one: Run, result: Result) -> _Kept:
-        violation = str(result.violation) if result.violation is not None else ""
-        unchecked = getattr(result, "unchecked", ())
-        found = (result.events, result.trace_hash, result.counts, unchecked, violation)
-        return _Kept(command, commit, one.seed, one.arguments(), *found)
-
-    def line(self) -> str:
-        names = [name for name in self.__slots__ if name != "unchecked" or self.unchecked]
-        return json.dumps({name: getattr(self, name) for name in names}) + "\n"
-
-
-def _is_cut_short(line: str) -> bool:
-    """Return True if `line` is a truncated result. A complete result ends with its `violation` field."""
-    start = '{"command": '
-    return start.startswith(line[: len(start)]) and not re.search(r'"violation": ".*"\s*}\s*$', line)
-
-
-class Results:
-    """The optional file that stores one result per line, so that a campaign can be resumed."""
-
-    def __init__(self, path: Path | None, command: str, commit: str) -> None:
-        """Load the stored results for `command` and `commit`. Drop a truncated last line, so that its seed runs again.
-
-        Raise InputError, without changing the file, if it contains anything other than results.
-        """
-        self.kept: dict[str, _Kept] = {}
-        """The stored results, keyed by each run's command-line arguments."""
-        self._path = path
-        if path is None or not path.exists():
-            return
-        lines = list(read_lines(path))
-        if lines and _is_cut_short(lines[-1]):
-            lines.pop()
-        for number, line in enumerate(lines, start=1):
-            found = parse_json(line, str(path), number) if line.strip() else {}
-            try:
-                if (found.get("command"), found.get("commit")) == (command, commit):
-                    self.kept[found["arguments"]] = _Kept(**{"unchecked": (), **found})
-            except (AttributeError, KeyError, TypeError):
-                raise InputError("expected the result of a seed", str(path), number) from None
-        whole = "".join(f"{line}\n" for line in lines)
-        if whole.encode() != path.read_bytes():
-            replace_file(path, whole)
-
-    def add(self, one: _Kept) -> None:
-        """Append a result to the file, if there is one."""
-        if self._path is not None:
-            with self._path.open("a", encoding="utf-8") as file:
-                file.write(one.line())
-
-
 Spread = Callable[[Iterator[R]], Iterator[tuple[R, Result]]]
 """A function that executes runs, only slightly ahead of its consumer, and yields each run with its result."""
 
@@ -256,7 +186,7 @@ class Campaign(Generic[R]):
         self.shows_counts: bool = options.counts or not sys.stdout.isatty()
         self.jobs: int = options.jobs
         self.dask: str | None = options.dask
-        self.commit = _commit()
+        self.commit = current_commit()
         self.results = Results(options.results, simulator.command, self.commit)
         total = self.runs if self.runs is not None else max(1, int(60 * (minutes or 1)))
         self.bar = ProgressBar(total, sys.stderr)
@@ -353,7 +283,9 @@ class Campaign(Generic[R]):
 
     def _take(self, one: R, result: Result) -> None:
         del self._unfinished[one.arguments()]
-        kept = _Kept.of(self.simulator.command, self.commit, one, result)
+        violation = str(result.violation) if result.violation is not None else ""
+        found = (result.events, result.trace_hash, result.counts, getattr(result, "unchecked", ()), violation)
+        kept = Kept(self.simulator.command, self.commit, one.seed, one.arguments(), *found)
         self.results.add(kept)
         self._count(kept)
         if self.traces:
@@ -380,7 +312,7 @@ class Campaign(Generic[R]):
         print(f"seed {one.seed} {problem}")
         print(f"  again: {self.simulator.command} {one.arguments()}")
 
-    def _count(self, kept: _Kept) -> None:
+    def _count(self, kept: Kept) -> None:
         self.seeds += 1
         self.events += kept.events
         self.hashes[kept.seed] = kept.trace_hash
@@ -476,18 +408,3 @@ def _shrink(
     smaller = shrink(one, law)
     result = simulate(smaller, False)
     return smaller, result, "" if explain is None else explain(smaller, result)
-
-
-def _commit() -> str:
-    """Return the git commit of these sources plus a hash of any uncommitted changes, or "unknown"."""
-
-    def ask(*words: str) -> bytes:
-        return subprocess.run(["git", *words], cwd=Path(__file__).parent, capture_output=True, check=True).stdout
-
-    try:
-        commit = ask("describe", "--always", "--dirty").decode().strip()
-        if commit.endswith("-dirty"):
-            commit += f"-{hashlib.blake2b(ask('diff', 'HEAD'), digest_size=4).hexdigest()}"
-    except (OSError, subprocess.CalledProcessError):
-        return "unknown"
-    return commit
