@@ -7,7 +7,6 @@ import gc
 import os
 import shlex
 import sys
-import tempfile
 import threading
 import warnings
 from collections.abc import Iterator, Sequence
@@ -28,13 +27,13 @@ from rafttest.loop_sim.seams import watch_pyraft
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.loop_sim.stdlib import replace_stdlib
 from rafttest.loop_sim.timeline import Drawing
+from rafttest.seeds import scratch
 from rafttest.seeds.violation import Violation
 from rafttest.view.page import page
 from rafttest.view.timeline import WORLD
 from rafttest.virtual.process import outside
 
 _LAST_EVENTS: Final = 40
-_MEMORY_DIRECTORY: Final = "/dev/shm"
 _ONE_RUN_AT_A_TIME: Final = threading.Lock()
 """Serializes runs. A run patches functions and changes the working directory, which all threads share."""
 
@@ -196,10 +195,9 @@ def _result(sim: Simulation, keeps_all: bool) -> Result:
 @contextmanager
 def _temporary_home() -> Iterator[Path]:
     """Change to a temporary directory. Make `sys.path` absolute first, so that imports still work there."""
-    parent = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
     with (
         patch.object(sys, "path", [os.path.abspath(entry) for entry in sys.path]),
-        tempfile.TemporaryDirectory(prefix="loop-sim-", dir=parent, ignore_cleanup_errors=True) as home,
+        scratch.directory("loop-sim-") as home,
         chdir(home),
     ):
         yield Path(home).resolve()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import multiprocessing
+import secrets
 import signal
 import sys
 import time
@@ -18,7 +19,7 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from rafttest.seeds import pulse
+from rafttest.seeds import pulse, scratch
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -111,9 +112,11 @@ class _Worker:
         """Seconds for which the worker's virtual clock has not advanced, excluding time spent waiting for a CPU."""
         self._last_check: tuple[int, float, float] | None = None
         self._pulse = multiprocessing.RawValue(c_uint64)
+        self._suffix = f"-{secrets.token_hex(8)}"
         self.connection, there = multiprocessing.Pipe()
         with there:
-            self._process = multiprocessing.Process(target=_work, args=(simulate, there, self.connection, self._pulse))
+            arguments = (simulate, there, self.connection, self._pulse, self._suffix)
+            self._process = multiprocessing.Process(target=_work, args=arguments)
             self._process.start()
 
     def begin(self, seed: object) -> None:
@@ -153,17 +156,21 @@ class _Worker:
             return 0.0
 
     def close(self) -> None:
-        """Kill the process. It is safe to call this more than once."""
+        """Kill the process, and remove its scratch directories. It is safe to call this more than once."""
         self._process.kill()
         self._process.join()
         self.connection.close()
+        scratch.remove_leftovers(self._suffix)
 
 
-def _work(simulate: Callable[[R], T], connection: Connection, parents_end: Connection, counter: c_uint64) -> None:
+def _work(
+    simulate: Callable[[R], T], connection: Connection, parents_end: Connection, counter: c_uint64, suffix: str
+) -> None:
     """Run each seed received and send back its result or error, until this process is killed or its parent exits."""
     parents_end.close()  # Otherwise this copy would keep the pipe open after the parent dies.
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
     pulse.counter = counter
+    scratch.suffix = suffix
     gc.freeze()  # Keep the imported modules out of the garbage collections that seeds run.
     with suppress(EOFError, ConnectionError):
         while True:

@@ -1,0 +1,60 @@
+"""The worker processes of `rafttest sim-loop` leave no directory behind when they are killed."""
+
+import os
+import signal
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from rafttest.__main__ import main
+from rafttest.loop_sim import Program
+from rafttest.seeds import processes
+
+pytestmark = pytest.mark.slow
+
+
+class Hangs(Program):
+    """Notes the directory of its run in the file `$NOTES`, and never ends."""
+
+    def start(self, place):
+        Path(os.environ["NOTES"]).write_text(str(Path.cwd()))
+        sum(count())
+
+    def make_call(self, random, number):
+        return number
+
+    async def call(self, node, call):
+        return None
+
+
+@pytest.fixture
+def notes(tmp_path, monkeypatch):
+    path = tmp_path / "notes"
+    path.touch()
+    monkeypatch.setenv("NOTES", str(path))
+    return path
+
+
+def is_removed(directory):
+    return "loop-sim-" in directory and not Path(directory).exists()
+
+
+def test_ctrl_c_removes_the_directories_of_workers(notes, monkeypatch):
+    wait = processes.wait
+
+    def wait_or_interrupt(*arguments):
+        if notes.read_text():
+            signal.default_int_handler(signal.SIGINT, None)
+        return wait(*arguments)
+
+    monkeypatch.setattr(processes, "wait", wait_or_interrupt)
+    assert main(["sim-loop", f"{__name__}:Hangs", "--runs", "1", "--jobs", "2"]) == 130
+    assert is_removed(notes.read_text())
+
+
+def test_the_directory_of_a_seed_that_hangs_is_removed(notes, monkeypatch, capsys):
+    monkeypatch.setattr(processes, "HANG_SECONDS", 0.5)
+    assert main(["sim-loop", f"{__name__}:Hangs", "--minutes", "0"]) == 1
+    assert "seed 1 hangs" in capsys.readouterr().out
+    assert is_removed(notes.read_text())
