@@ -83,6 +83,7 @@ def run_command(options: argparse.Namespace) -> int:
         shown=_SHOWN,
         corpus=[Known(case.run, case.law, case.scenario) for case in HOST_CORPUS if not options.slow],
         enough=_ENOUGH,
+        target=options.machine,
     )
     pattern = SeededRun(0, options.without, options.until, options.machine)
     first: int = options.seed if options.seed is not None else 1

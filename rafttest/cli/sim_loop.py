@@ -76,6 +76,7 @@ def run_command(options: argparse.Namespace) -> int:
         shown=_SHOWN,
         corpus=[],
         enough=0,
+        target=target,
     )
     first: int = options.seed if options.seed is not None else 1
     try:

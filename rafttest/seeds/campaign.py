@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from pyraft.user_input import argument, typed_list, typed_path, typed_text
 from rafttest.progress_bar import ProgressBar
 from rafttest.seeds.dask import spread_on_cluster
+from rafttest.seeds.fingerprint import fingerprint
 from rafttest.seeds.processes import HANG_SECONDS, WorkerDiedError, spread_on_processes
 from rafttest.seeds.results import Kept, Results, current_commit
 from rafttest.seeds.violation import Violation
@@ -106,6 +107,8 @@ class Simulator(Generic[R]):
     corpus: Sequence[Known[R]]
     enough: int
     """A `--minutes` campaign that has run at least this many seeds fails if it missed a coverage point."""
+    target: str = ""
+    """The user's class as `module:name`, already loaded, or empty if only pyraft is simulated."""
 
 
 Spread = Callable[[Iterator[R]], Iterator[tuple[R, Result]]]
@@ -134,7 +137,7 @@ def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
         "--results",
         type=argument(typed_path),
         metavar="FILE",
-        help="append a line of JSON for each seed to this file, and skip the seeds that it already lists",
+        help="append a line of JSON for each seed to this file, and skip the seeds that it lists for the same code",
     )
     parser.add_argument("--trace", action="store_true", help=f"print every event of every seed of {simulator}")
     parser.add_argument(
@@ -187,7 +190,11 @@ class Campaign(Generic[R]):
         self.jobs: int = options.jobs
         self.dask: str | None = options.dask
         self.commit = current_commit()
-        self.results = Results(options.results, simulator.command, self.commit)
+        self._sources = self.commit
+        """Identifies the simulated code in the results file."""
+        if simulator.target and options.results is not None:
+            self._sources += f"+{fingerprint(simulator.target)}"
+        self.results = Results(options.results, simulator.command, self._sources)
         total = self.runs if self.runs is not None else max(1, int(60 * (minutes or 1)))
         self.bar = ProgressBar(total, sys.stderr)
         self.counts: dict[str, int] = {}
@@ -195,6 +202,8 @@ class Campaign(Generic[R]):
         """For each skipped check, the number of seeds that skipped it."""
         self.events = 0
         self.seeds = 0
+        self.stored = 0
+        """How many of the seeds were not run, because the results file has them."""
         self.violations = 0
         self.shrunk = 0
         self.hashes: dict[int, str] = {}
@@ -245,7 +254,7 @@ class Campaign(Generic[R]):
                 self._unfinished[one.arguments()] = one
                 yield one
             else:
-                self._count(kept)
+                self._take_stored(kept)
 
     def _repeat_corpus(self) -> None:
         """Rerun the regression corpus of previously failing runs, until the deadline."""
@@ -285,7 +294,7 @@ class Campaign(Generic[R]):
         del self._unfinished[one.arguments()]
         violation = str(result.violation) if result.violation is not None else ""
         found = (result.events, result.trace_hash, result.counts, getattr(result, "unchecked", ()), violation)
-        kept = Kept(self.simulator.command, self.commit, one.seed, one.arguments(), *found)
+        kept = Kept(self.simulator.command, self._sources, one.seed, one.arguments(), *found)
         self.results.add(kept)
         self._count(kept)
         if self.traces:
@@ -296,6 +305,15 @@ class Campaign(Generic[R]):
         self.bar.done = self.seeds if self.runs is not None else int(time.monotonic() - self.begin)
         self.bar.done = min(self.bar.done, self.bar.total)
         self.bar.show(f"{self.seeds} seeds, {self.events} events, {self.violations} violations")
+
+    def _take_stored(self, kept: Kept) -> None:
+        self.stored += 1
+        self._count(kept)
+        if kept.violation:
+            self.bar.clear()
+            print(f"seed {kept.seed} violates {kept.violation}")
+            print("  not run: this result is stored in the file of --results")
+            print(f"  again: {self.simulator.command} {kept.arguments}")
 
     def _give_up(self, one: R) -> None:
         self._fail_without_result(one, "kills the workers that run it, also when it runs alone")
@@ -378,9 +396,10 @@ class Campaign(Generic[R]):
             )
         seconds = max(time.monotonic() - self.begin, 1e-9)
         counts = ", ".join(f"{self.counts.get(name, 0)} {name}" for name in self.simulator.shown)
+        stored = f" ({self.stored} seeds not run, but read from --results)" if self.stored else ""
         print(
             f"{self.seeds} seeds, {self.events} events, {counts}; {self.violations} violations; "
-            f"{self.events / seconds:.0f} events/s"
+            f"{self.events / seconds:.0f} events/s{stored}"
         )
         return 1 if self.violations or (missing and owes_points) else 0
 

@@ -16,7 +16,7 @@ from rafttest.trace.rewrite import replace_file
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """One line of the results file. `command` and `commit` identify the simulator and the source version."""
+    """One line of the results file. `command` and `commit` identify the simulator and the simulated code."""
 
     command: str
     commit: str
