@@ -23,6 +23,7 @@ from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.run import Result, simulate, write_page
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, names, positive
+from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
 
 _SHOWN: Final = ("kills", "power losses", "elections", "calls answered", "states compared")
@@ -93,7 +94,7 @@ def _load(target: str) -> Program:
         found = reduce(getattr, name.split("."), import_module(module))
         program = found() if callable(found) else found
     except (ImportError, AttributeError, TypeError, ValueError) as error:
-        raise ValueError(f"expected module:name of a Program, got {target}: {error}") from error
+        raise LoadError.of(target, "a Program", error) from error
     if not isinstance(program, Program):
         raise ValueError(f"expected {target} to make a Program, got {type(program).__name__}")
     return program

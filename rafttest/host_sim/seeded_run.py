@@ -9,6 +9,7 @@ from typing import Final
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run, run_slow
+from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
 
@@ -64,7 +65,7 @@ def load_application(name: str) -> Application:
     try:
         application = getattr(importlib.import_module(module), factory)()
     except (ImportError, AttributeError, TypeError, ValueError) as error:
-        raise ValueError(f"expected module:name of an Application, got {name}: {error}") from error
+        raise LoadError.of(name, "an Application", error) from error
     if not isinstance(application, Application):
         raise ValueError(f"expected {name} to make an Application, got {type(application).__name__}")
     return application

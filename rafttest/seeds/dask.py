@@ -16,6 +16,7 @@ from queue import Empty, Queue
 from typing import Any, Final, TypeVar
 
 from pyraft.command import what_is_missing
+from rafttest.seeds.load_error import LoadError
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -40,7 +41,8 @@ def spread_on_cluster(
     `give_up` is called for each seed that kills its workers. Once `is_over()`, unfinished seeds are cancelled and have
     no result. Dask cannot interrupt a task, so a worker finishes its current one, but this function does not wait.
 
-    Raises RuntimeError, with installation advice, if `distributed` is missing; OSError if the scheduler is unreachable.
+    Raises RuntimeError, with installation advice, if `distributed` is missing or a worker cannot load the user's class;
+    OSError if the scheduler is unreachable.
     """
     try:
         distributed: Any = importlib.import_module("distributed")
@@ -67,6 +69,9 @@ def spread_on_cluster(
                     result: T = future.result()
                 except distributed.KilledWorker:
                     when_killed(one)
+                except LoadError as error:
+                    advice = "Every worker needs your modules and what they import, installed or on its PYTHONPATH."
+                    raise RuntimeError(f"a Dask worker cannot load your class: {error.reason}\n{advice}") from error
                 else:
                     yield result
                 future.release()  # Otherwise Dask would rerun the task if its worker died.

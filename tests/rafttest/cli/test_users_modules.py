@@ -1,9 +1,14 @@
-"""The installed `rafttest` finds the user's modules in the current directory, as `python -m rafttest` does."""
+"""The installed `rafttest` finds the user's modules in the current directory, as `python -m rafttest` does.
+
+It names a module that is missing.
+"""
 
 import subprocess
 import sys
 
 import pytest
+
+from rafttest.__main__ import main
 
 BANK = """
 from rafttest.host_sim.application import Ledger
@@ -20,3 +25,20 @@ def test_a_module_of_the_current_directory_is_found(tmp_path):
     command = [sys.executable, "-P", "-c", script, "sim-host", "--machine", "bank:Bank", "--seed", "1", "--until", "1"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("command", [["sim-loop"], ["sim-host", "--machine"]])
+@pytest.mark.parametrize(
+    ("module", "said"),
+    [
+        ("absent_helper", "No module named 'absent_helper'"),
+        ("rocksdict", "it needs the extra `rocksdb` (rocksdict is missing): pip install 'pyraft-core[rocksdb]'"),
+    ],
+)
+def test_a_missing_import_is_named_and_exits_with_2(command, module, said, tmp_path, monkeypatch, capsys):
+    (tmp_path / "needy.py").write_text(f"import {module}")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "rocksdict", None)
+    with pytest.raises(SystemExit, match="2"):
+        main([*command, "needy:Mine"])
+    assert f"cannot load needy:Mine: {said}\n" in capsys.readouterr().err

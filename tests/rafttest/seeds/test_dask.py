@@ -65,6 +65,28 @@ def test_the_seeds_of_a_worker_that_is_killed_are_run_again(
     assert results[5]["trace_hash"] == simulate(SeededRun(5, until=10)).trace_hash
 
 
+ONLY_HERE = """
+from rafttest.host_sim.application import Ledger
+from rafttest.loop_sim import Program
+
+class Mine(Program):
+    start = make_call = call = None
+"""
+
+
+@pytest.mark.long
+def test_a_module_that_the_workers_lack_is_named_and_exits_with_2(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "only_here.py").write_text(ONLY_HERE)
+    with local_cluster(workers=1, processes=True) as cluster:
+        monkeypatch.syspath_prepend(tmp_path)
+        for command in (["sim-loop", "only_here:Mine"], ["sim-host", "--machine", "only_here:Ledger"]):
+            assert main([*command, "--runs", "1", "--dask", cluster.scheduler_address]) == 2
+            said = capsys.readouterr().err
+            assert "error: a Dask worker cannot load your class: No module named 'only_here'\n" in said
+
+
 @pytest.mark.slow
 def test_nobody_is_there(capsys: pytest.CaptureFixture[str]) -> None:
     with dask.config.set({"distributed.comm.timeouts.connect": "0.5s"}):
