@@ -15,6 +15,7 @@ from importlib import import_module
 from itertools import count
 from typing import Final
 
+from pyraft.user_input import printable_lines
 from rafttest.host_sim.application import UnsupportedMachineError
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
 from rafttest.host_sim.checker.feature_pairs import PAIRS, matrix
@@ -92,7 +93,7 @@ def run_command(options: argparse.Namespace) -> int:
     try:
         code = _HostCampaign(simulator, options).run(runs)
     except UnsupportedMachineError as error:
-        options.error(f"argument --machine: {error}")
+        options.error(printable_lines(f"argument --machine: {error}"))
     return code
 
 

@@ -9,6 +9,7 @@ cannot be simulated.
 from __future__ import annotations
 
 import argparse
+import shlex
 import sys
 from dataclasses import replace
 from functools import partial, reduce
@@ -17,7 +18,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from pyraft.user_input import argument, typed_path
+from pyraft.user_input import argument, printable_lines, typed_path
 from rafttest.loop_sim.options import FAULT_SHARES, SECONDS, SIZE, TICK_SECONDS, LoopSeed
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
@@ -69,7 +70,7 @@ def run_command(options: argparse.Namespace) -> int:
     except ValueError as error:
         options.error(str(error))
     simulator = Simulator(
-        command=f"python -m rafttest sim-loop {target}",
+        command=f"python -m rafttest sim-loop {shlex.quote(target)}",
         simulate=partial(_simulate, target),
         shrink=partial(_shrink, target),
         explain=partial(_write_page, target, options.pages.absolute()),
@@ -83,7 +84,7 @@ def run_command(options: argparse.Namespace) -> int:
     try:
         return Campaign(simulator, options).run(replace(pattern, seed=seed) for seed in count(first))
     except _UnsupportedError as error:
-        print(f"error: {error}", file=sys.stderr)
+        print(printable_lines(f"error: {error}"), file=sys.stderr)
         return 2
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import shlex
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -47,7 +48,7 @@ class SeededRun(Seed):
         if self.until is not None:
             parts.append(f"--until {self.until}")
         if self.machine:
-            parts.append(f"--machine {self.machine}")
+            parts.append(f"--machine {shlex.quote(self.machine)}")
         return " ".join(parts)
 
 

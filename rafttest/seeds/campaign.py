@@ -22,7 +22,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from pyraft.user_input import argument, typed_list, typed_path, typed_text
+from pyraft.user_input import argument, printable_lines, typed_list, typed_path, typed_text
 from rafttest.progress_bar import ProgressBar
 from rafttest.seeds.dask import spread_on_cluster
 from rafttest.seeds.fingerprint import fingerprint
@@ -221,7 +221,7 @@ class Campaign(Generic[R]):
                 try:
                     self._take_all(spread_on_cluster(self.dask, simulate, runs, self._give_up, self._may_cut_off))
                 except (RuntimeError, OSError) as error:
-                    print(f"error: {error}", file=sys.stderr)
+                    print(printable_lines(f"error: {error}"), file=sys.stderr)
                     return 2
                 # Dask workers' virtual clocks are not monitored. A seed that hangs there becomes the oldest unfinished
                 # one, so rerun that seed locally.
@@ -299,7 +299,7 @@ class Campaign(Generic[R]):
         self._count(kept)
         if self.traces:
             self.bar.clear()
-            print("".join(result.last_events), end="")
+            _say("".join(result.last_events), end="")
         if result.violation is not None:
             self._show(one, result)
         self.bar.done = self.seeds if self.runs is not None else int(time.monotonic() - self.begin)
@@ -311,7 +311,7 @@ class Campaign(Generic[R]):
         self._count(kept)
         if kept.violation:
             self.bar.clear()
-            print(f"seed {kept.seed} violates {kept.violation}")
+            _say(f"seed {kept.seed} violates {kept.violation}")
             print("  not run: this result is stored in the file of --results")
             print(f"  again: {self.simulator.command} {kept.arguments}")
 
@@ -347,9 +347,9 @@ class Campaign(Generic[R]):
             return
         self.bar.clear()
         if self.runs == 1 and not self.traces:
-            print("".join(result.last_events), end="")
-        print(f"seed {one.seed} violates {violation}")
-        print(f"  commit {self.commit}; {result.options}")
+            _say("".join(result.last_events), end="")
+        _say(f"seed {one.seed} violates {violation}")
+        _say(f"  commit {self.commit}; {result.options}")
         print(f"  again: {simulator.command} {one.arguments()}")
         if self.shrunk < _MOST_SHRUNK:
             self.shrunk += 1
@@ -357,16 +357,19 @@ class Campaign(Generic[R]):
 
     def _show_shrunk(self, one: R, law: str, events: int) -> None:
         simulator = self.simulator
-        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law)
+        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law, events)
         found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
         if not found:
             print("  not shrunk, because the time is over; that command shrinks it")
             return
         smaller, ends, explanation = found[0]
-        print(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
+        if ends.events < events:
+            _say(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
+        else:
+            print("  not shrunk, because no shorter run was found")
         print(f"  again: {simulator.command} {smaller.arguments()} --trace")
         if explanation:
-            print(f"  {explanation}")
+            _say(f"  {explanation}")
 
     def _show_counts(self) -> None:
         points = self.simulator.coverage_points
@@ -386,7 +389,7 @@ class Campaign(Generic[R]):
         if missing and (self.shows_counts or owes_points):
             print(f"not seen: {', '.join(missing)}")
         for sentence, seeds in sorted(self.unchecked.items()):
-            print(f"unchecked in {seeds} of {self.seeds} seeds: {sentence}")
+            _say(f"unchecked in {seeds} of {self.seeds} seeds: {sentence}")
         print(f"trace {self._trace_hash()}")
         if self.violations == 0 and self.seeds:
             percent = 100 * (1 - 0.05 ** (1 / self.seeds))
@@ -413,6 +416,11 @@ class Campaign(Generic[R]):
         return whole.hexdigest()
 
 
+def _say(text: str, end: str = "\n") -> None:
+    """Print text that may come from the simulated code, such as an exception's, with its control characters escaped."""
+    print(printable_lines(text), end=end)
+
+
 def _simulate(simulate: Callable[[R, bool], Result], traces: bool, one: R) -> tuple[R, Result]:
     return one, simulate(one, traces)
 
@@ -422,8 +430,11 @@ def _shrink(
     simulate: Callable[[R, bool], Result],
     explain: Callable[[R, Any], str] | None,
     law: str,
+    events: int,
     one: R,
 ) -> tuple[R, Result, str]:
     smaller = shrink(one, law)
     result = simulate(smaller, False)
+    if result.events > events:  # With fewer faults, the violation can come later.
+        smaller, result = one, simulate(one, False)
     return smaller, result, "" if explain is None else explain(smaller, result)

@@ -1,0 +1,90 @@
+"""What a campaign prints about a failure."""
+
+import shlex
+from argparse import ArgumentParser
+from types import SimpleNamespace
+
+import pytest
+
+from rafttest.__main__ import main
+from rafttest.seeds.campaign import Campaign, Simulator, add_arguments
+from rafttest.seeds.seed import Seed
+from rafttest.seeds.violation import Violation
+
+
+def fail(*arguments, text="made up", shrunk_events=1):
+    """Run a seed that fails after 15 events, and after `shrunk_events` without crashes."""
+
+    def simulate(one, keeps_all):
+        return SimpleNamespace(
+            options="",
+            events=shrunk_events if one.without else 15,
+            trace_hash="",
+            counts={},
+            violation=Violation("S1", text),
+            last_events=(f"{text}\n",),
+            unchecked=[text],
+        )
+
+    simulator = Simulator(
+        command="sim",
+        simulate=simulate,
+        shrink=lambda one, law: one.leave_out(["crash"]),
+        explain=lambda one, result: f"page of {result.events} events: {text}",
+        coverage_points={},
+        shown=(),
+        corpus=[],
+        enough=0,
+    )
+    parser = ArgumentParser()
+    add_arguments(parser, "")
+    assert Campaign(simulator, parser.parse_args(["--seed", "1", *arguments])).run([Seed(1)]) == 1
+
+
+@pytest.mark.parametrize(
+    ("events", "said"),
+    [
+        (14, "shrunk to 14 events from 15: S1: made up\n  again: sim --seed 1 --without crash --trace\n  page of 14 "),
+        (15, "no shorter run was found\n  again: sim --seed 1 --without crash --trace\n  page of 15 "),
+        (19, "no shorter run was found\n  again: sim --seed 1 --trace\n  page of 15 "),
+    ],
+    ids=["shorter", "equal", "longer"],
+)
+def test_only_a_shorter_run_is_called_shrunk(events, said, capsys):
+    fail(shrunk_events=events)
+    assert said in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("more", [[], ["--trace"]])
+def test_control_characters_of_new_and_stored_failures_are_escaped(more, tmp_path, capsys):
+    for _ in range(2):
+        fail("--results", str(tmp_path / "results"), *more, text="\x1b[2J\rfirst\nsecond")
+        said = capsys.readouterr().out
+        assert "violates S1: \\x1b[2J\\rfirst\nsecond\n" in said
+        assert said.replace("\n", "").isprintable()
+
+
+FAILS = """
+from rafttest.host_sim.application import Ledger
+from rafttest.loop_sim import Program
+
+class Machine(Ledger):
+    def make_machine(self):
+        raise KeyError
+
+class Loop(Program):
+    make_call = call = None
+    def start(self, place):
+        raise KeyError
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", [["sim-loop", "my app:Loop"], ["sim-host", "--machine", "my app:Machine"]])
+def test_the_target_is_quoted_in_the_command_that_repeats_a_failure(command, tmp_path, monkeypatch, capsys):
+    (tmp_path / "my app.py").write_text(FAILS)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    assert main([*command, "--seed", "1"]) == 1
+    again = next(line for line in capsys.readouterr().out.splitlines() if "again: " in line)
+    assert command[-1] in shlex.split(again)
