@@ -238,4 +238,5 @@ def _how_to_repeat(one: LoopSeed, program: Program) -> str:
     root = path.parents[name.count(".") + (path.stem == "__init__")]
     is_found = root == Path.cwd().resolve() or root.name == "site-packages"
     search_path = "" if is_found else f"PYTHONPATH={shlex.quote(str(root))} "
-    return f"{search_path}python -m rafttest sim-loop {name}:{cls.__qualname__} {one.arguments()}"
+    target = shlex.quote(f"{name}:{cls.__qualname__}")
+    return f"{search_path}python -m rafttest sim-loop {target} {one.arguments()}"

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import cast
 from unittest.mock import patch
 
@@ -20,6 +19,7 @@ from pyraft.host.log.offline import changing
 from pyraft.host.log.sqlite import open_sqlite
 from pyraft.host.log.transaction import CheckedStore
 from pyraft.service import Settings
+from rafttest.seeds import scratch
 from rafttest.service.cluster import _Loop
 from rafttest.virtual.disk import VirtualDisk
 from rafttest.virtual.files import VirtualFiles
@@ -64,7 +64,7 @@ def restore(loop: _Loop, archive: bytes, settings: Settings) -> VirtualDisk:
 @contextmanager
 def _workplace(loop: _Loop) -> Iterator[Path]:
     """Yield a temporary directory. During the block, the `secrets` module is seeded, so that runs repeat."""
-    with TemporaryDirectory() as home, patch("random._urandom", loop.random.randbytes):
+    with scratch.directory("sim-host-") as home, patch("random._urandom", loop.random.randbytes):
         yield Path(home)
 
 

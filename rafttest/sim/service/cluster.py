@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
-from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
@@ -24,6 +23,7 @@ from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.schema import Schema
 from pyraft.service.store import snapshot
 from pyraft.service.store.state import PartsState
+from rafttest.seeds import scratch
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop
 from rafttest.sim.service.invariants import Judge
 from rafttest.sim.service.options import Options
@@ -123,7 +123,7 @@ class SimulatedCluster(Cluster):
         Return the built-in store (keys and locks) that the new cluster starts with.
         """
         founders = {node.id: node.settings.listen for node in self.members}
-        with TemporaryDirectory() as directory:
+        with scratch.directory("sim-host-") as directory:
             path = Path(directory, "backup")
             path.write_bytes(archive)
             index = backup.verify(path).index
