@@ -30,9 +30,9 @@ def ticked(monkeypatch):
     names = {id: [] for id in (1, 2, 3)}
     on_ticks = Transfers.on_ticks  # each tick of a group ends up here
 
-    def counted(self, count):
+    def counted(self, *arguments):
         names[self._replica.id].append(self._replica.name)
-        on_ticks(self, count)
+        on_ticks(self, *arguments)
 
     monkeypatch.setattr(Transfers, "on_ticks", counted)
     return names

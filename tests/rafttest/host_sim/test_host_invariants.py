@@ -247,7 +247,7 @@ def members_disagree(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
 
 
 def a_host_fails(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    patch.setattr(Transfers, "on_ticks", lambda self, count: 1 / 0)
+    patch.setattr(Transfers, "on_ticks", lambda *_: 1 / 0)
     return Ledger(), CALM
 
 

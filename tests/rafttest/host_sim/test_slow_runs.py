@@ -51,7 +51,7 @@ def test_the_law_notices_copies(monkeypatch) -> None:
 
 @pytest.mark.long
 def test_the_law_notices_a_leader_that_always_gives_way(monkeypatch) -> None:
-    def give_way(self, ticks):
+    def give_way(self, *_):
         replica = self._replica
         if replica.leads and replica.log.ticks_under_way >= 5:
             replica.node.transfer_leader(replica.id % 3 + 1)
