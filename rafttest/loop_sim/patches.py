@@ -7,9 +7,10 @@ back when the run ends, however it ends.
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from functools import update_wrapper
+from itertools import compress
 from types import FunctionType, ModuleType
 from typing import Any, Final
 from unittest.mock import patch
@@ -36,6 +37,9 @@ class _StandIn:
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
         return self.call(*arguments, **options)
 
+    def __reduce__(self) -> str:
+        return str(vars(self)["__name__"])
+
 
 _STAND_INS: Final[dict[object, _StandIn]] = {}
 
@@ -45,16 +49,18 @@ class Patches(ExitStack):
 
     def __init__(self, calling_node: Callable[[], NodeProcess | None]) -> None:
         super().__init__()
+        self.is_importing = False
+        """True while a process loads a module. Most substitutes then step aside."""
         self._calling_node = calling_node
         self._pairs: list[tuple[object, object]] = []
 
-    def substitute(self, owner: object, name: str, replacement: Substitute) -> None:
+    def substitute(self, owner: object, name: str, replacement: Substitute, *, in_imports: bool = False) -> None:
         """Send the calls of `owner.name` that come from a simulated process to `replacement`.
 
         For a method this takes effect at once, and for a function of a module with `install`.
         """
         real = getattr(owner, name)
-        call = self._dispatcher(real, replacement)
+        call = self._dispatcher(real, replacement, in_imports)
         if isinstance(owner, ModuleType):
             stand_in = _STAND_INS.setdefault(real, _StandIn(real))
             self.enter_context(patch.object(stand_in, "call", call))
@@ -62,12 +68,12 @@ class Patches(ExitStack):
         else:
             self.enter_context(patch.object(owner, name, call))
 
-    def _dispatcher(self, real: Any, replacement: Substitute) -> Callable[..., Any]:
-        calling_node = self._calling_node
-
+    def _dispatcher(self, real: Any, replacement: Substitute, in_imports: bool) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
-            node = calling_node()
-            return real(*arguments, **options) if node is None else replacement(node, real, *arguments, **options)
+            node = self._calling_node()
+            if node is None or (self.is_importing and not in_imports):
+                return real(*arguments, **options)
+            return replacement(node, real, *arguments, **options)
 
         return call
 
@@ -77,54 +83,65 @@ class Patches(ExitStack):
 
     def install(self) -> None:
         """Replace the functions and classes of modules. Only objects that the collector has not frozen are reached."""
-        self.callback(_swap, {id(stand_in): real for real, stand_in in self._pairs})
-        _swap({id(real): stand_in for real, stand_in in self._pairs})
+        changed: list[Any] = []
+        restored = {id(stand_in): real for real, stand_in in self._pairs}
+        # The collector is off, so whatever is created during the run stays in the youngest generation.
+        self.callback(lambda: _swap(changed + gc.get_objects(0), restored, []))
+        _swap(gc.get_objects(), {id(real): stand_in for real, stand_in in self._pairs}, changed)
 
 
-def _swap(new: Mapping[int, Any]) -> None:
-    """Replace the objects with these ids in all modules, classes, default arguments and closures."""
-    ids = new.keys()
-    namespaces: dict[int, dict[str, Any]] = {}
-    for holder in gc.get_objects():
-        kind = type(holder)
-        if kind is FunctionType:
-            namespaces[id(holder.__globals__)] = holder.__globals__
-            if holder.__defaults__ or holder.__kwdefaults__ or holder.__closure__:
-                _swap_in_function(holder, new)
-        elif issubclass(kind, ModuleType):
+def _swap(objects: list[Any], new: Mapping[int, Any], changed: list[Any]) -> None:
+    """Replace the objects with these ids in the modules, classes and functions of `objects`, and list the holders."""
+    kinds = set(map(type, objects))
+    wanted = {kind for kind in kinds if issubclass(kind, FunctionType | ModuleType | type)}
+    namespaces: dict[int, tuple[Any, dict[str, Any]]] = {}
+    for holder in compress(objects, map(wanted.__contains__, map(type, objects))):
+        if type(holder) is FunctionType:
+            namespaces[id(holder.__globals__)] = holder, holder.__globals__
+            if (holder.__defaults__ or holder.__kwdefaults__ or holder.__closure__) and _swap_in_function(holder, new):
+                changed.append(holder)
+        elif issubclass(type(holder), ModuleType):
             namespace = object.__getattribute__(holder, "__dict__")  # This does not load a lazy module.
-            namespaces[id(namespace)] = namespace
-        elif issubclass(kind, type):
-            _swap_in_class(holder, new)
-    for namespace in namespaces.values():
-        if not ids.isdisjoint(map(id, namespace.values())) and not _is_own(namespace.get("__name__")):
+            namespaces[id(namespace)] = holder, namespace
+        elif _swap_in_class(holder, new):
+            changed.append(holder)
+    for holder, namespace in namespaces.values():
+        if _holds(namespace.values(), new) and not _is_own(namespace):
             namespace.update(_changes(namespace, new))
+            changed.append(holder)
 
 
-def _swap_in_function(function: FunctionType, new: Mapping[int, Any]) -> None:
-    if _is_own(function.__globals__.get("__name__")):
-        return
-    if function.__defaults__ and not new.keys().isdisjoint(map(id, function.__defaults__)):
-        function.__defaults__ = tuple(new.get(id(value), value) for value in function.__defaults__)
-    if function.__kwdefaults__:
-        function.__kwdefaults__.update(_changes(function.__kwdefaults__, new))
-    for cell in function.__closure__ or ():  # A dataclass keeps each `default_factory` in one.
-        with suppress(ValueError):  # The cell is empty.
-            if id(cell.cell_contents) in new:
-                cell.cell_contents = new[id(cell.cell_contents)]
+def _swap_in_function(function: FunctionType, new: Mapping[int, Any]) -> bool:
+    defaults, keywords, cells = function.__defaults__ or (), function.__kwdefaults__ or {}, function.__closure__ or ()
+    # A dataclass keeps each `default_factory` in a closure.
+    if not _holds((*defaults, *keywords.values(), *gc.get_referents(*cells)), new) or _is_own(function.__globals__):
+        return False
+    function.__defaults__ = tuple(new.get(id(value), value) for value in defaults) or None
+    keywords.update(_changes(keywords, new))
+    for cell in cells:
+        if _holds(gc.get_referents(cell), new):
+            cell.cell_contents = new[id(cell.cell_contents)]
+    return True
 
 
-def _swap_in_class(cls: type, new: Mapping[int, Any]) -> None:
-    for name, value in list(vars(cls).items()):
-        if id(value) in new:
-            type.__setattr__(cls, name, new[id(value)])
-        elif type(value) is staticmethod and id(value.__func__) in new:
-            type.__setattr__(cls, name, staticmethod(new[id(value.__func__)]))
+def _swap_in_class(cls: type, new: Mapping[int, Any]) -> bool:
+    namespace = vars(cls)
+    changes = _changes(namespace, new) if _holds(namespace.values(), new) else {}
+    if staticmethod in map(type, namespace.values()):
+        static = {name: value.__func__ for name, value in namespace.items() if type(value) is staticmethod}
+        changes |= {name: staticmethod(value) for name, value in _changes(static, new).items()}
+    for name, value in changes.items():
+        type.__setattr__(cls, name, value)
+    return bool(changes)
 
 
-def _changes(namespace: Mapping[str, object], new: Mapping[int, Any]) -> dict[str, object]:
+def _holds(values: Iterable[object], new: Mapping[int, Any]) -> bool:
+    return not new.keys().isdisjoint(map(id, values))
+
+
+def _changes(namespace: Mapping[str, object], new: Mapping[int, Any]) -> dict[str, Any]:
     return {name: new[id(value)] for name, value in namespace.items() if id(value) in new}
 
 
-def _is_own(module: object) -> bool:
-    return isinstance(module, str) and module.startswith(_OWN_MODULES)
+def _is_own(namespace: Mapping[str, object]) -> bool:
+    return str(namespace.get("__name__")).startswith(_OWN_MODULES)

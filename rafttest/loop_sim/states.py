@@ -15,10 +15,10 @@ from types import ModuleType
 from typing import Any, Final
 from uuid import UUID
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict, SortedList, SortedSet
 
 _PLAIN: Final = frozenset({int, str, bytes, bool, type(None)})
-_BUILT_IN_COLLECTIONS: Final = frozenset({dict, list, tuple, set, frozenset, deque})
+_PLAIN_COLLECTIONS: Final = frozenset({dict, list, tuple, set, frozenset, deque, SortedDict, SortedList, SortedSet})
 _RUNTIME_MODULES: Final = frozenset({"asyncio", "logging", "threading", "concurrent"})
 """Objects from these modules are not copied: they are process-local, and they reference the whole interpreter."""
 
@@ -59,6 +59,7 @@ class _Copier:
     on_skip: Callable[[type], None]
     collections: dict[int, object]
     ancestors: set[int]
+    enters_objects: bool = True
 
     def copy(self, value: Any) -> Any:
         if type(value) in _PLAIN or isinstance(value, Enum):
@@ -98,12 +99,13 @@ class _Copier:
 
     def _add_attributes(self, collection: Any, items: Any) -> Any:
         kind = type(collection)
-        if kind in _BUILT_IN_COLLECTIONS or isinstance(collection, SortedList):
+        if kind in _PLAIN_COLLECTIONS:
             return items
         if not (names := _attribute_names(collection)):
             return items
-        quiet = _Copier(lambda _: None, {}, self.ancestors)
-        return _Collection(kind.__name__, items, quiet._copy_attributes(collection, names))
+        # An attribute may refer to the collection's owner, and so to the whole node.
+        shallow = _Copier(lambda _: None, {}, self.ancestors, enters_objects=False)
+        return _Collection(kind.__name__, items, shallow._copy_attributes(collection, names))
 
     def _copy_attributes(self, value: Any, names: list[str]) -> _Attributes:
         return _Attributes({name: self.copy(getattr(value, name, None)) for name in names})
@@ -119,7 +121,8 @@ class _Copier:
             return f"{type(value).__name__} {value}"
         if callable(value) and hasattr(value, "__qualname__"):  # a function or a class
             return value.__qualname__
-        if not isinstance(value, ModuleType) and type(value).__module__.partition(".")[0] not in _RUNTIME_MODULES:
+        is_runtime = isinstance(value, ModuleType) or type(value).__module__.partition(".")[0] in _RUNTIME_MODULES
+        if self.enters_objects and not is_runtime:
             if names := _attribute_names(value):
                 return self._copy_attributes(value, names)
             with suppress(Exception):  # Each library has its own error for what cannot be pickled.

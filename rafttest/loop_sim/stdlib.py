@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import logging.config
 import os
 import queue
 import random
@@ -27,7 +26,6 @@ from rafttest.loop_sim.patches import Patches, Substitute
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.virtual.application_loop import USE_STREAMS
 from rafttest.virtual.loop import VirtualTask
-from rafttest.virtual.process import outside
 
 _EPOCH: Final = 1_800_000_000.0
 _SKEW_SECONDS: Final = 0.43
@@ -45,7 +43,12 @@ _REFUSED: Final = (
 )
 
 
-class SimpleQueue(queue.SimpleQueue[Any]):
+class _AnySimpleQueue(type):
+    def __instancecheck__(cls, instance: object) -> bool:
+        return isinstance(instance, cls.__mro__[1]) if cls is SimpleQueue else super().__instancecheck__(instance)
+
+
+class SimpleQueue(queue.SimpleQueue[Any], metaclass=_AnySimpleQueue):
     """Stands in for `queue.SimpleQueue`, whose `get` cannot be replaced and would block all nodes."""
 
 
@@ -57,7 +60,7 @@ def replace_stdlib(patches: Patches, sim: Simulation) -> None:
     _replace_tasks(patches, sim)
     _contain_process(patches)
     _capture_logs(patches)
-    patches.substitute(sys.modules["importlib._bootstrap"], "_find_and_load", _import_outside)
+    _exempt_imports(patches)
     for owner, name, action, advice in _REFUSED:
         patches.substitute(owner, name, partial(_refuse, sim, action, advice))
 
@@ -66,13 +69,18 @@ def _refuse(sim: Simulation, action: str, advice: str, *_: object, **__: object)
     sim.report.refuse(action, advice)
 
 
-def _import_outside(_: NodeProcess, real: Any, *arguments: Any) -> Any:
-    """Load a module as if before the run. Only the first run loads it, so that must not change the course of a run."""
-    state = random.getstate()
-    try:
-        return outside().run(real, *arguments)
-    finally:
-        random.setstate(state)
+def _exempt_imports(patches: Patches) -> None:
+    """Let a module load with real sockets and entropy. Only the first run loads it, so that must not change a run."""
+
+    def load(_: NodeProcess, real: Any, *arguments: Any) -> Any:
+        state, patches.is_importing = random.getstate(), True
+        try:
+            return real(*arguments)
+        finally:
+            random.setstate(state)
+            patches.is_importing = False
+
+    patches.substitute(sys.modules["importlib._bootstrap"], "_find_and_load", load)
 
 
 def _seed_random_numbers(patches: Patches, sim: Simulation) -> None:
@@ -99,8 +107,8 @@ def _replace_clocks(patches: Patches, sim: Simulation) -> None:
         "perf_counter": lambda *_: loop.time(),
     }
     for name, clock in clocks.items():
-        patches.substitute(time, name, clock)
-        patches.substitute(time, f"{name}_ns", partial(in_nanoseconds, clock))
+        patches.substitute(time, name, clock, in_imports=True)
+        patches.substitute(time, f"{name}_ns", partial(in_nanoseconds, clock), in_imports=True)
 
 
 def _replace_threads(patches: Patches, sim: Simulation) -> None:
@@ -176,6 +184,20 @@ def _capture_logs(patches: Patches) -> None:
     def handle(node: NodeProcess, _: Any, __: logging.Logger, record: logging.LogRecord) -> None:
         node.logged(record)
 
+    def configure(_: NodeProcess, __: Any, *___: Any, **____: Any) -> None:
+        if not logging.root.handlers:  # A program may go on to change the handler that it expects.
+            logging.root.addHandler(logging.NullHandler())
+
     patches.substitute(logging.Logger, "callHandlers", handle)
-    for owner, name in ((logging, "basicConfig"), (logging.config, "dictConfig"), (logging.config, "fileConfig")):
-        patches.substitute(owner, name, lambda *_, **__: None)
+    patches.substitute(logging, "basicConfig", configure)
+    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
+        if isinstance(logger, logging.Logger):
+            patches.callback(
+                _restore_logger, logger, logger.level, logger.handlers[:], logger.propagate, logger.disabled
+            )
+
+
+def _restore_logger(logger: logging.Logger, level: int, handlers: list[Any], propagate: bool, disabled: bool) -> None:
+    logger.handlers, logger.propagate, logger.disabled = handlers, propagate, disabled
+    if logger.level != level:
+        logger.setLevel(level)

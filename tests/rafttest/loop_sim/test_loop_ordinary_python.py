@@ -4,7 +4,9 @@ import asyncio
 import contextvars
 import gc
 import logging
+import logging.config
 import os
+import pickle
 import queue
 import signal
 import sys
@@ -67,14 +69,37 @@ def test_clocks_are_virtual_wherever_they_were_imported_and_real_afterwards():
 def test_import_during_a_run_changes_neither_the_run_nor_the_module(tmp_path, monkeypatch):
     (tmp_path / "imported_late.py").write_text(
         "import os, random, socket\nfrom time import monotonic\nfrom asyncio import Task\n"
-        "os.urandom(4), random.random(), socket.socket().close()\n"
+        "os.urandom(4), random.random(), socket.socket().close()\nSTART = monotonic()\n"
     )
     monkeypatch.syspath_prepend(tmp_path)
     first, second = (run_briefly(doing(lambda: __import__("imported_late"))) for _ in range(2))
     assert first, str(first)
     assert first.trace_hash == second.trace_hash
     module = sys.modules.pop("imported_late")
-    assert (module.monotonic, module.Task) == (time.monotonic, asyncio.Task)
+    assert (module.monotonic, module.Task, module.START) == (time.monotonic, asyncio.Task, 1000)
+
+
+def test_stand_ins_pass_for_the_real_things():
+    before = queue.SimpleQueue()
+
+    def use():
+        assert pickle.loads(pickle.dumps(time.time)) is time.time
+        assert isinstance(before, queue.SimpleQueue)
+
+    result = run_briefly(doing(use))
+    assert result, str(result)
+
+
+def test_configuration_of_logging_ends_with_the_run():
+    logger = logging.getLogger("configured")
+
+    def configure():
+        handlers, loggers = {"own": {"class": "logging.NullHandler"}}, {logger.name: {"handlers": ["own"], "level": 50}}
+        logging.config.dictConfig({"version": 1, "handlers": handlers, "loggers": loggers})
+        logger.handlers[0].setLevel(logging.INFO)
+
+    assert run_briefly(doing(configure))
+    assert (logger.handlers, logger.level, logging.getLogger("pyraft.io").disabled) == ([], logging.NOTSET, False)
 
 
 async def exit_in_task():
@@ -182,15 +207,15 @@ def test_killed_processes_leave_no_warning_for_a_later_test():
 
 
 class Revisioned(dict):
-    def __init__(self, items, revision):
+    def __init__(self, items, revision, owner):
         super().__init__(items)
-        self._revision = revision
+        self._revision, self.owner = revision, owner
 
 
 @pytest.mark.parametrize("differs", [False, True])
 def test_attribute_of_a_collection_is_listed_if_the_nodes_differ_in_it(differs):
     program = Tutorial()
-    program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id)]
+    program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id, replica)]
     result = run_briefly(program)
     assert result, str(result)
     assert any("Revisioned._revision" in sentence for sentence in result.unchecked) == differs
