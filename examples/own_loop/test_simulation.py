@@ -18,6 +18,7 @@ from .startup import running_node
 class Simulated(Program):
     errors = (UnavailableError, ChangeRefusedError)
     retries = True
+    promotes_learners = True
     model = KeyValue()
 
     def start(self, place: Place) -> AbstractAsyncContextManager[Node]:

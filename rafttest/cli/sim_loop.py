@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.user_input import argument, printable_lines, typed_path
-from rafttest.loop_sim.options import FAULT_SHARES, SECONDS, SIZE, TICK_SECONDS, LoopSeed
+from rafttest.loop_sim.hash_seeds import compare_hash_seeds
+from rafttest.loop_sim.options import FAULT_NAMES, SECONDS, SIZE, TICK_SECONDS, LoopSeed
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.run import Result, simulate, write_page
@@ -46,7 +47,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         type=names(lambda faults: LoopSeed(1, faults).options()),
         default=(),
         metavar="NAMES",
-        help=f"kinds of faults to leave out: {', '.join(FAULT_SHARES)}",
+        help=f"kinds of faults to leave out: {', '.join(FAULT_NAMES)}",
     )
     add("--until", type=positive, metavar="TICK", help="stop injecting faults no later than this tick of 0.1 s")
     add("--size", type=positive, default=SIZE, help=f"number of initial members (default: {SIZE})")
@@ -69,18 +70,19 @@ def run_command(options: argparse.Namespace) -> int:
         pattern.options()
     except ValueError as error:
         options.error(str(error))
+    first: int = options.seed if options.seed is not None else 1
     simulator = Simulator(
         command=f"python -m rafttest sim-loop {shlex.quote(target)}",
         simulate=partial(_simulate, target),
         shrink=partial(_shrink, target),
         explain=partial(_write_page, target, options.pages.absolute()),
+        last_check=partial(compare_hash_seeds, partial(_load, target), replace(pattern, seed=first)),
         coverage_points={},
         shown=_SHOWN,
         corpus=[],
         enough=0,
         target=target,
     )
-    first: int = options.seed if options.seed is not None else 1
     try:
         return Campaign(simulator, options).run(replace(pattern, seed=seed) for seed in count(first))
     except _UnsupportedError as error:

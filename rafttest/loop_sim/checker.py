@@ -8,18 +8,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from raftpb import ConfState, Entry, Message, MessageType
-from rafttest.loop_sim.blame import line_of_call
+from raftpb import ConfState, Entry
+from rafttest.loop_sim.promises import Stored
 from rafttest.loop_sim.report import Report
 from rafttest.loop_sim.states import differing_attribute, first_difference, without_attributes
 
 
-class Stored(NamedTuple):
-    """What a node's storage would still hold after a power loss."""
+class History(NamedTuple):
+    """The committed entries of a run, and the frozen states that were seen, both by index."""
 
-    term: int
-    vote: int
-    last_index: int
+    entries: dict[int, Entry]
+    states: dict[int, Any]
 
 
 class Checker:
@@ -32,6 +31,7 @@ class Checker:
         """The highest index that any node has applied."""
         self.members = list(range(1, size + 1))
         """The voters and learners at the highest applied index."""
+        self.learners: list[int] = []
         self._report = report
         self._size = size
         self._knows_applied = knows_applied
@@ -39,13 +39,15 @@ class Checker:
         self._configurations: dict[int, tuple[int, str]] = {}
         self._states: dict[int, tuple[str, Any]] = {}
         self._leaders: dict[int, int] = {}
-        self._votes: dict[int, tuple[int, int]] = {}
-        """For each node: the term and candidate of the last vote it granted."""
+
+    def history(self) -> History:
+        entries = {index: entry for index, (_, entry) in self._entries.items()}
+        return History(entries, {index: state for index, (_, state) in self._states.items()})
 
     # -- what the nodes apply
 
     def check_entries(self, node: int, entries: Sequence[Entry]) -> None:
-        """Check entries that `node` has applied."""
+        """Check committed entries that `node` is about to apply."""
         for entry in entries:
             other, known = self._entries.setdefault(entry.index, (node, entry))
             if known != entry:
@@ -78,6 +80,7 @@ class Checker:
         if index > self.index:
             self.index = index
             self.members = sorted({*conf_state.voters, *conf_state.voters_outgoing, *conf_state.learners})
+            self.learners = sorted(conf_state.learners)
             if conf_state.learners:
                 self._report.count("entries applied with a learner")
 
@@ -109,8 +112,6 @@ class Checker:
             sentence += " If you apply entries after advance(), define Program.applied(node)."
         self._report.fail("equal-states", sentence, node)
 
-    # -- what the nodes promise
-
     def check_leader(self, node: int, term: int) -> None:
         """Check that `node` is the only leader of `term`."""
         if term not in self._leaders:
@@ -119,42 +120,6 @@ class Checker:
         if other != node:
             sentence = f"Nodes {other} and {node} both lead in term {term}. A node has lost its vote or its members."
             self._report.fail("one-leader", sentence, node)
-
-    def check_promise(self, node: int, m: Message, stored: Stored) -> None:
-        """Check that the vote or append acknowledgement that `node` is sending is already durable."""
-        if m.type is MessageType.MsgVoteResp:
-            promise, is_stored = f"grants its vote in term {m.term}", stored.vote == m.to
-            self._check_vote(node, m.term, m.to)
-        else:
-            promise, is_stored = f"acknowledges entry {m.index}", stored.last_index >= m.index
-        if stored.term < m.term or (stored.term == m.term and not is_stored):
-            sentence = (
-                f"Node {node} {promise}{line_of_call()} before that is synced to disk. Save each Ready, and sync it "
-                "if must_sync is true, before you send its messages."
-            )
-            self._report.fail("saved-first", sentence, node)
-
-    def _check_vote(self, node: int, term: int, candidate: int) -> None:
-        last_term, last_candidate = self._votes.get(node, (0, 0))
-        if term > last_term:
-            self._votes[node] = (term, candidate)
-        elif term == last_term and candidate != last_candidate:
-            self._report.fail("votes", f"Node {node} votes for two candidates in term {term}.", node)
-
-    def check_restart(self, node: int, stored: Stored) -> None:
-        """Check that a node starts with the last vote that it has granted, or in a later term."""
-        term, candidate = self._votes.get(node, (0, 0))
-        if stored.term < term or (term and stored.term == term and stored.vote != candidate):
-            sentence = (
-                f"Node {node} voted for node {candidate} in term {term}, but restarts{line_of_call()} without that "
-                "vote. Its storage must keep the hard state on disk."
-            )
-            self._report.fail("votes", sentence, node)
-
-
-def is_promise(m: Message) -> bool:
-    """Return True if `m` grants a vote or acknowledges entries, and so must be durable before it is sent."""
-    return not m.reject and (m.type is MessageType.MsgVoteResp or (m.type is MessageType.MsgAppResp and m.index > 0))
 
 
 def _describe(conf_state: ConfState) -> str:

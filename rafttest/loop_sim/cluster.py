@@ -17,7 +17,7 @@ from rafttest.loop_sim.simulation import Simulation
 from rafttest.view.timeline import Kind
 from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.network import LOOPBACK
-from rafttest.virtual.process import Process
+from rafttest.virtual.process import Process, outside
 
 _FIRST_PORT: Final = 7100
 
@@ -35,6 +35,7 @@ class Cluster:
 
     def __init__(self, sim: Simulation, home: Path) -> None:
         self.machines: dict[int, VirtualMachine] = {}
+        self.disks: dict[int, Disk] = {}
         self.running: dict[int, NodeProcess] = {}
         self.processes: dict[Process | None, NodeProcess] = {}
         """Every process that has ever run."""
@@ -45,7 +46,7 @@ class Cluster:
     def add_machine(self) -> int:
         """Start a new node with an empty disk, and return its id."""
         id = len(self.machines) + 1
-        disk = Disk(self._sim, self._home / f"node-{id}")
+        disk = self.disks[id] = Disk(self._sim, self._home / f"node-{id}")
         self.machines[id] = VirtualMachine(self._sim.network, id, disk)
         self.machines[id].on_death = partial(self._on_death, id)
         self._start(id, disk, is_first_start=True)
@@ -70,8 +71,9 @@ class Cluster:
             if node.has_deferred_write:
                 report.count("kills before a deferred write")
         report.count(point)
-        report.note(Kind.CRASH, id, text)
-        node.disk.copy_at_death()
+        outside().run(node.disk.copy_at_death, loses_power=node.process.loses_power)
+        place = node.disk.last_crash
+        report.note(Kind.CRASH, id, text, place and f"{',' * place.startswith('which')} {place}")
         self._sim.start_task(self._restart(node))
 
     async def _restart(self, node: NodeProcess) -> None:

@@ -4,22 +4,44 @@ The files are real. When a process dies, the directory is copied, and the copy r
 the process's last step, and its `finally` blocks, thus write only to discarded files.
 
 An unsynced `SqliteStorage` transaction is held back, as if in the page cache. The storage reads from memory, so it does
-not notice. A power loss drops some of these transactions. Other files survive intact.
+not notice. A power loss drops some of these transactions. It also undoes the unsynced changes of the program's own
+files and databases in the copy; `own_files` and `own_databases` say which those are.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
-from collections.abc import Callable
+import stat
+from collections.abc import Callable, Collection
+from enum import Enum
 from pathlib import Path
-from typing import Protocol
+from random import Random
+from typing import Final, Protocol
 
+from rafttest.loop_sim.own_databases import SUFFIXES, OwnDatabase
+from rafttest.loop_sim.own_files import OwnFiles
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.virtual.process import Process, outside
+
+_NAMED_FILES: Final = 3
 
 
 class _Closable(Protocol):
     def close(self) -> None: ...
+
+
+class Point(Enum):
+    """A place at which a process can die in the middle of a step. The value describes it, given a file's name."""
+
+    STORAGE = ""
+    """Before or after a transaction of a `SqliteStorage`."""
+    OPENED = "just after it has opened {}"
+    SYNCS = "just before it syncs {}"
+    SYNCED = "just after it has synced {}"
+    RENAMES = "just before it renames {}"
+    REMOVES = "just before it removes {}"
+    BEGINS = "just before a transaction in {}"
 
 
 class Disk:
@@ -29,13 +51,59 @@ class Disk:
         self.directory = home / "disk"
         self.slow_seconds = 0.0
         """The longest time that a sync takes."""
-        self.open_files: list[_Closable] = []
-        """The logs that the last process has opened, which are locked until they are closed."""
+        self.on_point: Callable[[Point, str], None] | None = None
+        """An aimed fault. It gets each point that the running process reaches, and the file's name."""
+        self.tears = False
+        """If True, the next power loss tears each file that can be torn."""
+        self.has_own_data = False
+        """True once a process has written a file or a database of its own."""
+        self.has_unseen_syncs = False
+        """True once there were own files whose syncs are not known."""
+        self.last_crash = ""
+        """Where the last process has died and what that has lost, if it concerns the program's own files."""
+        self.lost_files: list[str] = []
+        """The own files that have lost data in any power loss, the latest first."""
         self._sim = sim
         self._home = home
+        self._open_logs: list[_Closable] = []
+        """The logs that the last process has opened, which are locked until they are closed."""
+        self._log_prefixes: tuple[str, ...] = ()
+        self._database_files: set[str] = set()
+        self._databases: dict[str, OwnDatabase] = {}
         self._unsynced: list[Callable[[], None]] = []
+        self._point = ""
         self._crashes = 0
         self.directory.mkdir(parents=True)
+        self.files = OwnFiles(self.directory, self._is_database)
+
+    def name_of(self, path: str | Path) -> str | None:
+        """Return the relative path of an own file, or None if it is elsewhere or belongs to a `SqliteStorage`."""
+        name = os.path.relpath(os.path.realpath(path), self.directory)
+        return None if name.partition("/")[0] == ".." or self._is_in_log(name) else name
+
+    def _is_in_log(self, name: str) -> bool:
+        return f"{name}-".startswith(self._log_prefixes)
+
+    def _is_database(self, name: str) -> bool:
+        return name in self._database_files or self._is_in_log(name)
+
+    def reach(self, process: Process, point: Point, name: str = "") -> bool:
+        """Let `process` die at `point` if a fault says so. Return True if it lives."""
+        if not process.is_alive:
+            return False
+        self._point = point.value.format(name)
+        if self.on_point is not None:
+            self.on_point(point, name)
+        is_alive = process.call_system()
+        self._point = ""
+        return is_alive
+
+    # -- SqliteStorage
+
+    def open_log(self, log: _Closable, path: Path) -> None:
+        """Note that a `SqliteStorage` opens its files, whose names begin with `path`."""
+        self._open_logs.append(log)
+        self._log_prefixes = tuple({*self._log_prefixes, f"{path.relative_to(self.directory)}-"})
 
     @property
     def has_unsynced(self) -> bool:
@@ -46,29 +114,18 @@ class Disk:
         """Commit a transaction, deferring it unless `sync`. The process may crash just before it, or just after the
         sync.
         """
-        if not process.call_system():
+        if not self.reach(process, Point.STORAGE):
             return
         self._unsynced.append(transaction)
         if sync:
             self._flush()
-            self.wait_for_sync(process)
-            process.call_system()
+            self._wait_for_sync(process)
+            self.reach(process, Point.STORAGE)
 
     def _flush(self) -> None:
         transactions, self._unsynced = self._unsynced, []
         for transaction in transactions:
             transaction()
-
-    def wait_for_sync(self, process: Process) -> None:
-        """Simulate a slow fsync. On the event loop's thread, this pauses the process after its current step."""
-        if not self.slow_seconds or not process.is_alive:
-            return
-        loop, seconds = self._sim.loop, self.slow_seconds * self._sim.random.random()
-        if loop.job is not None:
-            loop.spend(seconds)
-        elif not process.is_paused:
-            process.is_paused = True
-            loop.call_later(seconds, loop.resume, process, context=outside())
 
     def lose_power(self) -> int:
         """Drop the last unsynced transactions, and return how many."""
@@ -79,10 +136,94 @@ class Disk:
         self._sim.report.count("power losses with unsynced writes")
         return lost
 
-    def copy_at_death(self) -> None:
-        """Copy the files at the moment of a crash, for the next process."""
+    # -- the program's own files and databases
+
+    def open_file(self, process: Process, status: os.stat_result, *, writes_through: bool) -> None:
+        """Note that `process` has opened a file for writing."""
+        if (name := self.files.watch(status, writes_through=writes_through)) is not None:
+            self.has_own_data = True
+            self.reach(process, Point.OPENED, name)
+
+    def open_database(self, name: str) -> OwnDatabase:
+        """Return the model of a database to which the running process has connected."""
+        self.has_own_data = True
+        self._database_files |= {name + suffix for suffix in SUFFIXES}
+        return self._databases.setdefault(name, OwnDatabase(self.directory / name))
+
+    def sync_file(self, process: Process, status: os.stat_result) -> None:
+        """Sync the file or directory that has this status."""
+        self.files.scan()
+        if (name := self.files.name_of(status.st_ino)) is not None:
+            self.sync(process, [name], name)
+        elif stat.S_ISDIR(status.st_mode) and self.files.is_in_use:
+            self.sync(process, [], "a directory")
+        else:
+            if stat.S_ISREG(status.st_mode) and not self._log_prefixes:
+                self.has_unseen_syncs = True  # The file is outside of the directory, or is a database.
+            for database in self._databases.values():
+                if database.has_file(status.st_ino):
+                    database.sync()
+            self.files.sync([])
+            self._wait_for_sync(process)
+
+    def sync(self, process: Process, names: Collection[str] | None, description: str) -> None:
+        """Sync the own files `names`, or with None everything. The process may crash just before or after that."""
+        if self.reach(process, Point.SYNCS, description):
+            self.files.sync(names)
+            for database in self._databases.values() if names is None else ():
+                database.sync()
+            self._wait_for_sync(process)
+            self.reach(process, Point.SYNCED, description)
+
+    def _wait_for_sync(self, process: Process) -> None:
+        """Simulate a slow fsync. On the event loop's thread, this pauses the process after its current step."""
+        if not self.slow_seconds or not process.is_alive:
+            return
+        loop, seconds = self._sim.loop, self.slow_seconds * self._sim.random.random()
+        if loop.job is not None:
+            loop.spend(seconds)
+        elif not process.is_paused:
+            process.is_paused = True
+            loop.call_later(seconds, loop.resume, process, context=outside())
+
+    def find_opaque_directories(self) -> set[str]:
+        """Return the directories whose own files survive a power loss whole, and note if there are any."""
+        opaque = self.files.opaque_directories()
+        opaque |= {os.path.dirname(name) for name, database in self._databases.items() if database.is_opaque}
+        self.has_unseen_syncs |= bool(opaque)
+        return opaque
+
+    # -- crashes
+
+    def copy_at_death(self, *, loses_power: bool) -> None:
+        """Copy what a crash leaves of the files, for the next process."""
         self._flush()
-        shutil.copytree(self.directory, self._home / "next", symlinks=True)
+        copy = self._home / "next"
+        shutil.copytree(self.directory, copy, symlinks=True)
+        opaque = self.find_opaque_directories()
+        lost = self._undo_unsynced(copy, opaque) if loses_power and self._sim.options.allows("unsynced") else []
+        self.lost_files = list(dict.fromkeys([*lost, *self.lost_files]))[:_NAMED_FILES]
+        parts = [self._point, f"which undoes unsynced changes of {', '.join(lost)}" if lost else ""]
+        self.last_crash = ", ".join(filter(None, parts))
+        self.on_point, self.tears = None, False
+
+    def _undo_unsynced(self, copy: Path, opaque: set[str]) -> list[str]:
+        # The draws depend on the files' bytes, which may differ between builds. So the run's generator is not used.
+        random = Random(f"{self._sim.options.seed} {self._home.name} {self._crashes}")
+        lost = self.files.lose_power(copy, opaque, random, tears=self.tears) if self.files.is_in_use else []
+        for name, database in self._databases.items():
+            if os.path.dirname(name) not in opaque and database.lose_power(copy / name):
+                lost.append(name)
+        if lost:
+            self._sim.report.count("power losses with unsynced own files")
+        return lost
+
+    def describe_crashes(self, owner: str) -> str:
+        """Return a sentence on what crashes have done to the own files, or an empty string."""
+        if self.lost_files:
+            names = ", ".join(self.lost_files)
+            return f"A power loss of {owner} has undone unsynced changes of {names}; --without unsynced keeps them."
+        return f"The last process of {owner} has died {self.last_crash}." if self.last_crash else ""
 
     def prepare_restart(self) -> None:
         """Replace the dead process's directory with the copy made at its crash."""
@@ -90,8 +231,10 @@ class Disk:
         self._crashes += 1
         self.directory.rename(self._home / f"discarded-{self._crashes}")
         (self._home / "next").rename(self.directory)
+        self._databases = {}
+        self.files = OwnFiles(self.directory, self._is_database)
 
     def close_files(self) -> None:
         """Close the logs of a dead process."""
-        while self.open_files:
-            self.open_files.pop().close()
+        while self._open_logs:
+            self._open_logs.pop().close()

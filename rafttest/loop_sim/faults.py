@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Final
 
+from rafttest.loop_sim.aimed_faults import AimedFaults
 from rafttest.loop_sim.clients import TIMEOUT_SECONDS, Clients, Outcome, ask
 from rafttest.loop_sim.cluster import Cluster, address_of
 from rafttest.loop_sim.node import NodeProcess
@@ -25,11 +26,12 @@ _STOP_SECONDS: Final = 15.0
 class Faults(FaultLoop):
     """Injects faults, including membership changes. `options.FAULT_SHARES` sets how many seeds get each kind."""
 
-    def __init__(self, sim: Simulation, cluster: Cluster, clients: Clients) -> None:
+    def __init__(self, sim: Simulation, cluster: Cluster, clients: Clients, aimed: AimedFaults) -> None:
         super().__init__(sim.network, sim.random)
         self._sim = sim
         self._cluster = cluster
         self._clients = clients
+        self._aimed = aimed
         self.add("stop", self.stop, 3.0)
         self.add("blackout", self.blackout, 8.0)
         self.add("break", self.break_connections, 2.0)
@@ -38,6 +40,8 @@ class Faults(FaultLoop):
         self.add("change", self.change_members, 3.0)
         if "reload" in sim.options.faults:
             sim.on_snapshot = self.restart_from_snapshot
+        if sim.options.allows("crash"):
+            self.add("reload", self.crash_between_writes, 2.0)
 
     def machines(self) -> list[VirtualMachine]:
         return list(self._cluster.machines.values())
@@ -80,6 +84,11 @@ class Faults(FaultLoop):
         if (machine := self._cluster.machines[id]) in self._up():
             self.reload(machine, "made")
 
+    def crash_between_writes(self) -> None:
+        """Let a node die while it next writes a file or a database of its own."""
+        if (machine := self.choose()) is not None:
+            self._aimed.crash_in_next_write(self._cluster.running[machine.number])
+
     def blackout(self) -> None:
         """Let the power of all machines fail at about the same time."""
         for machine in self._up():
@@ -101,7 +110,7 @@ class Faults(FaultLoop):
         if self._random.random() < 0.7:  # Usually pause the leader, or it would notice and step down.
             leader.process.is_paused = True
         await asyncio.sleep(self._random.uniform(2.5, 4.0))
-        await self._call_at_leader()
+        await self.call_at_leader()
         self._network.loop.resume(leader.process)
         self._call_at_stale_node(leader)
         await asyncio.sleep(1.0)
@@ -116,12 +125,12 @@ class Faults(FaultLoop):
         node = self._random.choice(followers)
         self._sim.report.note(Kind.FAULT, node.id, "misses its appends")
         self._sim.lagging.add(node.id)
-        await self._call_at_leader()
+        await self.call_at_leader()
         self._call_at_stale_node(node)
         await asyncio.sleep(0.3)
         self._sim.lagging.clear()
 
-    async def _call_at_leader(self) -> None:
+    async def call_at_leader(self) -> None:
         """Make a few calls, of which some probably change the state."""
         for _ in range(_CALLS_IN_A_FAULT):
             if (leader := self._cluster.leader()) is not None and leader.is_serving:

@@ -12,13 +12,15 @@ import os
 import signal
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeGuard
 
-from pyraft import NO_LIMIT, MisuseError, NodeFailedError, RawNode, StorageError
+from pyraft import MisuseError, NodeFailedError, RawNode, Ready, StorageError
+from pyraft.host.identity import MAX_ID
+from pyraft.io import SqliteStorage
 from raftpb import Message, MessageType
-from rafttest.loop_sim.checker import Stored, is_promise
 from rafttest.loop_sim.disk import Disk
 from rafttest.loop_sim.program import Place
+from rafttest.loop_sim.promises import Stored, is_promise
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.loop_sim.states import freeze, without_attributes
@@ -54,6 +56,7 @@ class NodeProcess:
         self.raw: RawNode | None = None
         self.view_core: Callable[[], CoreView] = lambda: CoreView(0, 0)
         self.has_transport = False
+        self.has_own_log = False
         self.has_deferred_write = False
         self.applied = 0
         self.last_warning = ""
@@ -162,7 +165,7 @@ class NodeProcess:
 
     # -- calls from the hooks in pyraft
 
-    def found(self, raw: RawNode, view_core: Callable[[], CoreView]) -> None:
+    def found(self, raw: RawNode, view_core: Callable[[], CoreView], read_core: Callable[[], Stored]) -> None:
         """Begin to watch the `RawNode` that the program has just created."""
         report = self.sim.report
         if self.raw is not None:
@@ -170,12 +173,13 @@ class NodeProcess:
         if raw.config.id != self.id:
             report.refuse(f"takes the id {raw.config.id}", "Give the node the id place.id.")
         self.raw, self.view_core = raw, view_core
+        self.has_own_log = not isinstance(raw.storage, SqliteStorage)
         self.applied = self._state_index = view_core().applied
         if self.applied:
             self._origin = f" (restarted from index {self.applied})"
             report.count("starts from a snapshot")
         if self.process.is_alive:
-            self.sim.checker.check_restart(self.id, self._stored())
+            self.sim.promises.check_restart(self.id, read_core)
 
     def commit(self, transaction: Callable[[], None], *, sync: bool) -> None:
         """Pass a transaction of a `SqliteStorage` to the disk."""
@@ -193,29 +197,57 @@ class NodeProcess:
         hard_state, _ = self.raw.storage.initial_state()
         return Stored(hard_state.term, hard_state.vote, self.raw.storage.last_index())
 
-    def sends(self, m: Message) -> bool:
-        """Check a message that the transport is about to send. Return False if it is lost."""
-        if not self.process.is_alive:
-            return False
-        report = self.sim.report
-        report.note_message(Kind.SEND, self.id, m)
-        if is_promise(m):
-            self.sim.checker.check_promise(self.id, m, self._stored())
-        elif m.type is MessageType.MsgTimeoutNow:
-            report.count("leadership transfers")
-        elif m.type is MessageType.MsgApp and m.to in self.sim.lagging:
-            report.note_message(Kind.LOSE, m.to, m)
-            return False
-        return True
-
-    def receives(self, m: Message) -> None:
-        """Record a message that the transport delivers to the node."""
+    def takes_ready(self, ready: Ready) -> None:
+        """Check a Ready, and record its messages, also those that wait for an asynchronous write."""
+        sim, messages, entries = self.sim, [], list(ready.committed_entries)
+        for m in ready.messages:
+            if m.type is MessageType.MsgStorageApply:
+                entries += m.entries
+            elif m.type is MessageType.MsgStorageAppend:
+                messages += [response for response in m.responses if response.to != self.id]
+            else:
+                messages.append(m)
         if not self.process.is_alive:
             return
+        sim.checker.check_entries(self.id, entries)
+        for m in messages:
+            sim.promises.note_sent(m)
+            if not self.has_transport:  # `Transport` joins messages, so its own are drawn when it sends them.
+                sim.report.note_message(Kind.SEND, self.id, m)
+            if is_promise(m):
+                sim.on_promise(self.id, m)
+            elif m.type is MessageType.MsgTimeoutNow:
+                sim.report.count("leadership transfers")
+
+    def sends(self, m: Message) -> None:
+        """Check a message that `pyraft.io.Transport` is about to send."""
+        if self.process.is_alive:
+            self.sim.report.note_message(Kind.SEND, self.id, m)
+            if is_promise(m):
+                self.sim.promises.check_synced(self.id, m, self._stored())
+
+    def misses(self, m: object) -> bool:
+        """Return True if `m` is a message from a peer that a fault drops."""
+        if not self._is_from_peer(m) or not self.sim.loses(m):
+            return False
+        self.sim.report.note_message(Kind.LOSE, self.id, m)
+        return True
+
+    def receives(self, m: object) -> None:
+        """Check a message that any transport passes to the node."""
+        if not self._is_from_peer(m):
+            return
         self.sim.report.note_message(Kind.RECEIVE, self.id, m)
+        self.sim.promises.check_received(self.id, m)
         if m.snapshot is not None and m.snapshot.metadata.index > self.applied:
             self._origin = f" (was sent a snapshot of index {m.snapshot.metadata.index})"
             self.sim.report.count("snapshots received")
+            self.sim.on_snapshot_received(self.id)
+
+    def _is_from_peer(self, m: object) -> TypeGuard[Message]:
+        if not isinstance(m, Message) or not self.process.is_alive:
+            return False
+        return m.to == self.id != m.from_ and 0 < m.from_ <= MAX_ID
 
     def logged(self, record: logging.LogRecord) -> None:
         """Add a warning to the trace. An exception that pyraft logs from one of its own tasks ends the run."""
@@ -271,15 +303,14 @@ class NodeProcess:
         """Check what the node has newly applied. Return False if it is in the middle of a Ready, or has failed."""
         try:
             index, conf_state = raw.applied_state()
-            first, last = max(self.applied + 1, raw.storage.first_index()), min(index, raw.storage.last_index())
-            entries = raw.storage.entries(first, last + 1, NO_LIMIT) if first <= last else []
+            stored = self._stored()
         except (MisuseError, NodeFailedError, StorageError):
             return False
         self.applied = index
         if self.sim.report.observer is not None:
             self.sim.report.observer.add_applied(self.id, index)
-        self.sim.checker.check_entries(self.id, entries)
-        self.sim.checker.check_applied(self.id, index, conf_state, self._stored())
+        self.sim.promises.note_applied(self.id, index)
+        self.sim.checker.check_applied(self.id, index, conf_state, stored)
         return True
 
     def compare_restored_state(self) -> None:

@@ -29,6 +29,8 @@ FAULT_SHARES: Final = {
     "last-blackout": 1.0,
 }
 """The share of the seeds that have each kind of fault. The last three happen at the end of a run."""
+FAULT_NAMES: Final = (*FAULT_SHARES, "unsynced")
+"""The names that `without` takes. Without `unsynced`, the program's own files survive a power loss whole."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,11 @@ class Options:
     """Minimum one-way network latency, in seconds."""
     thread_seconds: float
     """The longest time that a job waits for a thread while the faults last."""
+    without: tuple[str, ...] = ()
+
+    def allows(self, *names: str) -> bool:
+        """Return True if the user has left out none of these faults, whether or not the seed has chosen them."""
+        return not any(name in self.without for name in names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,11 +75,12 @@ class LoopSeed(Seed):
             seed=self.seed,
             size=self.size,
             seconds=self.seconds(float(self.fault_seconds), TICK_SECONDS),
-            faults=self.faults(faults, FAULT_SHARES),
+            faults=self.faults(faults, FAULT_NAMES),
             snapshot_entries=random.choice((3, 10, 10, 50)),
             applies_singly=random.random() < 0.7,
             latency=random.choice((0.001, 0.005, 0.03)),
             thread_seconds=random.choice((0.002, 0.1, 0.3, 0.3)),
+            without=self.without,
         )
 
     def arguments(self) -> str:

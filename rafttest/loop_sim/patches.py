@@ -6,12 +6,13 @@ back when the run ends, however it ends.
 
 from __future__ import annotations
 
+import ctypes
 import gc
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from functools import update_wrapper
 from itertools import compress
-from types import FunctionType, ModuleType
+from types import ClassMethodDescriptorType, FunctionType, ModuleType
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -20,6 +21,8 @@ from rafttest.loop_sim.node import NodeProcess
 Substitute = Callable[..., Any]
 """A replacement function. It takes the calling node, the real function, and the arguments of the call."""
 
+_IMMUTABLE_TYPE: Final = 1 << 8
+"""The flag `Py_TPFLAGS_IMMUTABLETYPE`."""
 _OWN_MODULES: Final = ("rafttest.loop_sim.", "rafttest.virtual.")
 """These define the substitutes, so their names stay as they are."""
 
@@ -65,6 +68,12 @@ class Patches(ExitStack):
             stand_in = _STAND_INS.setdefault(real, _StandIn(real))
             self.enter_context(patch.object(stand_in, "call", call))
             self.replace(real, stand_in)
+        elif isinstance(owner, type) and owner.__flags__ & _IMMUTABLE_TYPE:
+            descriptor = vars(owner)[name]
+            call = self._dispatcher(descriptor, replacement, in_imports)
+            self.callback(_set_in_built_in_class, owner, name, descriptor)
+            is_class_method = isinstance(descriptor, ClassMethodDescriptorType)
+            _set_in_built_in_class(owner, name, classmethod(call) if is_class_method else call)
         else:
             self.enter_context(patch.object(owner, name, call))
 
@@ -88,6 +97,13 @@ class Patches(ExitStack):
         # The collector is off, so whatever is created during the run stays in the youngest generation.
         self.callback(lambda: _swap(changed + gc.get_objects(0), restored, []))
         _swap(gc.get_objects(), {id(real): stand_in for real, stand_in in self._pairs}, changed)
+
+
+def _set_in_built_in_class(cls: type, name: str, value: object) -> None:
+    """Change a class that is written in C. A subclass in its place would miss existing objects, and break encoders."""
+    (namespace,) = gc.get_referents(vars(cls))
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # This drops the interpreter's cached lookups.
+    namespace[name] = value
 
 
 def _swap(objects: list[Any], new: Mapping[int, Any], changed: list[Any]) -> None:

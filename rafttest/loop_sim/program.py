@@ -43,6 +43,8 @@ class Program(ABC):
         errors: The exceptions by which a call or a membership change may fail, such as `TimeoutError`. The request may
             still take effect, unless `has_no_effect` says otherwise. Any other exception is a violation.
         retries: True if a call takes effect only once, even if a client repeats it at another node.
+        promotes_learners: True if the program makes every learner a voter by itself. A learner that is left is then a
+            violation.
         model: A `rafttest.linearizability.Model` of your calls. Their results must be linearizable by it.
 
     Example:
@@ -66,6 +68,7 @@ class Program(ABC):
 
     errors: tuple[type[Exception], ...] = ()
     retries: bool = False
+    promotes_learners: bool = False
     model: Model[Any, Any, Any] | None = None
 
     @abstractmethod

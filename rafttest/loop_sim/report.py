@@ -128,7 +128,7 @@ class Report:
 
     def add_hint(self, sentence: str) -> None:
         """Append a possible cause to the violation."""
-        if self.violation is not None and self.violation.invariant != UNSUPPORTED:
+        if sentence and self.violation is not None and self.violation.invariant != UNSUPPORTED:
             self.violation = Violation(self.violation.invariant, f"{self.violation.detail} {sentence}")
 
     def refuse(self, action: str, advice: str, line: str = "") -> NoReturn:

@@ -13,10 +13,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, chdir, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from unittest.mock import patch
 
 from pyraft.user_input import StrPath
+from rafttest.loop_sim.checker import History
 from rafttest.loop_sim.cluster import Cluster
 from rafttest.loop_sim.options import SECONDS, SIZE, LoopSeed, Options
 from rafttest.loop_sim.patches import Patches
@@ -68,6 +69,12 @@ class Result:
         """Return the outcome, followed by one line for each check that was skipped."""
         verdict = "passes" if self.violation is None else f"violates {self.violation}"
         return "\n".join([f"seed {self.options.seed} {verdict}", *(f"unchecked: {gap}" for gap in self.unchecked)])
+
+
+class _Run(NamedTuple):
+    result: Result
+    html: str
+    history: History
 
 
 def run(
@@ -122,16 +129,21 @@ def run(
 
 def simulate(one: LoopSeed, program: Program, *, keeps_all: bool = False) -> Result:
     """Run a seed. With `keeps_all`, `last_events` has every event."""
-    return _simulate(one, program, keeps_all=keeps_all, draws=False)[0]
+    return _simulate(one, program, keeps_all=keeps_all, draws=False).result
+
+
+def history_of(one: LoopSeed, program: Program) -> History:
+    """Run a seed, and return its committed entries and its states."""
+    return _simulate(one, program, keeps_all=False, draws=False).history
 
 
 def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path) -> str:
     """Repeat a failed run to write its HTML timeline. Return a line with the page's path, or why there is no page."""
-    again, html = _simulate(one, program, keeps_all=False, draws=True)
+    again, html, _ = _simulate(one, program, keeps_all=False, draws=True)
     if again.violation is None or again.trace_hash != failure.trace_hash:
         return (
             "no page: a second run of this seed went differently. The program depends on something that is not "
-            "simulated, such as a global variable, datetime.now(), or the order of a set of objects."
+            "simulated, such as a global variable, a clock from before the run, or the order of a set of objects."
         )
     path = directory / f"{type(program).__name__}-seed-{one.seed}.html"
     try:
@@ -142,7 +154,7 @@ def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path
     return f"page: {path}"
 
 
-def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) -> tuple[Result, str]:
+def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) -> _Run:
     options = one.options()
     if asyncio._get_running_loop() is not None:
         raise RuntimeError("the simulator has its own event loop; call run() from a function that is not async")
@@ -150,7 +162,7 @@ def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) 
         return outside().run(_simulate_in, home, options, program, keeps_all=keeps_all, draws=draws)
 
 
-def _simulate_in(home: Path, options: Options, program: Program, *, keeps_all: bool, draws: bool) -> tuple[Result, str]:
+def _simulate_in(home: Path, options: Options, program: Program, *, keeps_all: bool, draws: bool) -> _Run:
     sim = Simulation(options, program)
     cluster = Cluster(sim, home)
     drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
@@ -160,7 +172,8 @@ def _simulate_in(home: Path, options: Options, program: Program, *, keeps_all: b
         patches.install()
         try:
             _play(sim, cluster)
-            return _result(sim, keeps_all), "" if drawing is None else page(drawing.finish())
+            html = "" if drawing is None else page(drawing.finish())
+            return _Run(_result(sim, keeps_all), html, sim.checker.history())
         finally:
             cluster.unwind()
 
@@ -178,8 +191,10 @@ def _play(sim: Simulation, cluster: Cluster) -> None:
                 node.fail(error)
             else:
                 node.exit()
-    if hint := cluster.find_shared_state():
-        sim.report.add_hint(hint)
+    violation, disk = sim.report.violation, cluster.disks.get(sim.report.blamed_node)
+    if violation is not None and disk is not None and violation.invariant not in ("linearizable", "unchanged-messages"):
+        sim.report.add_hint(disk.describe_crashes(f"node {sim.report.blamed_node}"))
+    sim.report.add_hint(cluster.find_shared_state())
 
 
 def _result(sim: Simulation, keeps_all: bool) -> Result:

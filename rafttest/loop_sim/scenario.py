@@ -1,8 +1,9 @@
-"""The phases of a run: faults, recovery, a lagging follower, a new member, a cluster-wide power loss, final checks.
+"""The phases of a run: random faults, recovery, and then the events that those faults seldom bring about.
 
-The new member has to be sent a snapshot, and after the power loss every node restarts from its own snapshot. So each
-run tests both ways of restoring a state, whichever faults its seed chooses. The exceptions: `without` can leave these
-phases out, and no member is added if the Program has no `add_member`.
+Most of these events need a quorum, which random faults often take away. The new member has to be sent a snapshot, and
+after the power loss every node restarts from its own snapshot. So each run tests both ways of restoring a state,
+whichever faults its seed chooses. The exceptions: `without` can leave these phases out, and no member is added if the
+Program has no `add_member`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from pyraft.io import SqliteStorage
+from raftpb import MessageType
+from rafttest.loop_sim.aimed_faults import AimedFaults
 from rafttest.loop_sim.clients import TIMEOUT_SECONDS, Clients
 from rafttest.loop_sim.cluster import Cluster
 from rafttest.loop_sim.faults import Faults
@@ -20,6 +22,10 @@ from rafttest.loop_sim.simulation import Simulation
 from rafttest.view.timeline import WORLD, Kind
 
 _CLIENTS: Final = 4
+_STALE_LEADERS: Final = 3
+_BROKEN_PROMISES: Final = 2
+"""After how many votes, and after how many acknowledgements, the power is cut."""
+_TEAR_ATTEMPTS: Final = 6
 _RECOVERY_SECONDS: Final = 40.0
 """The recovery timeout: enough to detect a dead connection, reconnect, elect a leader and send a snapshot."""
 _ANSWER_SECONDS: Final = 2.0
@@ -37,7 +43,8 @@ class Scenario:
         self._sim = sim
         self._cluster = cluster
         self._clients = Clients(sim, cluster)
-        self._faults = Faults(sim, cluster, self._clients)
+        self._aimed = AimedFaults(sim, cluster)
+        self._faults = Faults(sim, cluster, self._clients, self._aimed)
 
     async def play(self) -> None:
         """Run all phases. After a violation, the event loop never resumes this."""
@@ -49,26 +56,81 @@ class Scenario:
         self._faults.begin(faults)
         await asyncio.sleep(sim.options.seconds)
         await self._faults.end()
+        self._aimed.cancel()
         sim.has_faults = False
         sim.report.note(Kind.NOTE, WORLD, "the faults are over")
         await self._recover()
 
-        if "last-lag" in faults:  # During other faults, there is often no quorum to leave a follower behind.
-            for _ in range(2):
-                await self._faults.lose_appends()
+        if "last-lag" in faults:
+            await self._call_at_stale_nodes()
         if "last-member" in faults and defines(sim.program, "add_member"):
-            id = cluster.add_machine()
-            await self._wait_for(lambda: self._try_to_add(id))
-            await self._recover()
+            await self._add_last_member()
         if "last-blackout" in faults:
-            sim.report.note(Kind.FAULT, WORLD, "the power of all nodes fails")
-            for id in sorted(cluster.running):
-                cluster.machines[id].kill(loses_power=True)
-            await self._recover()
+            await self._cut_power_at_rare_moments()
+        if sim.program.promotes_learners:
+            await self._wait_for(self._find_learner)
 
         self._clients.check_history()
         self._note_gaps()
         sim.report.end()
+
+    # -- the last phases
+
+    async def _call_at_stale_nodes(self) -> None:
+        for _ in range(2):
+            await self._faults.lose_appends()
+        if self._sim.options.allows("stale-leader") and len(self._cluster.members()) > 2:
+            for left in reversed(range(_STALE_LEADERS)):
+                await self._wait_for(self._find_outage)
+                if not left:
+                    self._aimed.crash_in_next_vote()
+                await self._faults.isolate_leader()
+            await self._recover_from_aimed_faults()
+
+    async def _add_last_member(self) -> None:
+        """Add a member. If it is to be promoted, it is still a learner when all other nodes restart."""
+        sim, cluster = self._sim, self._cluster
+        others, id = sorted(cluster.running), cluster.add_machine()
+        is_held = sim.program.promotes_learners and sim.options.allows("last-blackout")
+        if is_held:
+            cluster.machines[id].pause()
+        await self._wait_for(lambda: self._try_to_add(id))
+        if is_held:
+            self._cut_power(others)
+            cluster.machines[id].resume()
+        await self._recover()
+
+    async def _cut_power_at_rare_moments(self) -> None:
+        """Cut the power in a write, and then that of all nodes, and then just after votes and acknowledgements."""
+        options, aimed, nodes = self._sim.options, self._aimed, self._cluster.running.values()
+        has_own_log = any(node.has_own_log for node in nodes)
+        # With `SqliteStorage` and `Transport`, each promise is compared with the disk as it leaves.
+        breaks_promises = options.allows("power") and (has_own_log or not all(node.has_transport for node in nodes))
+        if has_own_log and options.allows("power", "unsynced") and any(node.disk.files.is_in_use for node in nodes):
+            aimed.tear_next_write()
+            for _ in range(_TEAR_ATTEMPTS):
+                if aimed.waits_to_tear:
+                    await self._faults.call_at_leader()
+            await self._recover_from_aimed_faults()
+        self._cut_power(sorted(self._cluster.running))
+        if breaks_promises:
+            aimed.cut_power_after(MessageType.MsgVoteResp, _BROKEN_PROMISES)
+        await self._recover_from_aimed_faults()
+        if breaks_promises:
+            aimed.cut_power_after(MessageType.MsgAppResp, _BROKEN_PROMISES)
+            await self._faults.call_at_leader()
+            await self._recover_from_aimed_faults()
+
+    def _cut_power(self, ids: list[int]) -> None:
+        self._sim.report.note(Kind.FAULT, WORLD, "the power of all nodes fails")
+        for id in ids:
+            if id in self._cluster.running:
+                self._cluster.machines[id].kill(loses_power=True)
+
+    async def _recover_from_aimed_faults(self) -> None:
+        await self._recover()
+        self._aimed.cancel()
+        await self._wait_for(self._find_outage)  # A last one may have struck just now.
 
     # -- progress
 
@@ -94,7 +156,7 @@ class Scenario:
         nodes = dict.fromkeys((self._cluster.running.get(id), self._cluster.leader()))
         return "".join(f" Node {one.id} last logged: {one.last_warning}." for one in nodes if one and one.last_warning)
 
-    def _find_absent(self) -> Problem | None:
+    async def _find_outage(self) -> Problem | None:
         for id in self._cluster.members():
             node = self._cluster.running.get(id)
             if node is None or node.is_stopping:
@@ -111,7 +173,7 @@ class Scenario:
         return None
 
     async def _try_calls(self) -> Problem | None:
-        if (problem := self._find_absent()) is not None:
+        if (problem := await self._find_outage()) is not None:
             return problem
         answers, refusal = 0, ""
         for node in self._cluster.serving() * _CALLS_IN_A_ROW:
@@ -132,6 +194,11 @@ class Scenario:
                 return node.id, f"node {node.id} has applied only {node.applied} of {index} entries."
         return None
 
+    async def _find_learner(self) -> Problem | None:
+        for id in self._sim.checker.learners:
+            return id, f"node {id} is still a learner, although Program.promotes_learners is true."
+        return None
+
     async def _try_to_add(self, id: int) -> Problem | None:
         outcome = await self._faults.add_member(id)
         await asyncio.sleep(0.5)
@@ -145,8 +212,11 @@ class Scenario:
 
     def _note_gaps(self) -> None:
         program, report = self._sim.program, self._sim.report
-        nodes = self._cluster.processes.values()
-        has_transport = any(node.has_transport for node in nodes)
+        disks = self._cluster.disks.values()
+        for node in self._cluster.running.values():
+            node.disk.find_opaque_directories()
+        sees_syncs = any(disk.has_own_data for disk in disks) and not any(disk.has_unseen_syncs for disk in disks)
+        has_own_log = any(node.has_own_log for node in self._cluster.processes.values())
         gaps = {
             "The nodes' states were not compared, because Program.state gave none.": not report.counts[
                 "states compared"
@@ -155,12 +225,11 @@ class Scenario:
             "No member was removed, because the Program has no remove_member.": not defines(program, "remove_member"),
             "No node has restarted from a snapshot. The simulator forces snapshots only through "
             "SqliteStorage.needs_snapshot.": not report.counts["starts from a snapshot"],
-            "No node was sent a snapshot.": has_transport and not report.counts["snapshots received"],
-            "Messages were neither checked nor drawn, because the program has its own transport.": not has_transport,
-            "Syncs were not checked, because the program's own files survive a power loss whole. Test its storage "
-            "with rafttest.storage.check_crashes.": any(
-                node.raw is not None and not isinstance(node.raw.storage, SqliteStorage) for node in nodes
-            ),
+            "No node was sent a snapshot.": not report.counts["snapshots received"],
+            "Syncs were not checked, because the program's log may survive a power loss whole. That is so for files "
+            "that are large, outside of place.directory, or written by a C extension or with O_SYNC. Test the log with "
+            "rafttest.storage.check_crashes.": has_own_log
+            and not (sees_syncs and self._sim.options.allows("unsynced")),
         }
         for sentence, is_gap in gaps.items():
             if is_gap:

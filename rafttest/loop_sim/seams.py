@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from pyraft import NO_LIMIT, Config, RawNode, Role
+from pyraft import NO_LIMIT, Config, RawNode, Ready, ReadyLoop, Role
 from pyraft.host.base.system import System
 from pyraft.host.net.resolver import Resolver
 from pyraft.io import SqliteStorage, Transport
@@ -22,6 +22,8 @@ from raftpb import Message
 from rafttest.loop_sim.event_loop import NO_TLS
 from rafttest.loop_sim.node import CoreView, NodeProcess
 from rafttest.loop_sim.patches import Patches
+from rafttest.loop_sim.promises import Stored
+from rafttest.record import RecordingNode
 from rafttest.virtual.application_socket import resolve
 
 
@@ -34,13 +36,50 @@ def _create_config(node: NodeProcess, real: Any, config: Config) -> None:
 def _create_raw_node(node: NodeProcess, real: Any, raw: RawNode, *arguments: Any, **options: Any) -> None:
     real(raw, *arguments, **options)
     core = raw._raft  # `basic_status` would read the storage, and a recorder would add that to the program's next call.
-    node.found(raw, lambda: CoreView(core.log.applied, core.term if core.role is Role.StateLeader else 0))
+    node.found(
+        raw,
+        lambda: CoreView(core.log.applied, core.term if core.role is Role.StateLeader else 0),
+        lambda: Stored(core.term, core.vote, core.log.unstable.last),
+    )
+
+
+def _ready(node: NodeProcess, real: Any, raw: RawNode) -> Ready:
+    ready: Ready = real(raw)
+    node.takes_ready(ready)
+    return ready
+
+
+def _step(node: NodeProcess, real: Any, raw: RawNode, m: Message) -> None:
+    if not node.misses(m):
+        node.receives(m)
+        real(raw, m)
+
+
+def _record_step(node: NodeProcess, real: Any, recorder: RecordingNode, m: Message) -> None:
+    if not node.misses(m):  # A recording must not have a message that its node has missed.
+        real(recorder, m)
+
+
+class _Proxy:
+    """Makes a compiled `ReadyLoop` call its node through Python, and so through the wrappers above."""
+
+    def __init__(self, raw: RawNode) -> None:
+        self.raw = raw
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.raw, name)
+
+
+def _add_to_loop(_: NodeProcess, real: Any, loop: ReadyLoop, /, node: Any, *arguments: Any, **options: Any) -> Any:
+    driven = real(loop, _Proxy(node) if isinstance(node, RawNode) else node, *arguments, **options)
+    driven.node = node
+    return driven
 
 
 def _open_log_file(node: NodeProcess, real: Any, file: LogFile, create: bool) -> Any:
     if not Path(file._path).is_relative_to(node.place.directory):
         node.sim.report.refuse(f"keeps its log in {file._path}", "Use a relative path, or one in place.directory.")
-    node.disk.open_files.append(file)
+    node.disk.open_log(file, file._path)
     return real(file, create)
 
 
@@ -88,18 +127,17 @@ def _begin_loop(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -
 
 
 def _send(node: NodeProcess, real: Any, network: io_network.Network, m: Message) -> None:
-    if node.sends(m):
-        real(network, m)
-
-
-def _receive(node: NodeProcess, real: Any, transport: Transport, m: Message) -> Any:
-    node.receives(m)
-    return real(transport, m)
+    node.sends(m)
+    real(network, m)
 
 
 SEAMS: Final = (
     (Config, "__post_init__", _create_config),
     (RawNode, "__init__", _create_raw_node),
+    (RawNode, "ready", _ready),
+    (RawNode, "step", _step),
+    (RecordingNode, "step", _record_step),
+    (ReadyLoop, "add", _add_to_loop),
     (LogFile, "open", _open_log_file),
     (LogFile, "_commit", _commit),
     (LogFile, "defer", _defer),
@@ -107,7 +145,6 @@ SEAMS: Final = (
     (SqliteStorage, "keep_snapshot", _keep_snapshot),
     (Transport, "__init__", _create_transport),
     (Transport, "readies", _begin_loop),
-    (Transport, "_step", _receive),
     (io_network, "TcpStreams", _create_streams),
     (io_network.Network, "send", _send),
     (Resolver, "resolve", _resolve),

@@ -7,11 +7,13 @@ from collections.abc import Callable, Coroutine
 from random import Random
 from typing import Any, Final
 
+from raftpb import Message, MessageType
 from rafttest.loop_sim.checker import Checker
 from rafttest.loop_sim.event_loop import ProgramLoop
 from rafttest.loop_sim.network import Network
 from rafttest.loop_sim.options import Options
 from rafttest.loop_sim.program import Program, defines
+from rafttest.loop_sim.promises import Promises
 from rafttest.loop_sim.report import Report
 from rafttest.view.timeline import WORLD
 from rafttest.virtual.process import Process, outside
@@ -33,13 +35,25 @@ class Simulation:
         """The IDs of the nodes that miss their appends: every MsgApp to them is dropped."""
         self.on_snapshot: Callable[[int], None] = lambda _: None
         """Called with a node's ID after that node has stored a snapshot of its own state."""
+        self.on_snapshot_received: Callable[[int], None] = lambda _: None
+        """Called with a node's ID when a snapshot reaches it."""
+        self.on_promise: Callable[[int, Message], None] = lambda _, __: None
+        """Called with a node's ID when a Ready gives it a vote or an acknowledgement to send."""
+        self._missed_snapshot: set[int] = set()
         self._delays = Random(f"{options.seed} delays")
         self.loop = ProgramLoop(self._thread_seconds, program.errors)
         self.ended = self.loop.create_future()
         self.report = self.loop.report = Report(self.loop, lambda: self.ended.set_result(None))
-        self.network = self.loop.network = Network(self.loop, self._delays, self._latency, lambda _: None)
-        self.network.split = 0.1
+        self.network = self.loop.network = Network(self.loop, self._delays, self._latency)
+        self.promises = Promises(self.report)
         self.checker = Checker(self.report, options.size, knows_applied=defines(program, "applied"))
+
+    def loses(self, m: Message) -> bool:
+        """Return True if a fault drops `m` as it arrives. Each node misses its first snapshot."""
+        if m.type is MessageType.MsgSnap and m.to not in self._missed_snapshot and self.options.allows("lag"):
+            self._missed_snapshot.add(m.to)
+            return True
+        return m.type is MessageType.MsgApp and m.to in self.lagging
 
     def _latency(self, sender: int, to: int) -> float:
         return self.options.latency * (1.0 + self._delays.random())

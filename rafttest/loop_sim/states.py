@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from pathlib import PurePath
 from random import Random
 from types import ModuleType
 from typing import Any, Final
@@ -80,7 +81,7 @@ class _Copier:
         try:
             hash(frozen)
         except TypeError:
-            return repr(frozen)
+            return _text_of(frozen)
         return frozen
 
     def _copy_items(self, value: Any) -> Any:
@@ -117,7 +118,7 @@ class _Copier:
             return value.getstate()
         if isinstance(value, int | str):
             return value
-        if isinstance(value, date | time | timedelta | Decimal | UUID):
+        if isinstance(value, date | time | timedelta | Decimal | UUID | PurePath):
             return f"{type(value).__name__} {value}"
         if callable(value) and hasattr(value, "__qualname__"):  # a function or a class
             return value.__qualname__
@@ -129,6 +130,15 @@ class _Copier:
                 return self.copy(value.__reduce_ex__(2)[1:3])  # Copy an array, for example, by its pickle state.
         self.on_skip(type(value))
         return None
+
+
+def _text_of(frozen: Any) -> str:
+    """Return a `repr` that depends on the order of neither a set nor a dictionary."""
+    if isinstance(frozen, dict):
+        return "{" + ", ".join(sorted(f"{_text_of(key)}: {_text_of(item)}" for key, item in frozen.items())) + "}"
+    if isinstance(frozen, frozenset):
+        return "{" + ", ".join(sorted(map(_text_of, frozen))) + "}"
+    return f"({', '.join(map(_text_of, frozen))})" if isinstance(frozen, tuple) else repr(frozen)
 
 
 def _attribute_names(value: object) -> list[str]:

@@ -1,4 +1,4 @@
-"""What a simulated process gets in place of the standard library's clocks, random numbers, threads and signals."""
+"""What a simulated process gets in place of the standard library's random numbers, threads, signals and logging."""
 
 from __future__ import annotations
 
@@ -20,16 +20,14 @@ from importlib import import_module
 from typing import Any, Final
 
 from rafttest.loop_sim.blame import line_of_function
+from rafttest.loop_sim.clocks import replace_clocks
 from rafttest.loop_sim.event_loop import REPLACE_IT, RETURN_MAIN, USE_TASK
+from rafttest.loop_sim.file_calls import watch_files
 from rafttest.loop_sim.node import NodeProcess
-from rafttest.loop_sim.patches import Patches, Substitute
+from rafttest.loop_sim.patches import Patches
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.virtual.application_loop import USE_STREAMS
 from rafttest.virtual.loop import VirtualTask
-
-_EPOCH: Final = 1_800_000_000.0
-_SKEW_SECONDS: Final = 0.43
-"""Each machine's wall clock is this many seconds ahead of the previous machine's."""
 
 _WAITS_FOR_THREAD: Final = ("waits for another thread", f"Await the result in the event loop. {USE_TASK}")
 _REFUSED: Final = (
@@ -43,19 +41,11 @@ _REFUSED: Final = (
 )
 
 
-class _AnySimpleQueue(type):
-    def __instancecheck__(cls, instance: object) -> bool:
-        return isinstance(instance, cls.__mro__[1]) if cls is SimpleQueue else super().__instancecheck__(instance)
-
-
-class SimpleQueue(queue.SimpleQueue[Any], metaclass=_AnySimpleQueue):
-    """Stands in for `queue.SimpleQueue`, whose `get` cannot be replaced and would block all nodes."""
-
-
 def replace_stdlib(patches: Patches, sim: Simulation) -> None:
     """Replace the standard library's sources of nondeterminism, and refuse what cannot be simulated."""
     _seed_random_numbers(patches, sim)
-    _replace_clocks(patches, sim)
+    replace_clocks(patches, sim)
+    watch_files(patches)
     _replace_threads(patches, sim)
     _replace_tasks(patches, sim)
     _contain_process(patches)
@@ -95,22 +85,6 @@ def _seed_random_numbers(patches: Patches, sim: Simulation) -> None:
     patches.substitute(os, "urandom", lambda _, __, size: entropy.randbytes(size))
 
 
-def _replace_clocks(patches: Patches, sim: Simulation) -> None:
-    loop = sim.loop
-
-    def in_nanoseconds(clock: Substitute, *arguments: Any) -> int:
-        return int(clock(*arguments) * 1e9)
-
-    clocks: dict[str, Substitute] = {
-        "time": lambda node, _: _EPOCH + loop.now + loop.slept + _SKEW_SECONDS * node.id,
-        "monotonic": lambda *_: loop.time(),
-        "perf_counter": lambda *_: loop.time(),
-    }
-    for name, clock in clocks.items():
-        patches.substitute(time, name, clock, in_imports=True)
-        patches.substitute(time, f"{name}_ns", partial(in_nanoseconds, clock), in_imports=True)
-
-
 def _replace_threads(patches: Patches, sim: Simulation) -> None:
     loop = sim.loop
 
@@ -119,7 +93,7 @@ def _replace_threads(patches: Patches, sim: Simulation) -> None:
             sim.report.refuse("calls time.sleep in the event loop", "Use `await asyncio.sleep` instead.")
         loop.sleep_in_job(seconds)
 
-    def get(_: NodeProcess, real: Any, items: SimpleQueue, block: bool = True, timeout: float | None = None) -> Any:
+    def get(_: NodeProcess, real: Any, items: Any, block: bool = True, timeout: float | None = None) -> Any:
         if block and timeout != 0 and items.empty():
             if loop.job is None or timeout is None:
                 sim.report.refuse(*_WAITS_FOR_THREAD)
@@ -133,8 +107,7 @@ def _replace_threads(patches: Patches, sim: Simulation) -> None:
         sim.report.refuse("runs a plain function in a thread of anyio", advice, line_of_function(*call))
 
     patches.substitute(time, "sleep", sleep)
-    patches.substitute(SimpleQueue, "get", get)
-    patches.replace(queue.SimpleQueue, SimpleQueue)
+    patches.substitute(queue.SimpleQueue, "get", get)
     patches.substitute(ThreadPoolExecutor, "shutdown", lambda _, __, *more, **options: loop.shut_down(*more, **options))
     if "anyio" in sys.modules:
         patches.substitute(import_module("anyio.to_thread"), "run_sync", run_in_worker)
@@ -152,7 +125,7 @@ def _replace_tasks(patches: Patches, sim: Simulation) -> None:
 
 
 def _contain_process(patches: Patches) -> None:
-    """Isolate process-wide calls (signals, exit, fsync) so that they affect neither other nodes nor the test runner."""
+    """Isolate process-wide calls (signals, exit) so that they affect neither other nodes nor the test runner."""
 
     def set_handler(node: NodeProcess, _: Any, number: int, handler: Any) -> Any:
         previous = node.signal_handlers.get(number, signal.SIG_DFL)
@@ -175,9 +148,6 @@ def _contain_process(patches: Patches) -> None:
     patches.substitute(signal, "raise_signal", lambda node, _, number: node.receive_signal(number))
     patches.substitute(os, "kill", kill)
     patches.substitute(os, "_exit", exit_at_once)
-    for name in ("fsync", "fdatasync"):
-        if hasattr(os, name):
-            patches.substitute(os, name, lambda node, *_: node.disk.wait_for_sync(node.process))
 
 
 def _capture_logs(patches: Patches) -> None:

@@ -101,6 +101,8 @@ class Simulator(Generic[R]):
     """Returns the smallest run that violates the same invariant."""
     explain: Callable[[R, Any], str] | None = None
     """Returns an extra line of explanation for a shrunk run and its result."""
+    last_check: Callable[[], Violation | str | None] | None = None
+    """Runs once if all seeds have passed. It returns a violation, a sentence on what it could not check, or None."""
     coverage_points: Mapping[str, str]
     shown: Sequence[str]
     """The names of the counters to print in the final summary line."""
@@ -239,7 +241,16 @@ class Campaign(Generic[R]):
         self.bar.clear()
         for arguments in self._unfinished:
             print(f"cut off when the time was over, and not counted: {arguments}")
+        if self.simulator.last_check is not None and not self.violations:
+            self._check_last(self.simulator.last_check())
         return self._summarise()
+
+    def _check_last(self, finding: Violation | str | None) -> None:
+        if isinstance(finding, Violation):
+            self.violations += 1
+            print(printable_lines(f"seed {min(self.hashes)} violates {finding}"))
+        elif finding is not None:
+            print(f"unchecked: {finding}")
 
     def _new(self, runs: Iterable[R]) -> Iterator[R]:
         """Yield the runs that have no stored result, and count the stored results of the others.

@@ -1,0 +1,179 @@
+"""OwnFiles: what a power loss leaves of the files that a program writes itself.
+
+Writes are not intercepted. A file is copied whenever it is synced, and a power loss takes it back to that copy, or
+tears it at a sector. As on ext4, any sync makes all earlier creations, renames and removals durable.
+
+A file is *opaque* if its syncs are not known: it has changed although Python has not opened it for writing, it was
+opened with `O_SYNC`, or it is too large to copy. All files in its directory then survive whole.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from rafttest.storage.disk import SECTOR
+
+MAX_FILE_BYTES: Final = 1 << 20
+
+
+@dataclass(slots=True, eq=False)
+class _File:
+    """An inode, under whichever name."""
+
+    mode: int
+    synced: bytes = b""
+    is_watched: bool = False
+    """True once Python has opened it for writing."""
+    is_opaque: bool = False
+
+
+class OwnFiles:
+    """The files in `directory` during the life of one process. What is there at its start is durable.
+
+    Files are named by their relative paths. Those for which `is_database` is true are left to other models.
+    """
+
+    def __init__(self, directory: Path, is_database: Callable[[str], bool]) -> None:
+        self.is_in_use = False
+        """True once the process has opened a file for writing."""
+        self._directory = directory
+        self._is_database = is_database
+        self._by_inode: dict[int, _File] = {}
+        self._names: dict[str, _File | None] = {}
+        """The file of each name, or None for a directory. Parents come first."""
+        self._synced_names = self._names
+        self._keeps_names = False
+        """True if names may have become durable unseen, or cannot be restored."""
+        self.sync(None)
+
+    def scan(self) -> None:
+        """Read the names again. Call this after each removal too, because its inode's number can be used again."""
+        before, self._by_inode, self._names = self._by_inode, {}, {}
+        for name, entry in self._walk(""):
+            if entry.is_dir(follow_symlinks=False):
+                self._names[name] = None
+            elif self._is_database(name) or not entry.is_file(follow_symlinks=False):
+                self._keeps_names = True
+            else:
+                file = self._by_inode.get(entry.inode()) or before.get(entry.inode()) or _File(_mode_of(entry))
+                self._names[name] = self._by_inode[entry.inode()] = file
+
+    def _walk(self, below: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
+        for entry in sorted(os.scandir(os.path.join(self._directory, below)), key=lambda entry: entry.name):
+            yield below + entry.name, entry
+            if entry.is_dir(follow_symlinks=False):
+                yield from self._walk(f"{below}{entry.name}/")
+
+    def _files(self) -> list[tuple[str, _File]]:
+        return [(name, file) for name, file in self._names.items() if file is not None]
+
+    def _read(self, name: str) -> bytes | None:
+        """Return the content of a file, or None if it is too large, or if a library's own thread has removed it."""
+        try:
+            with (self._directory / name).open("rb") as file:
+                return file.read() if os.fstat(file.fileno()).st_size <= MAX_FILE_BYTES else None
+        except OSError:
+            return None
+
+    def name_of(self, inode: int) -> str | None:
+        """Return a name of the file `inode` as of the last scan, or None if it is not one of these files."""
+        wanted = self._by_inode.get(inode)
+        return next((name for name, file in self._files() if file is wanted), None)
+
+    def names_of_size(self, size: int) -> list[str]:
+        """Return the files that Python has opened for writing, and that have `size` bytes."""
+        self.scan()
+        watched = (name for name, file in self._files() if file.is_watched)
+        return [name for name in watched if (self._directory / name).stat().st_size == size]
+
+    def watch(self, status: os.stat_result, *, writes_through: bool) -> str | None:
+        """Note that a file was opened for writing. Return its name, or None if it is not one of these files."""
+        self.scan()
+        if (file := self._by_inode.get(status.st_ino)) is None:
+            return None
+        file.synced = file.synced[: status.st_size]  # If opening has emptied it, that may reach the disk at once.
+        file.is_watched = self.is_in_use = True
+        file.is_opaque |= writes_through
+        self._keeps_names |= writes_through
+        return self.name_of(status.st_ino)
+
+    def sync(self, names: Collection[str] | None) -> None:
+        """Make all names durable, and the contents of the files `names`, or with None those of all files."""
+        self.scan()
+        self._synced_names = self._names
+        for name, file in self._files():
+            if names is None or name in names:
+                content = self._read(name)
+                file.synced = content or b""
+                file.is_opaque |= content is None
+                self._keeps_names |= content is None
+
+    def can_tear(self, name: str) -> bool:
+        """Return True if the unsynced writes to a file that has synced data span several sectors."""
+        file = self._names.get(name)
+        return file is not None and bool(file.synced) and bool(_tears(file.synced, self._read(name) or b""))
+
+    def opaque_directories(self) -> set[str]:
+        """Return the directories that survive a power loss whole."""
+        self.scan()
+        contents = ((name, file, self._read(name)) for name, file in self._files())
+        return {
+            os.path.dirname(name)
+            for name, file, content in contents
+            if file.is_opaque or content is None or (not file.is_watched and content != file.synced)
+        }
+
+    def lose_power(self, copy: Path, opaque: Collection[str], random: Random, *, tears: bool) -> list[str]:
+        """Undo unsynced changes in `copy`, a copy of the directory, and return the names that have changed.
+
+        `opaque` is the result of `opaque_directories`. With `tears`, each file that can be torn is.
+        """
+        keeps_names = self._keeps_names or opaque or tears or random.random() < 0.3
+        names = self._names if keeps_names else self._synced_names
+        lost = [
+            name for name in self._names if name not in names or (names[name] is None) != (self._names[name] is None)
+        ]
+        for name in reversed(lost):
+            shutil.rmtree(copy / name) if self._names[name] is None else (copy / name).unlink()
+        current = {file: self._read(name) or b"" for name, file in self._files() if os.path.dirname(name) not in opaque}
+        for name, file in names.items():
+            if file is None:
+                (copy / name).mkdir(exist_ok=True)
+            elif os.path.dirname(name) not in opaque:
+                choices = _tears(file.synced, current.get(file, file.synced))
+                is_torn = choices and (tears or random.random() < 0.7)
+                content = _torn(file.synced, current[file], random.choice(choices)) if is_torn else file.synced
+                if content != current.get(file) or file is not self._names.get(name):
+                    (copy / name).unlink(missing_ok=True)
+                    (copy / name).write_bytes(content)
+                    (copy / name).chmod(file.mode)
+                    lost.append(name)
+        return lost
+
+
+def _mode_of(entry: os.DirEntry[str]) -> int:
+    try:
+        return entry.stat().st_mode
+    except OSError:  # A library's own thread has removed it.
+        return 0o600
+
+
+def _tears(synced: bytes, current: bytes) -> list[int]:
+    """Return the offsets at which the writes since the last sync can be torn.
+
+    That needs an append, or writes in place. After a truncation, old and new sectors could not be mixed.
+    """
+    if len(current) != len(synced) and not current.startswith(synced):
+        return []
+    sectors = range(0, len(current), SECTOR)
+    return [at for at in sectors if current[at : at + SECTOR] != synced[at : at + SECTOR]][1:]
+
+
+def _torn(synced: bytes, current: bytes, offset: int) -> bytes:
+    return current[:offset] + synced[offset:]
