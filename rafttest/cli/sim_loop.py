@@ -2,8 +2,8 @@
 
 NAME is your subclass of rafttest.loop_sim.Program. A seed stands for one run. By default, seeds 1 to --runs are used.
 If a seed fails, the run is made as short as possible and drawn as a page for a browser, and the command that repeats it
-is printed. The summary lists what was not checked. Exit code: 0 if nothing failed, 1 if something did, 2 if the program
-cannot be simulated.
+is printed. If all pass, the first seed is repeated with two hash seeds, and the states are compared. The summary lists
+what was not checked. Exit code: 0 if nothing failed, 1 if something did, 2 if the program cannot be simulated.
 """
 
 from __future__ import annotations

@@ -19,6 +19,8 @@ from rafttest.virtual.network import directions_between
 
 _MOST_NEW_NODES: Final = 3
 _CALLS_IN_A_FAULT: Final = 3
+_ELECTION_SECONDS: Final = 4.0
+"""The longest time for which a leader is cut off while the others have not elected another."""
 _STOP_SECONDS: Final = 15.0
 """A process that takes longer to stop is killed, as a supervisor would do."""
 
@@ -109,7 +111,9 @@ class Faults(FaultLoop):
         self._network.cut |= directions
         if self._random.random() < 0.7:  # Usually pause the leader, or it would notice and step down.
             leader.process.is_paused = True
-        await asyncio.sleep(self._random.uniform(2.5, 4.0))
+        deadline = self._sim.loop.now + _ELECTION_SECONDS
+        while self._cluster.leader() in (leader, None) and self._sim.loop.now < deadline:
+            await asyncio.sleep(0.25)
         await self.call_at_leader()
         self._network.loop.resume(leader.process)
         self._call_at_stale_node(leader)

@@ -65,6 +65,8 @@ class NodeProcess:
         """The mutable collections in the state when it was last copied, by their `id`."""
         self._empty_states = empty_states
         self._origin = ""
+        self._directory = str(place.directory)
+        self._leader_term = 0
         self._state_index = 0
         self._stored_before = Stored(0, 0, 0)
         """The storage's durable state, from before its first unsynced transaction."""
@@ -268,12 +270,12 @@ class NodeProcess:
     # -- between two steps
 
     def _before_step(self) -> None:
-        sim = self.sim
+        sim, now = self.sim, self.sim.loop.now
         if sim.last_process is not self.process:
-            os.chdir(self.place.directory)
+            os.chdir(self._directory)
             sim.last_process = self.process
-        if self._moment != sim.loop.now:
-            self._moment, self._steps_before_moment = sim.loop.now, self.process.steps
+        if self._moment != now:
+            self._moment, self._steps_before_moment = now, self.process.steps
         elif self.process.steps > self._steps_before_moment + _MOST_STEPS:
             sentence = (
                 f"Node {self.id} has taken {_MOST_STEPS} steps without waiting, so virtual time cannot pass. Let each "
@@ -287,10 +289,11 @@ class NodeProcess:
                 self.fail(error)
 
     def _inspect(self, raw: RawNode) -> None:
-        core = self.view_core()
-        if core.leader_term:
-            self.sim.checker.check_leader(self.id, core.leader_term)
-        has_advanced = core.applied > self.applied and self._check_applied(raw)
+        applied, leader_term = self.view_core()
+        if leader_term > self._leader_term:
+            self._leader_term = leader_term
+            self.sim.checker.check_leader(self.id, leader_term)
+        has_advanced = applied > self.applied and self._check_applied(raw)
         if not self.is_serving:
             return
         index = self.sim.program.applied(self.handle)

@@ -17,9 +17,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from rafttest.storage.disk import SECTOR
-
 MAX_FILE_BYTES: Final = 1 << 20
+_SECTOR: Final = 512
 
 
 @dataclass(slots=True, eq=False)
@@ -171,8 +170,8 @@ def _tears(synced: bytes, current: bytes) -> list[int]:
     """
     if len(current) != len(synced) and not current.startswith(synced):
         return []
-    sectors = range(0, len(current), SECTOR)
-    return [at for at in sectors if current[at : at + SECTOR] != synced[at : at + SECTOR]][1:]
+    sectors = range(0, len(current), _SECTOR)
+    return [at for at in sectors if current[at : at + _SECTOR] != synced[at : at + _SECTOR]][1:]
 
 
 def _torn(synced: bytes, current: bytes, offset: int) -> bytes:

@@ -85,7 +85,8 @@ class Scenario:
                 if not left:
                     self._aimed.crash_in_next_vote()
                 await self._faults.isolate_leader()
-            await self._recover_from_aimed_faults()
+            self._aimed.cancel()
+            await self._wait_for(self._find_outage)
 
     async def _add_last_member(self) -> None:
         """Add a member. If it is to be promoted, it is still a learner when all other nodes restart."""

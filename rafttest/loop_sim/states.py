@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from pathlib import PurePath
 from random import Random
-from types import ModuleType
+from types import MemberDescriptorType, ModuleType
 from typing import Any, Final
 from uuid import UUID
 
@@ -20,6 +21,9 @@ from sortedcontainers import SortedDict, SortedList, SortedSet
 
 _PLAIN: Final = frozenset({int, str, bytes, bool, type(None)})
 _PLAIN_COLLECTIONS: Final = frozenset({dict, list, tuple, set, frozenset, deque, SortedDict, SortedList, SortedSet})
+_MUTABLE: Final = (dict, list, set, deque)
+_SEQUENCES: Final = (list, tuple, deque, SortedList)
+_COPIED_AS_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath)
 _RUNTIME_MODULES: Final = frozenset({"asyncio", "logging", "threading", "concurrent"})
 """Objects from these modules are not copied: they are process-local, and they reference the whole interpreter."""
 
@@ -86,13 +90,13 @@ class _Copier:
 
     def _copy_items(self, value: Any) -> Any:
         """Return the copy of a collection's items, or None if `value` is not a collection."""
-        if isinstance(value, dict | list | set | deque):
+        if isinstance(value, _MUTABLE):
             self.collections[id(value)] = value
-        if isinstance(value, Mapping):
+        if type(value) is dict or isinstance(value, Mapping):  # The first test is much faster.
             if _PLAIN.issuperset(map(type, value)) and _PLAIN.issuperset(map(type, value.values())):
                 return dict(value)
             return {self._copy_key(key): self.copy(item) for key, item in value.items()}
-        if isinstance(value, list | tuple | deque | SortedList):
+        if isinstance(value, _SEQUENCES):
             return tuple(value if _PLAIN.issuperset(map(type, value)) else map(self.copy, value))
         if isinstance(value, Set):
             return frozenset(value if _PLAIN.issuperset(map(type, value)) else map(self._copy_key, value))
@@ -118,7 +122,7 @@ class _Copier:
             return value.getstate()
         if isinstance(value, int | str):
             return value
-        if isinstance(value, date | time | timedelta | Decimal | UUID | PurePath):
+        if isinstance(value, _COPIED_AS_TEXT):
             return f"{type(value).__name__} {value}"
         if callable(value) and hasattr(value, "__qualname__"):  # a function or a class
             return value.__qualname__
@@ -142,15 +146,14 @@ def _text_of(frozen: Any) -> str:
 
 
 def _attribute_names(value: object) -> list[str]:
-    names = list(getattr(value, "__dict__", ()))
-    for cls in type(value).__mro__:
-        # The class has a descriptor for each slot, under the slot's mangled name.
-        names += [name for name, member in vars(cls).items() if "__slots__" in vars(cls) and _is_slot(name, member)]
-    return names
+    return [*getattr(value, "__dict__", ()), *_slot_names(type(value))]
 
 
-def _is_slot(name: str, member: object) -> bool:
-    return type(member).__name__ == "member_descriptor" and not name.startswith("__")
+@lru_cache(maxsize=256)
+def _slot_names(kind: Any) -> list[str]:
+    # A class has a descriptor for each slot, under the slot's mangled name.
+    members = (member for cls in kind.__mro__ if "__slots__" in vars(cls) for member in vars(cls).items())
+    return [name for name, member in members if type(member) is MemberDescriptorType and not name.startswith("__")]
 
 
 def without_attributes(frozen: Any) -> Any:

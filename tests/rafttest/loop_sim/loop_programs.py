@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import pickle
 import struct
 from contextlib import asynccontextmanager, closing, suppress
 from functools import cache, reduce
@@ -11,6 +10,7 @@ from importlib.util import module_from_spec, spec_from_file_location
 
 from code_blocks import ROOT, blocks_of, patched
 
+import raftpb
 from pyraft import (
     Config,
     Duties,
@@ -201,30 +201,54 @@ class AsyncWrites(Tutorial):
 
 
 class LogFile:
-    """A MemoryStorage, and a file with all calls that have changed it."""
+    """A MemoryStorage, and a file with a line for each write. A power loss can tear the last line."""
 
     def __init__(self):
         self.memory = MemoryStorage()
-        with suppress(FileNotFoundError, EOFError), open("log", "rb") as file:
-            while True:
-                name, arguments = pickle.load(file)
-                getattr(self.memory, name)(*arguments)
+        for line in self.load():
+            self.replay(json.loads(line))
 
-    def write(self, *calls):
+    def load(self):
+        with open("log", "a+b") as file:
+            file.seek(0)
+            lines = file.read().split(b"\n")
+            self.cut_tail(file, len(lines.pop()))
+            self.sync(file)
+        return lines
+
+    def cut_tail(self, file, size):
+        file.truncate(file.tell() - size)
+
+    def sync(self, file):
+        os.fsync(file)
+
+    def store(self, line):
         with open("log", "ab") as file:
-            for name, *arguments in calls:
-                getattr(self.memory, name)(*arguments)
-                pickle.dump((name, arguments), file)
+            file.write(line + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            self.sync(file)
+
+    def replay(self, record):
+        snapshot, own_snapshot, hard_state, *entries = (bytes.fromhex(text) for text in record)
+        if snapshot:
+            self.memory.apply_snapshot(raftpb.decode_snapshot(snapshot))
+        self.memory.append([raftpb.decode_entry(entry) for entry in entries])
+        if hard_state:
+            self.memory.set_hard_state(raftpb.decode_hard_state(hard_state))
+        if own_snapshot:
+            made = raftpb.decode_snapshot(own_snapshot)
+            self.memory.create_snapshot(made.metadata.index, made.metadata.conf_state, made.data)
+            self.memory.compact(made.metadata.index)
+
+    def write(self, *parts):
+        self.replay(record := [part.hex() for part in parts])
+        self.store(json.dumps(record).encode())
 
     def save(self, ready):
-        parts = {
-            "apply_snapshot": ready.snapshot,
-            "append": list(ready.entries) or None,
-            "set_hard_state": ready.hard_state,
-        }
-        self.write(*((name, part) for name, part in parts.items() if part is not None))
+        snapshot = b"" if ready.snapshot is None else raftpb.encode_snapshot(ready.snapshot)
+        hard_state = b"" if ready.hard_state is None else raftpb.encode_hard_state(ready.hard_state)
+        if snapshot or hard_state or ready.entries:
+            self.write(snapshot, b"", hard_state, *map(raftpb.encode_entry, ready.entries))
 
     def snapshot(self):
         return self.memory.snapshot()
@@ -236,7 +260,7 @@ class LogFile:
 
     def make_snapshot(self, node, data, keep):
         index, conf_state = node.applied_state()
-        self.write(("create_snapshot", index, conf_state, data), ("compact", index))
+        self.write(b"", raftpb.encode_snapshot(raftpb.Snapshot(data, raftpb.SnapshotMetadata(conf_state, index))), b"")
 
 
 class Streams:
@@ -272,13 +296,19 @@ class Streams:
 
     async def save_and_send(self, ready):
         self.log.save(ready)
-        for m in ready.messages:
+        self.send(ready.messages)
+
+    def send(self, messages):
+        for m in messages:
             if m.to not in self.queues:
                 self.queues[m.to] = asyncio.Queue()
                 self.tasks.create_task(self.keep_sending(m.to, self.queues[m.to]))
             self.queues[m.to].put_nowait(m)
             if m.snapshot is not None:
-                self.node.report_snapshot(m.to, SnapshotStatus.SnapshotFinish)
+                self.report_snapshot(m)
+
+    def report_snapshot(self, m):
+        self.node.report_snapshot(m.to, SnapshotStatus.SnapshotFinish)
 
     async def readies(self, tick_seconds):
         now = asyncio.get_running_loop().time
@@ -298,11 +328,13 @@ class Streams:
 class OwnIo(Tutorial):
     """The tutorial's loop with a transport and a log file of its own."""
 
+    log_class, transport_class = LogFile, Streams
+
     @asynccontextmanager
     async def start(self, place):
-        log = LogFile()
+        log = self.log_class()
         node = self.create_node(place, log.memory)
-        transport = Streams(node, log)
+        transport = self.transport_class(node, log)
         server = await asyncio.start_server(transport.receive, "0.0.0.0", 7100 + place.id)
         with suppress(asyncio.CancelledError):
             async with server, asyncio.TaskGroup() as transport.tasks:

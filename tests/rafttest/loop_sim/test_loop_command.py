@@ -1,6 +1,7 @@
 """`rafttest sim-loop`, and a failure's command and page."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -30,6 +31,18 @@ class Sleeps(Tutorial):
         time.sleep(1)
 
 
+class HashesInApply(Tutorial):
+    class replica(Tutorial.replica):
+        def apply_entry(self, entry):
+            super().apply_entry(entry)
+            self.state["order"] = "".join(set("abcdefgh"))
+
+
+class DiffersByProcess(Tutorial):
+    def state(self, replica):
+        return replica.state, os.getpid()
+
+
 def events_of(path):
     data = json.loads(re.search(r'id="data">(.*?)</script>', path.read_text())[1])
     return data, [(data["strings"][kind], node, data["strings"][text]) for kind, _, node, text, *_ in data["events"]]
@@ -54,8 +67,21 @@ def test_a_failure_has_a_command_that_repeats_it_and_a_page_at_its_cause(tmp_pat
 
 
 def test_the_summary_lists_what_was_not_checked(capsys):
-    assert main(["sim-loop", "loop_programs:OwnIo", "--runs", "2", "--jobs", "2", "--until", "10"]) == 0
-    assert "unchecked in 2 of 2 seeds: Messages were neither" in capsys.readouterr().out
+    assert main(["sim-loop", "loop_programs:TutorialMain", "--runs", "2", "--jobs", "2", "--until", "10"]) == 0
+    assert "unchecked in 2 of 2 seeds: The nodes' states were not compared" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("program", "code", "words"),
+    [
+        (HashesInApply, 1, "seed 1 violates equal-states: At index 1, state['order'] is "),
+        (DiffersByProcess, 0, "unchecked: No second hash seed was tried, because the state differs"),
+    ],
+)
+def test_second_hash_seed_blames_only_what_depends_on_it(program, code, words, capsys):
+    arguments = ["--seed=1", "--seconds=0", "--without=last-lag,last-member,last-blackout"]
+    assert main(["sim-loop", f"{__name__}:{program.__name__}", *arguments]) == code
+    assert words in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])

@@ -1,13 +1,17 @@
 """A seed of the simulator of own loops repeats exactly, leaves the interpreter as it was, and refuses what is real."""
 
 import asyncio
+import builtins
+import datetime
 import gc
 import logging
+import mmap
 import os
 import queue
 import random
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -19,11 +23,13 @@ from pathlib import Path
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
-from loop_programs import OwnIo, Tutorial, doing
+from loop_programs import AsyncWrites, OwnIo, Tutorial, doing
 
+from examples.own_loop.startup import running_node
 from examples.own_loop.test_simulation import Simulated
 from pyraft.io import SqliteStorage
 from rafttest.loop_sim import run
+from rafttest.loop_sim.options import FAULT_SHARES
 from rafttest.loop_sim.seams import SEAMS
 
 pytestmark = pytest.mark.long
@@ -45,11 +51,18 @@ def test_a_seed_is_one_history_in_every_process_and_build(program):
 
 
 def interpreter():
-    modules = (os, time, random, asyncio, socket, signal, logging, queue, sys)
+    modules = (os, time, random, asyncio, socket, signal, logging, queue, sys, builtins, sqlite3)
     classes = (random.Random, threading.Thread, threading.Condition, socket.socket, subprocess.Popen, logging.Logger)
+    classes += (datetime.date, datetime.datetime, mmap.mmap, queue.SimpleQueue)
     owners = (*modules, *classes, *(owner for owner, _, _ in SEAMS))
     functions = [{name: value for name, value in vars(owner).items() if callable(value)} for owner in owners]
-    process = (os.getcwd(), list(sys.path), sorted(os.listdir("/dev/fd")), threading.active_count())
+    process = (
+        os.getcwd(),
+        list(sys.path),
+        os.environ.get("TZ"),
+        sorted(os.listdir("/dev/fd")),
+        threading.active_count(),
+    )
     hooks = (sys.get_asyncgen_hooks(), signal.getsignal(signal.SIGTERM), list(logging.root.handlers))
     return functions, process, hooks, random.getstate(), gc.isenabled(), asyncio._get_running_loop()
 
@@ -69,7 +82,7 @@ def interrupt():
 @pytest.mark.parametrize("action", [meddle, lambda: 1 / 0, lambda: os._exit(3), lambda: time.sleep(1)])
 def test_the_interpreter_is_as_it_was(action):
     before = interpreter()
-    assert bool(run(1, program=doing(action), seconds=1, pages=None)) == (action is meddle)
+    assert bool(run(1, program=doing(action), seconds=1, without=["last-lag"], pages=None)) == (action is meddle)
     assert interpreter() == before
 
 
@@ -153,16 +166,21 @@ def test_a_failure_that_does_not_repeat_says_so(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_each_seam_is_used(monkeypatch):
+def test_each_seam_is_used(monkeypatch, tmp_path):
     """A wrapper that pyraft no longer calls would turn a check off without a word."""
     used = set()
+
+    class Recorded(Simulated):
+        def start(self, place):
+            return running_node(place.id, place.peers, place.directory, join=place.joins, record=tmp_path)
 
     def counted(name, wrapper):
         return lambda *arguments, **options: used.add(name) or wrapper(*arguments, **options)
 
     seams = [(owner, name, counted((owner, name), wrapper)) for owner, name, wrapper in SEAMS]
     monkeypatch.setattr("rafttest.loop_sim.seams.SEAMS", seams)
-    assert run(1, program=Simulated(), seconds=1)
+    assert run(1, program=Recorded(), seconds=1, without=["last-lag"])
+    assert run(1, program=AsyncWrites(), seconds=0, without=FAULT_SHARES)
     assert used == {(owner, name) for owner, name, _ in SEAMS}
 
 

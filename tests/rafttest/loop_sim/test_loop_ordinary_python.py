@@ -66,6 +66,19 @@ def test_clocks_are_virtual_wherever_they_were_imported_and_real_afterwards():
     assert {type(one) for one in (monotonic, *by_default.__defaults__, Clocks.plain, Clocks.static)} == {type(len)}
 
 
+def test_calendar_is_virtual_and_new_year_falls_into_a_run():
+    readers = [lambda: datetime.now().date(), lambda: datetime.now(UTC).date(), lambda: time.strftime("%F")]
+    readers.append(lambda: date.today())  # noqa: PLW0108
+    days = set()
+
+    def read_later():
+        days.add(tuple({str(read()) for read in readers}))
+        asyncio.get_running_loop().call_later(1, read_later)
+
+    assert run_briefly(doing(read_later))
+    assert days == {("2026-12-31",), ("2027-01-01",)}
+
+
 def test_import_during_a_run_changes_neither_the_run_nor_the_module(tmp_path, monkeypatch):
     (tmp_path / "imported_late.py").write_text(
         "import os, random, socket\nfrom time import monotonic\nfrom asyncio import Task\n"

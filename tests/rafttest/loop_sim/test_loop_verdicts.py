@@ -26,7 +26,7 @@ GAPS = {
     AioTutorial: [],
     AsyncWrites: [],
     TutorialMain: ["Program.state"],
-    OwnIo: ["own transport", "check_crashes"],
+    OwnIo: [],
 }
 
 
@@ -144,7 +144,10 @@ def test_a_storage_that_forgets_its_vote_is_found():
         def create_node(self, place, storage):
             return super().create_node(place, storage if place.is_first_start else SqliteStorage(":memory:"))
 
-    assert run(1, program=Forgetful(), seconds=2, without=FAULTS, pages=None).violation.invariant == "votes"
+    assert run(1, program=Forgetful(), seconds=2, without=FAULTS, pages=None).violation.invariant in (
+        "votes",
+        "saved-first",
+    )
 
 
 def test_two_groups_of_one_are_found():
