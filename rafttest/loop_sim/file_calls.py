@@ -17,7 +17,7 @@ from typing import Any, Final
 from rafttest.loop_sim.disk import Point
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.own_databases import Synchronous, level_set_by
-from rafttest.loop_sim.patches import Patches
+from rafttest.loop_sim.patches import Patches, Substitute
 
 _QUERY: Final = re.compile(r"\s*select\b", re.I)
 _FACTORY_POSITION: Final = 5
@@ -29,7 +29,7 @@ def watch_files(patches: Patches) -> None:
     patches.substitute(builtins, "open", _open)
     patches.substitute(mmap.mmap, "flush", _flush_mapping)
     patches.substitute(sqlite3, "connect", _connect)
-    functions = {
+    functions: dict[str, Substitute] = {
         **dict.fromkeys(("fsync", "fdatasync"), _sync),
         **dict.fromkeys(("rename", "replace"), partial(_change_name, Point.RENAMES)),
         **dict.fromkeys(("remove", "unlink"), partial(_change_name, Point.REMOVES)),

@@ -146,7 +146,8 @@ def _text_of(frozen: Any) -> str:
 
 
 def _attribute_names(value: object) -> list[str]:
-    return [*getattr(value, "__dict__", ()), *_slot_names(type(value))]
+    kind: Any = type(value)
+    return [*getattr(value, "__dict__", ()), *_slot_names(kind)]
 
 
 @lru_cache(maxsize=256)

@@ -368,7 +368,7 @@ class Campaign(Generic[R]):
 
     def _show_shrunk(self, one: R, law: str, events: int) -> None:
         simulator = self.simulator
-        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law, events)
+        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law)
         found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
         if not found:
             print("  not shrunk, because the time is over; that command shrinks it")
@@ -376,8 +376,10 @@ class Campaign(Generic[R]):
         smaller, ends, explanation = found[0]
         if ends.events < events:
             _say(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
+        elif smaller.arguments() != one.arguments():  # With fewer faults, more requests succeed.
+            _say(f"  reduced to fewer faults, with {ends.events} events: {ends.violation}")
         else:
-            print("  not shrunk, because no shorter run was found")
+            print("  not shrunk, because no simpler run was found")
         print(f"  again: {simulator.command} {smaller.arguments()} --trace")
         if explanation:
             _say(f"  {explanation}")
@@ -441,11 +443,8 @@ def _shrink(
     simulate: Callable[[R, bool], Result],
     explain: Callable[[R, Any], str] | None,
     law: str,
-    events: int,
     one: R,
 ) -> tuple[R, Result, str]:
     smaller = shrink(one, law)
     result = simulate(smaller, False)
-    if result.events > events:  # With fewer faults, the violation can come later.
-        smaller, result = one, simulate(one, False)
     return smaller, result, "" if explain is None else explain(smaller, result)

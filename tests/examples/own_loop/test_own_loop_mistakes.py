@@ -78,6 +78,20 @@ def test_a_snapshot_without_a_copy_is_found(monkeypatch):
     assert "restarted from index" in first_violation().detail
 
 
+def test_last_learner_is_promoted_after_a_restart_of_all_nodes(monkeypatch):
+    def simulate():
+        return run(1, program=Simulated(), seconds=0, without=["last-lag"], pages=None)
+
+    def restore_without_learners(node, snapshot):
+        restore(node, snapshot)
+        node.learners = ()
+
+    assert simulate(), "the example itself"
+    restore = Node._restore
+    monkeypatch.setattr(Node, "_restore", restore_without_learners)
+    assert "is still a learner" in simulate().violation.detail
+
+
 def test_the_recordings_of_a_simulated_run_replay(tmp_path):
     class Recorded(Simulated):
         def start(self, place):

@@ -62,7 +62,7 @@ def test_a_failure_has_a_command_that_repeats_it_and_a_page_at_its_cause(tmp_pat
     done = subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stderr
     assert f"seed 1 violates linearizable: {sentence}\n" in done.stdout
-    assert re.search(r"shrunk to .*: linearizable: .*\n  again: .* --without ", done.stdout)
+    assert re.search(r"(shrunk|reduced) to .*: linearizable: .*\n  again: .* --without ", done.stdout)
     assert f"page: {tmp_path}/ReadsLocally-seed-1.html\n" in done.stdout
 
 

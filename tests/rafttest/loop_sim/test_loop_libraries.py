@@ -86,11 +86,12 @@ class Web(Tutorial):
 
 
 def test_uvicorn_fastapi_and_httpx_pass_and_repeat_in_another_process():
-    result = run(2, program=Web(), seconds=6, pages=None)
+    result = run(2, program=Web(), seconds=6, without=["last-lag"], pages=None)
     assert result, str(result)
     assert result.unchecked == []
     assert result.counts["orderly stops"], "uvicorn raises SIGTERM again after its shutdown"
     line = [sys.executable, "-m", "rafttest", "sim-loop", f"{__name__}:Web", "--seed=2", "--seconds=6"]
+    line.append("--without=last-lag")
     environment = {
         **os.environ,
         "PYTHONHASHSEED": "7",

@@ -14,6 +14,7 @@ import time
 import warnings
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
 from time import monotonic
 
 import pytest

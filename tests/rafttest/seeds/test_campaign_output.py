@@ -45,8 +45,8 @@ def fail(*arguments, text="made up", shrunk_events=1):
     ("events", "said"),
     [
         (14, "shrunk to 14 events from 15: S1: made up\n  again: sim --seed 1 --without crash --trace\n  page of 14 "),
-        (15, "no shorter run was found\n  again: sim --seed 1 --without crash --trace\n  page of 15 "),
-        (19, "no shorter run was found\n  again: sim --seed 1 --trace\n  page of 15 "),
+        (15, "fewer faults, with 15 events: S1: made up\n  again: sim --seed 1 --without crash --trace\n  page of 15 "),
+        (19, "fewer faults, with 19 events: S1: made up\n  again: sim --seed 1 --without crash --trace\n  page of 19 "),
     ],
     ids=["shorter", "equal", "longer"],
 )

@@ -1,0 +1,155 @@
+"""The simulator of own loops finds mistakes in a program's own log and transport, and passes correct ones."""
+
+import asyncio
+import os
+import sqlite3
+from pathlib import Path
+
+import pytest
+from loop_programs import LogFile, OwnIo, Streams
+
+from raftpb import Message, decode_message
+from rafttest.loop_sim import run
+
+pytestmark = pytest.mark.long
+
+
+def changed(base=LogFile, **methods):
+    part = "transport_class" if base is Streams else "log_class"
+    return type("Changed", (OwnIo,), {part: type(base.__name__, (base,), methods)})()
+
+
+def run_last_phases(program, seed=1, without=()):
+    return run(seed, program=program, seconds=0, without=without, pages=None)
+
+
+def first_violation(program):
+    return next(result.violation for seed in range(1, 11) if not (result := run_last_phases(program, seed)))
+
+
+def nothing(*_):
+    pass
+
+
+def test_missing_sync_is_found_and_names_its_file():
+    violation = first_violation(changed(sync=nothing))
+    assert violation.invariant in ("votes", "saved-first")
+    assert "unsynced changes of log; --without unsynced" in violation.detail
+
+
+def test_without_unsynced_own_files_survive_and_that_is_listed():
+    result = run_last_phases(changed(sync=nothing), without=["unsynced", "last-lag"])
+    assert result, str(result)
+    assert ["check_crashes" in sentence for sentence in result.unchecked] == [True]
+
+
+def test_log_that_forgets_passes_when_all_kills_are_left_out():
+    kills = ["crash", "power", "blackout", "stop", "reload", "last-blackout"]
+    result = run(1, program=changed(load=lambda _: []), seconds=3, without=kills)
+    assert result, str(result)
+
+
+def test_torn_tail_that_is_not_cut_off_is_found():
+    assert "JSONDecodeError" in first_violation(changed(cut_tail=nothing)).detail
+
+
+def test_acknowledgement_before_the_save_is_found():
+    async def send_then_save(transport, ready):
+        transport.send(ready.messages)
+        await asyncio.sleep(0.0001)
+        transport.log.save(ready)
+
+    assert first_violation(changed(Streams, save_and_send=send_then_save)).invariant in ("votes", "saved-first")
+
+
+def test_snapshot_that_is_never_reported_is_found():
+    assert first_violation(changed(Streams, report_snapshot=nothing)).invariant == "progress"
+
+
+def test_field_that_a_codec_drops_is_found(monkeypatch):
+    def decode_without_commit(data):
+        m = decode_message(data)
+        return Message(m.type, m.to, m.from_, m.term, m.log_term, m.index, m.entries, reject=m.reject)
+
+    monkeypatch.setattr("loop_programs.decode_message", decode_without_commit)
+    assert first_violation(OwnIo()).invariant == "unchanged-messages"
+
+
+def test_file_that_is_rewritten_in_place_is_found_with_the_moment_of_the_kill():
+    def rewrite(log, line):
+        content = Path("log").read_bytes()
+        with open("log", "wb") as file:
+            file.write(content + line + b"\n")
+            file.flush()
+            os.fsync(file)
+
+    result = run_last_phases(changed(store=rewrite), without=["power"])
+    assert "has died just after it has opened log" in result.violation.detail
+
+
+def replacing(syncs_file, syncs_directory):
+    def store(log, line):
+        with open("new", "wb") as file:
+            file.write(Path("log").read_bytes() + line + b"\n")
+            file.flush()
+            if syncs_file:
+                os.fsync(file)
+        os.replace("new", "log")
+        if syncs_directory:
+            os.fsync(directory := os.open(".", os.O_RDONLY))
+            os.close(directory)
+
+    return changed(store=store)
+
+
+def test_atomic_replacement_needs_both_syncs():
+    result = run_last_phases(replacing(syncs_file=True, syncs_directory=True), without=["last-lag"])
+    assert (bool(result), result.unchecked) == (True, []), str(result)
+    for program in (replacing(False, True), replacing(True, False)):
+        assert "unsynced changes of" in first_violation(program).detail
+
+
+def test_log_that_is_written_through_is_listed_and_not_blamed():
+    def store(log, line):
+        with open(os.open("log", os.O_WRONLY | os.O_APPEND | os.O_DSYNC), "ab", buffering=0) as file:
+            file.write(line + b"\n")
+
+    result = run_last_phases(changed(store=store), without=["last-lag"])
+    assert result, str(result)
+    assert "O_SYNC" in result.unchecked[0]
+
+
+def in_sqlite(settings, after_commit=""):
+    def load(log):
+        log.statements = []
+        log.database = sqlite3.connect("log.db")
+        log.database.set_trace_callback(log.statements.append)
+        log.database.executescript(f"{settings}; CREATE TABLE IF NOT EXISTS log (line)")
+        assert log.statements, "the program's own trace callback still works"
+        return [line for (line,) in log.database.execute("SELECT line FROM log")]
+
+    def store(log, line):
+        with log.database:
+            log.database.execute("INSERT INTO log VALUES (?)", (line,))
+        log.database.executescript(after_commit)
+
+    return changed(load=load, store=store)
+
+
+WAL = "PRAGMA journal_mode = WAL"
+NORMAL = f"{WAL}; -- for speed\n PRAGMA synchronous = NORMAL"
+
+
+@pytest.mark.parametrize(
+    ("settings", "after_commit"),
+    [("", ""), (WAL, ""), ("PRAGMA synchronous = NORMAL", ""), (NORMAL, "PRAGMA wal_checkpoint(FULL)")],
+)
+def test_database_that_syncs_its_commits_passes(settings, after_commit):
+    result = run_last_phases(in_sqlite(settings, after_commit), without=["last-lag", "last-member"])
+    assert result, str(result)
+    assert not any("Syncs" in sentence for sentence in result.unchecked)
+
+
+@pytest.mark.parametrize("settings", [NORMAL, "pragma main.synchronous(0)"])
+def test_database_that_does_not_sync_its_commits_is_found(settings):
+    assert "unsynced changes of log.db" in first_violation(in_sqlite(settings)).detail
