@@ -61,7 +61,7 @@ class Disk:
         """True once there were own files whose syncs are not known."""
         self.last_crash = ""
         """Where the last process has died and what that has lost, if it concerns the program's own files."""
-        self.lost_files: list[str] = []
+        self._lost_files: list[str] = []
         """The own files that have lost data in any power loss, the latest first."""
         self._sim = sim
         self._home = home
@@ -71,7 +71,7 @@ class Disk:
         self._database_files: set[str] = set()
         self._databases: dict[str, OwnDatabase] = {}
         self._unsynced: list[Callable[[], None]] = []
-        self._point = ""
+        self._point = self._last_point = ""
         self._crashes = 0
         self.directory.mkdir(parents=True)
         self.files = OwnFiles(self.directory, self._is_database)
@@ -152,7 +152,6 @@ class Disk:
 
     def sync_file(self, process: Process, status: os.stat_result) -> None:
         """Sync the file or directory that has this status."""
-        self.files.scan()
         if (name := self.files.name_of(status.st_ino)) is not None:
             self.sync(process, [name], name)
         elif stat.S_ISDIR(status.st_mode) and self.files.is_in_use:
@@ -202,10 +201,10 @@ class Disk:
         shutil.copytree(self.directory, copy, symlinks=True)
         opaque = self.find_opaque_directories()
         lost = self._undo_unsynced(copy, opaque) if loses_power and self._sim.options.allows("unsynced") else []
-        self.lost_files = list(dict.fromkeys([*lost, *self.lost_files]))[:_NAMED_FILES]
+        self._lost_files = list(dict.fromkeys([*lost, *self._lost_files]))[:_NAMED_FILES]
         parts = [self._point, f"which undoes unsynced changes of {', '.join(lost)}" if lost else ""]
         self.last_crash = ", ".join(filter(None, parts))
-        self.on_point, self.tears = None, False
+        self._last_point, self.on_point, self.tears = self._point or self._last_point, None, False
 
     def _undo_unsynced(self, copy: Path, opaque: set[str]) -> list[str]:
         # The draws depend on the files' bytes, which may differ between builds. So the run's generator is not used.
@@ -216,14 +215,19 @@ class Disk:
                 lost.append(name)
         if lost:
             self._sim.report.count("power losses with unsynced own files")
-        return lost
+        return sorted(
+            lost, key=lambda name: not (copy / name).exists()
+        )  # A name that is gone is often a temporary one.
 
     def describe_crashes(self, owner: str) -> str:
-        """Return a sentence on what crashes have done to the own files, or an empty string."""
-        if self.lost_files:
-            names = ", ".join(self.lost_files)
-            return f"A power loss of {owner} has undone unsynced changes of {names}; --without unsynced keeps them."
-        return f"The last process of {owner} has died {self.last_crash}." if self.last_crash else ""
+        """Say what crashes have done to the own files. The result is empty if they have not touched any."""
+        sentences = [f"A process of {owner} has died {self._last_point}."] if self._last_point else []
+        if self._lost_files:
+            names = ", ".join(self._lost_files)
+            sentences += [
+                f"A power loss of {owner} has undone unsynced changes of {names}; --without unsynced keeps them."
+            ]
+        return " ".join(sentences)
 
     def prepare_restart(self) -> None:
         """Replace the dead process's directory with the copy made at its crash."""

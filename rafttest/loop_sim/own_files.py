@@ -9,9 +9,10 @@ opened with `O_SYNC`, or it is too large to copy. All files in its directory the
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -26,6 +27,8 @@ class _File:
     """An inode, under whichever name."""
 
     mode: int
+    name: str = ""
+    """One of its names, as of the last scan."""
     synced: bytes = b""
     is_watched: bool = False
     """True once Python has opened it for writing."""
@@ -45,7 +48,7 @@ class OwnFiles:
         self._is_database = is_database
         self._by_inode: dict[int, _File] = {}
         self._names: dict[str, _File | None] = {}
-        """The file of each name, or None for a directory. Parents come first."""
+        """The file of each name, or None for a directory."""
         self._synced_names = self._names
         self._keeps_names = False
         """True if names may have become durable unseen, or cannot be restored."""
@@ -54,20 +57,20 @@ class OwnFiles:
     def scan(self) -> None:
         """Read the names again. Call this after each removal too, because its inode's number can be used again."""
         before, self._by_inode, self._names = self._by_inode, {}, {}
-        for name, entry in self._walk(""):
+        self._scan_below("", before)
+
+    def _scan_below(self, prefix: str, before: dict[int, _File]) -> None:
+        for entry in os.scandir(os.path.join(self._directory, prefix)):
+            name, inode = prefix + entry.name, entry.inode()
             if entry.is_dir(follow_symlinks=False):
                 self._names[name] = None
+                self._scan_below(f"{name}/", before)
             elif self._is_database(name) or not entry.is_file(follow_symlinks=False):
                 self._keeps_names = True
             else:
-                file = self._by_inode.get(entry.inode()) or before.get(entry.inode()) or _File(_mode_of(entry))
-                self._names[name] = self._by_inode[entry.inode()] = file
-
-    def _walk(self, below: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
-        for entry in sorted(os.scandir(os.path.join(self._directory, below)), key=lambda entry: entry.name):
-            yield below + entry.name, entry
-            if entry.is_dir(follow_symlinks=False):
-                yield from self._walk(f"{below}{entry.name}/")
+                file = before.get(inode) or self._by_inode.get(inode) or _File(_mode_of(entry))
+                self._names[name] = self._by_inode[inode] = file
+                file.name = name
 
     def _files(self) -> list[tuple[str, _File]]:
         return [(name, file) for name, file in self._names.items() if file is not None]
@@ -75,39 +78,40 @@ class OwnFiles:
     def _read(self, name: str) -> bytes | None:
         """Return the content of a file, or None if it is too large, or if a library's own thread has removed it."""
         try:
-            with (self._directory / name).open("rb") as file:
+            with io.FileIO(os.path.join(self._directory, name)) as file:
                 return file.read() if os.fstat(file.fileno()).st_size <= MAX_FILE_BYTES else None
         except OSError:
             return None
 
     def name_of(self, inode: int) -> str | None:
-        """Return a name of the file `inode` as of the last scan, or None if it is not one of these files."""
-        wanted = self._by_inode.get(inode)
-        return next((name for name, file in self._files() if file is wanted), None)
+        """Return a name of the file `inode`, or None if it is not one of these files."""
+        if inode not in self._by_inode:
+            self.scan()
+        return self._by_inode[inode].name if inode in self._by_inode else None
 
     def names_of_size(self, size: int) -> list[str]:
         """Return the files that Python has opened for writing, and that have `size` bytes."""
         self.scan()
         watched = (name for name, file in self._files() if file.is_watched)
-        return [name for name in watched if (self._directory / name).stat().st_size == size]
+        return [name for name in sorted(watched) if (self._directory / name).stat().st_size == size]
 
     def watch(self, status: os.stat_result, *, writes_through: bool) -> str | None:
         """Note that a file was opened for writing. Return its name, or None if it is not one of these files."""
-        self.scan()
-        if (file := self._by_inode.get(status.st_ino)) is None:
+        if (name := self.name_of(status.st_ino)) is None:
             return None
+        file = self._by_inode[status.st_ino]
         file.synced = file.synced[: status.st_size]  # If opening has emptied it, that may reach the disk at once.
         file.is_watched = self.is_in_use = True
         file.is_opaque |= writes_through
         self._keeps_names |= writes_through
-        return self.name_of(status.st_ino)
+        return name
 
     def sync(self, names: Collection[str] | None) -> None:
         """Make all names durable, and the contents of the files `names`, or with None those of all files."""
         self.scan()
         self._synced_names = self._names
-        for name, file in self._files():
-            if names is None or name in names:
+        for name in self._names if names is None else names:
+            if (file := self._names.get(name)) is not None:
                 content = self._read(name)
                 file.synced = content or b""
                 file.is_opaque |= content is None
@@ -136,12 +140,14 @@ class OwnFiles:
         keeps_names = self._keeps_names or opaque or tears or random.random() < 0.3
         names = self._names if keeps_names else self._synced_names
         lost = [
-            name for name in self._names if name not in names or (names[name] is None) != (self._names[name] is None)
+            name
+            for name in sorted(self._names)
+            if name not in names or (names[name] is None) != (self._names[name] is None)
         ]
         for name in reversed(lost):
             shutil.rmtree(copy / name) if self._names[name] is None else (copy / name).unlink()
         current = {file: self._read(name) or b"" for name, file in self._files() if os.path.dirname(name) not in opaque}
-        for name, file in names.items():
+        for name, file in sorted(names.items()):
             if file is None:
                 (copy / name).mkdir(exist_ok=True)
             elif os.path.dirname(name) not in opaque:

@@ -71,7 +71,7 @@ class Promises:
         if _must_arrive_unchanged(m) and _header(m) not in self._headers:
             sentence = (
                 f"Node {node} is given a message{line_of_call()} that no node has sent: {describe_message(m)}. A "
-                "transport must keep every field, as encode_message and decode_message do."
+                "transport must deliver each message whole, with every field."
             )
             self._report.fail("unchanged-messages", sentence, node)
         elif is_promise(m):
@@ -102,7 +102,7 @@ class Promises:
             vote = f"a vote for node {core.vote}" if core.vote else "no vote"
             sentence = (
                 f"Node {node} has {' and '.join(forgotten)}, but has restarted with term {core.term}, {vote} and a log "
-                f"that ends at entry {core.last_index}. {_SAVE_FIRST}"
+                f"that ends at entry {core.last_index}. {_SAVE_FIRST} Load all of it at a restart."
             )
             self._report.fail("votes" if forgets_vote else "saved-first", sentence, node)
 

@@ -148,6 +148,11 @@ class Scenario:
             if sim.loop.now > deadline:
                 self._clients.check_history()  # A wrong answer happened earlier, so report it first.
                 id, sentence = problem
+                if sim.snapshots_sent[id] == 1:
+                    sentence += (
+                        " It has missed a snapshot, and was sent no other. After you have sent one, call "
+                        "report_snapshot, so that the leader tries again."
+                    )
                 sim.report.fail(
                     "progress", f"After {_RECOVERY_SECONDS:.0f} s without faults, {sentence}{self._warnings(id)}", id
                 )

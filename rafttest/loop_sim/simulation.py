@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from random import Random
 from typing import Any, Final
@@ -39,7 +40,8 @@ class Simulation:
         """Called with a node's ID when a snapshot reaches it."""
         self.on_promise: Callable[[int, Message], None] = lambda _, __: None
         """Called with a node's ID when a Ready gives it a vote or an acknowledgement to send."""
-        self._missed_snapshot: set[int] = set()
+        self.snapshots_sent: Counter[int] = Counter()
+        """How many snapshots have arrived at each node, including the one that it has missed."""
         self._delays = Random(f"{options.seed} delays")
         self.loop = ProgramLoop(self._thread_seconds, program.errors)
         self.ended = self.loop.create_future()
@@ -50,9 +52,9 @@ class Simulation:
 
     def loses(self, m: Message) -> bool:
         """Return True if a fault drops `m` as it arrives. Each node misses its first snapshot."""
-        if m.type is MessageType.MsgSnap and m.to not in self._missed_snapshot and self.options.allows("lag"):
-            self._missed_snapshot.add(m.to)
-            return True
+        if m.type is MessageType.MsgSnap and self.options.allows("lag"):
+            self.snapshots_sent[m.to] += 1
+            return self.snapshots_sent[m.to] == 1
         return m.type is MessageType.MsgApp and m.to in self.lagging
 
     def _latency(self, sender: int, to: int) -> float:

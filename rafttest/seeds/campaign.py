@@ -369,7 +369,9 @@ class Campaign(Generic[R]):
     def _show_shrunk(self, one: R, law: str, events: int) -> None:
         simulator = self.simulator
         shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law)
+        self.bar.show(f"shrinking seed {one.seed}")
         found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
+        self.bar.clear()
         if not found:
             print("  not shrunk, because the time is over; that command shrinks it")
             return

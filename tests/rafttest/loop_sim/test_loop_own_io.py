@@ -63,7 +63,9 @@ def test_acknowledgement_before_the_save_is_found():
 
 
 def test_snapshot_that_is_never_reported_is_found():
-    assert first_violation(changed(Streams, report_snapshot=nothing)).invariant == "progress"
+    violation = first_violation(changed(Streams, report_snapshot=nothing))
+    assert violation.invariant == "progress"
+    assert "call report_snapshot" in violation.detail
 
 
 def test_field_that_a_codec_drops_is_found(monkeypatch):
