@@ -148,15 +148,18 @@ class Scenario:
             if sim.loop.now > deadline:
                 self._clients.check_history()  # A wrong answer happened earlier, so report it first.
                 id, sentence = problem
-                if sim.snapshots_sent[id] == 1:
-                    sentence += (
-                        " It has missed a snapshot, and was sent no other. After you have sent one, call "
-                        "report_snapshot, so that the leader tries again."
-                    )
-                sim.report.fail(
-                    "progress", f"After {_RECOVERY_SECONDS:.0f} s without faults, {sentence}{self._warnings(id)}", id
-                )
+                hints = self._missed_snapshot() + self._warnings(id)
+                sim.report.fail("progress", f"After {_RECOVERY_SECONDS:.0f} s without faults, {sentence}{hints}", id)
             await asyncio.sleep(0.2)
+
+    def _missed_snapshot(self) -> str:
+        for node in self._cluster.serving():
+            if self._sim.snapshots_sent[node.id] == 1 and node.applied < self._sim.checker.index:
+                return (
+                    f" Node {node.id} has missed a snapshot, and was sent no other. After you have sent one, call "
+                    "report_snapshot, so that the leader tries again."
+                )
+        return ""
 
     def _warnings(self, id: int) -> str:
         nodes = dict.fromkeys((self._cluster.running.get(id), self._cluster.leader()))
