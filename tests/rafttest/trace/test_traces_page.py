@@ -1,5 +1,6 @@
 """The examples of docs/traces.md run, and a mistyped name gets the nearest right one."""
 
+import os
 import shlex
 import subprocess
 import sys
@@ -27,6 +28,14 @@ def test_the_commands_fill_in_a_trace(tmp_path, monkeypatch):
         subprocess.run([sys.executable, "-m", *shlex.split(line)], check=True, timeout=60)
     assert path.read_text().endswith("1: StateFollower (Voter) Term:0 Lead:0\n")
     assert run_trace(path).matches()
+
+
+@pytest.mark.long
+def test_the_installed_trace_is_copied_replayed_and_drawn(tmp_path):
+    script = f'rafttest() {{ python -m rafttest "$@"; }}\n{code_of(PAGE, "Try a trace")}'
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, env={**os.environ, "PATH": path}, check=True, timeout=60)
+    assert (tmp_path / "election.txt.html").is_file()
 
 
 def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
