@@ -23,7 +23,7 @@ from rafttest.trace.environment import Environment
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
 from rafttest.trace.interaction.env import InteractionEnv
 from rafttest.trace.paths import UsageError, files_below, trace_files
-from rafttest.trace.replay import Outcome, begins_as_trace, check_rewritable, replay
+from rafttest.trace.replay import begins_as_trace, check_rewritable, is_typo, replay, typo_report
 from rafttest.trace.rewrite import replace_file, rewritten
 from rafttest.trace.state_trace_writer import StateTraceWriter
 
@@ -153,11 +153,15 @@ class _Session:
             self.progress.show(f"{trace.path}:{outcome.directive.line}")
             if outcome.matches():
                 continue
+            if self.rewrite and is_typo(trace, outcome):
+                differs = True
+                self._show(typo_report(trace, outcome))
+                break  # Later commands may fail only because this one did nothing.
             if self.rewrite and not outcome.crashed:
                 outputs[outcome.directive.line] = outcome.actual
             else:
                 differs = True
-                self._show(trace.path, outcome)
+                self._show(outcome.report(trace.path))
         if differs:
             self.counts.differing += 1
         elif outputs:
@@ -166,9 +170,9 @@ class _Session:
         else:
             self.counts.matching += 1
 
-    def _show(self, path: str, outcome: Outcome) -> None:
+    def _show(self, lines: list[str]) -> None:
         self.progress.clear()
-        for line in outcome.report(path):
+        for line in lines:
             print(line)
         print()
 

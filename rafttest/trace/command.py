@@ -37,6 +37,10 @@ class CommandRefusedError(Exception):
     """A valid command was refused. The message becomes the command's output, as an error from the core would."""
 
 
+class InvalidArgumentError(CommandRefusedError):
+    """A mistake in the trace that etcd/raft prints as output. A trace may expect it, but rewriting never stores it."""
+
+
 @dataclass(frozen=True, slots=True)
 class Argument:
     """One argument of a command: `key`, `key=value` or `key=(value, value)`. A bare `key` has no values."""
@@ -106,17 +110,19 @@ class Shape:
     def check(self, command: Command) -> None:
         """Raise CommandError if `command` has invalid arguments or input."""
         words = command.words()
+        if self.options is not None:
+            for argument in command.arguments:
+                if argument.values and argument.key not in self.options:
+                    hint = suggest(argument.key, self.options)
+                    if not hint and len(words) < self.min_words:
+                        hint = ", and a plain argument cannot contain '='"
+                    raise CommandError(f"{command.name} has no option {argument.key!r}{hint}")
         if len(words) < self.min_words:
             raise CommandError(f"{command.name} needs at least {self.min_words} plain argument(s), not {len(words)}")
         if self.max_words is not None and len(words) > self.max_words:
             word = words[self.max_words]
             hint = suggest(word, [f"{option}=" for option in self.options or ()])
             raise CommandError(f"{command.name} does not take {word!r}{hint}")
-        if self.options is not None:
-            for argument in command.arguments:
-                if argument.values and argument.key not in self.options:
-                    hint = suggest(argument.key, self.options)
-                    raise CommandError(f"{command.name} has no option {argument.key!r}{hint}")
         if command.input and not self.takes_input:
             raise CommandError(f"{command.name} takes no input; is the ---- after it missing?")
         if "\n" in command.input:
@@ -202,11 +208,11 @@ def to_bool(text: str) -> bool:
 
 
 def to_steps(text: str) -> list[ConfChangeSingle]:
-    """Parse a membership change such as `v1 l2 r3`. Raises CommandRefusedError, with etcd/raft's text, if invalid."""
+    """Parse a membership change such as `v1 l2 r3`. Raises InvalidArgumentError, with etcd/raft's text, if invalid."""
     try:
         return parse_changes(text)
     except ValueError as error:
-        raise CommandRefusedError(str(error)) from None
+        raise InvalidArgumentError(str(error)) from None
 
 
 class _LineParser:

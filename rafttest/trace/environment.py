@@ -27,7 +27,15 @@ from pyraft.core.errors import (
     StorageError,
     UnavailableError,
 )
-from rafttest.trace.command import Command, CommandError, CommandRefusedError, Shape, parse_command, unknown_command
+from rafttest.trace.command import (
+    Command,
+    CommandError,
+    CommandRefusedError,
+    InvalidArgumentError,
+    Shape,
+    parse_command,
+    unknown_command,
+)
 from rafttest.trace.output import Output
 
 _REFERENCE_TEXTS: Final[tuple[tuple[type[RaftError], str], ...]] = (
@@ -63,6 +71,8 @@ class Environment(ABC):
 
     def __init__(self) -> None:
         self.output = Output()
+        self.invalid_argument = False
+        """True if the output of the last command is an error about its own arguments or input."""
 
     def handle(self, text: str) -> str:
         """Run one trace command.
@@ -93,9 +103,11 @@ class Environment(ABC):
             raise CommandError(unknown_command(command.name, self.shapes()))
         shape.check(command)
         self.output.clear()
+        self.invalid_argument = False
         try:
             self.run(command)
         except CommandRefusedError as error:
+            self.invalid_argument = isinstance(error, InvalidArgumentError)
             return self.output.text() + str(error)
         except RaftError as error:
             if is_fatal(error):

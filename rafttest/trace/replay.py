@@ -28,6 +28,9 @@ from rafttest.trace.interaction.ready import RestlessError
 _HEAD_BYTES: Final = 1 << 20
 """The number of bytes at the start of a file that are searched for its first command."""
 
+_GENERATED: Final = re.compile(r"seed_\d{6,}\.txt")
+"""The names of the scripts that `rafttest.generate` writes. Their invalid arguments are deliberate."""
+
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
@@ -37,11 +40,13 @@ class Outcome:
         directive: The command and its expected output, as written in the trace.
         actual: The output that the command produced.
         crashed: True if the Raft core failed. In that case, `actual` ends with the error message.
+        invalid_argument: True if `actual` is an error about the command's own arguments or input.
     """
 
     directive: Directive
     actual: str
     crashed: bool = False
+    invalid_argument: bool = False
 
     def matches(self) -> bool:
         """Return True if the command produced its expected output and the Raft core did not crash.
@@ -171,6 +176,16 @@ def check_rewritable(trace: Trace) -> None:
                 raise MalformedTraceError(trace.path, directive.line, detail)
 
 
+def is_typo(trace: Trace, outcome: Outcome) -> bool:
+    """Return True if a command has an invalid argument that the trace does not expect. No rewrite may store it."""
+    return outcome.invalid_argument and not outcome.matches() and not _GENERATED.fullmatch(os.path.basename(trace.path))
+
+
+def typo_report(trace: Trace, outcome: Outcome) -> list[str]:
+    """Return the lines that tell why a trace with a typo is not rewritten."""
+    return [*outcome.report(trace.path), "not rewritten: correct the command, or write this error below it yourself"]
+
+
 def _fresh_environment(trace: Trace) -> Environment:
     first = trace.directives[0]
     for commands, environment in _ENVIRONMENTS:
@@ -190,7 +205,8 @@ def _unknown(trace: Trace, directive: Directive, known: Iterable[str]) -> Malfor
 def _run(trace: Trace, environment: Environment, directive: Directive) -> Outcome:
     """Run one command. An exception from the core becomes a crashed `Outcome`, so that the next command can run."""
     try:
-        return Outcome(directive, environment.execute(directive.command))
+        actual = environment.execute(directive.command)
+        return Outcome(directive, actual, invalid_argument=environment.invalid_argument)
     except CommandError as error:
         raise MalformedTraceError(trace.path, directive.line, str(error)) from None
     except (RaftError, RestlessError) as error:

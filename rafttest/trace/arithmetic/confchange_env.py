@@ -15,7 +15,7 @@ from pyraft.core.confchange.changer import Changer
 from pyraft.core.errors import ConfChangeError
 from pyraft.core.tracker.tracker import ProgressTracker
 from pyraft.core.types import NO_LIMIT
-from rafttest.trace.command import Command, CommandRefusedError, Shape, Spec, declare, to_steps
+from rafttest.trace.command import Command, CommandRefusedError, InvalidArgumentError, Shape, Spec, declare, to_steps
 from rafttest.trace.environment import Environment
 
 _MAX_INFLIGHT: Final = 10
@@ -60,7 +60,7 @@ def _enter_joint(env: ConfigurationEnv, command: Command) -> None:
 
 def _leave_joint(env: ConfigurationEnv, command: Command) -> None:
     if to_steps(command.input):
-        raise CommandRefusedError("this command takes no input\n")
+        raise InvalidArgumentError("this command takes no input\n")
     env.tracker.install(*env.changer().leave_joint())
 
 

@@ -19,7 +19,7 @@ from raftpb.enums import (
     TRANSITION_JOINT_IMPLICIT,
     ConfChangeTransition,
 )
-from rafttest.trace.command import Command, CommandError, CommandRefusedError, to_bool, to_steps
+from rafttest.trace.command import Command, CommandError, InvalidArgumentError, to_bool, to_steps
 from rafttest.trace.interaction.cluster import InteractionCluster
 
 _TRANSITIONS: Final[dict[str, ConfChangeTransition]] = {
@@ -69,7 +69,7 @@ def propose_conf_change(cluster: InteractionCluster, command: Command) -> None:
             elif argument.key == "transition":
                 transition = _to_transition(value)
             else:
-                raise CommandRefusedError(f"unknown command {argument.key}")
+                raise InvalidArgumentError(f"unknown command {argument.key}")
     node.raw.propose_conf_change(_change(v1, transition, to_steps(command.input)))
 
 
@@ -77,12 +77,12 @@ def _to_bool(text: str) -> bool:
     try:
         return to_bool(text)
     except CommandError:
-        raise CommandRefusedError(f'strconv.ParseBool: parsing "{text}": invalid syntax') from None
+        raise InvalidArgumentError(f'strconv.ParseBool: parsing "{text}": invalid syntax') from None
 
 
 def _to_transition(text: str) -> ConfChangeTransition:
     if text not in _TRANSITIONS:
-        raise CommandRefusedError(f"unknown transition {text}")
+        raise InvalidArgumentError(f"unknown transition {text}")
     return _TRANSITIONS[text]
 
 
@@ -90,7 +90,7 @@ def _change(v1: bool, transition: ConfChangeTransition, steps: list[ConfChangeSi
     if not v1:
         return ConfChangeV2(steps, transition)
     if len(steps) > 1 or transition is not TRANSITION_AUTO:
-        raise CommandRefusedError("v1 conf change can only have one operation and no transition")
+        raise InvalidArgumentError("v1 conf change can only have one operation and no transition")
     if not steps:
         raise CommandError("a v1 membership change needs one step as input")
     return ConfChange(steps[0].type, steps[0].node_id)
@@ -125,5 +125,5 @@ def report_unreachable(cluster: InteractionCluster, command: Command) -> None:
     """Report to a node that another could not be reached."""
     nodes = cluster.some_nodes(command.words())
     if len(nodes) != 2:
-        raise CommandRefusedError("must specify exactly two node indexes: node on which to report, and reported node")
+        raise InvalidArgumentError("must specify exactly two node indexes: node on which to report, and reported node")
     nodes[0].raw.report_unreachable(nodes[1].id)

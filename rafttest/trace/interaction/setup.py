@@ -14,7 +14,7 @@ from pyraft.core.rawnode import RawNode
 from pyraft.core.types import LEASE_BASED, SAFE, ReadOnlyOption
 from raftpb.integers import MAX_INTEGER
 from raftpb.message import ConfState, Snapshot, SnapshotMetadata
-from rafttest.trace.command import Command, CommandError, CommandRefusedError, to_number
+from rafttest.trace.command import Command, CommandError, InvalidArgumentError, to_number
 from rafttest.trace.interaction.cluster import InteractionCluster
 from rafttest.trace.interaction.node import EnvironmentStorage
 from rafttest.trace.interaction.show import show_log
@@ -71,7 +71,7 @@ def _read_only(name: str | None) -> ReadOnlyOption:
     if name is None:
         return SAFE
     if name not in _READ_ONLY:
-        raise CommandRefusedError(f'invalid read-only option "{name}"')
+        raise InvalidArgumentError(f'invalid read-only option "{name}"')
     return _READ_ONLY[name]
 
 
@@ -83,7 +83,7 @@ def _start(command: Command) -> Snapshot:
     if not (voters or learners or index):
         return Snapshot()
     if index <= 1:
-        raise CommandRefusedError("index must be specified as > 1 due to bootstrap")
+        raise InvalidArgumentError("index must be specified as > 1 due to bootstrap")
     if not voters:
         raise CommandError("removed all voters: give voters=(..) along with index and learners")
     if 0 in voters + learners or len(set(voters + learners)) != len(voters + learners):
@@ -97,10 +97,10 @@ def set_log_level(cluster: InteractionCluster, command: Command) -> None:
 
 
 def to_level(name: str) -> Level:
-    """Parse a log level name, ignoring case. Raises CommandRefusedError, with etcd/raft's text, if it is unknown."""
+    """Parse a log level name, ignoring case. Raises InvalidArgumentError, with etcd/raft's text, if it is unknown."""
     names = [level.name for level in Level]
     if name.upper() not in names:
-        raise CommandRefusedError(f"log levels must be either of [{' '.join(names)}]")
+        raise InvalidArgumentError(f"log levels must be either of [{' '.join(names)}]")
     return Level[name.upper()]
 
 
@@ -129,9 +129,9 @@ def compact(cluster: InteractionCluster, command: Command) -> None:
 def _to_index(text: str) -> int:
     """Parse an unsigned 64-bit integer. Refuse anything else with the error text of Go's `strconv.ParseUint`."""
     if not (text.isascii() and text.isdigit()):
-        raise CommandRefusedError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
+        raise InvalidArgumentError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
     if len(text) > 20 or int(text) >= 2**64:
-        raise CommandRefusedError(f'strconv.ParseUint: parsing "{text}": value out of range')
+        raise InvalidArgumentError(f'strconv.ParseUint: parsing "{text}": value out of range')
     return int(text)
 
 

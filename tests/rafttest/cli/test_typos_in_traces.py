@@ -1,0 +1,103 @@
+"""Rewriting stores what the nodes did, and never the error of a mistyped command."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+import rafttest
+from rafttest import CommandError, InteractionEnv, run_trace
+from rafttest.__main__ import main
+from rafttest.generate.random_script import main as generate
+
+CLUSTER = "add-nodes 3 voters=(1,2,3) index=2\n----\n\n"
+TRACE = Path("a.txt")
+
+
+@pytest.fixture(autouse=True)
+def _empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize("tool", ["replay", "compare"])
+@pytest.mark.parametrize(
+    ("commands", "error"),
+    [
+        ("add-nodes 3 voters=(1,2,3)\n----\n\ncampaign 1", "index must be specified"),
+        ("add-nodes 1 read-only=never", "invalid read-only option"),
+        ("log-level off", "log levels must be"),
+        (CLUSTER + "stabilize log-level=off", "log levels must be"),
+        (CLUSTER + "log-level none\n----\n\ncompact 1 two", "invalid syntax"),
+        (CLUSTER + f"compact 1 {2**64}", "value out of range"),
+        (CLUSTER + "report-unreachable 1", "exactly two node indexes"),
+        (CLUSTER + "propose-conf-change 1\nadd 4", "unknown input: add"),
+        (CLUSTER + "propose-conf-change 1 mode=joint\nv4", "unknown command mode"),
+        (CLUSTER + "propose-conf-change 1 v1=yes\nv4", "ParseBool"),
+        (CLUSTER + "propose-conf-change 1 transition=later\nv4", "unknown transition"),
+        (CLUSTER + "propose-conf-change 1 v1=true\nv4 v5", "only have one operation"),
+        ("simple\nv", "unknown token"),
+        ("enter-joint\nvx", "invalid syntax"),
+        ("leave-joint\nv1", "takes no input"),
+    ],
+)
+def test_a_typo_is_shown_and_not_stored(tool, commands, error, capsys):
+    TRACE.write_text(text := f"{commands}\n----\n")
+    assert main([tool, "--rewrite", "a.txt"]) == 1
+    assert TRACE.read_text() == text
+    shown = capsys.readouterr().out
+    assert error in shown
+    assert "not rewritten: correct the command" in shown
+
+
+def test_a_typo_does_not_keep_other_files_from_being_rewritten():
+    TRACE.write_text("log-level off\n----\n")
+    Path("b.txt").write_text(CLUSTER)
+    assert main(["replay", "--rewrite", "."]) == 1
+    assert run_trace("b.txt").matches()
+
+
+@pytest.mark.parametrize("tool", ["replay", pytest.param("compare", marks=pytest.mark.long)])
+def test_an_expected_error_stays_while_the_rest_is_rewritten(tool):
+    if tool == "compare" and shutil.which("go") is None:
+        pytest.skip("needs Go")
+    text = "add-nodes 1 index=1\n----\nindex must be specified as > 1 due to bootstrap\n\nraft-state\n----\n"
+    TRACE.write_text(text)
+    assert main([tool, "--rewrite", "a.txt"]) == 0
+    assert TRACE.read_text() == text + "ok\n"
+    assert run_trace(TRACE).matches()
+
+
+@pytest.mark.parametrize(
+    ("commands", "refusal"),
+    [
+        (CLUSTER + "propose 1 x", "raft proposal dropped"),
+        (CLUSTER + "compact 1 1", "requested index is unavailable due to compaction"),
+        ("leave-joint", "can't leave a non-joint config"),
+    ],
+)
+def test_a_refusal_by_the_core_is_stored(commands, refusal):
+    TRACE.write_text(f"{commands}\n----\n")
+    assert main(["replay", "--rewrite", "a.txt"]) == 0
+    assert TRACE.read_text().endswith(f"----\n{refusal}\n")
+
+
+def test_the_deliberate_mistakes_of_a_generated_script_are_stored():
+    generate(["--out", "."])
+    (path,) = Path().iterdir()
+    path.write_text("log-level loud\n----\n")
+    assert main(["replay", "--rewrite", "."]) == 0
+    assert "log levels must be" in path.read_text()
+
+
+@pytest.mark.parametrize("command", ["propose 1 x=1", "read-index 1 x=1"])
+def test_data_with_an_equals_sign_is_refused_with_the_reason(command):
+    with pytest.raises(CommandError, match="argument cannot contain '='"):
+        InteractionEnv().handle(command)
+
+
+@pytest.mark.parametrize("tool", ["replay", pytest.param("compare", marks=pytest.mark.long)])
+def test_a_folder_replays_after_a_trace_in_it_was_viewed(tool):
+    shutil.copy(Path(rafttest.__file__).parent / "trace" / "election.txt", TRACE)
+    assert main(["view", "a.txt"]) == 0
+    Path("screenshot.png").write_bytes(b"\x89PNG\r\n")
+    assert main([tool, "."]) == 0
