@@ -52,8 +52,8 @@ def compare(paths: Sequence[str], *, rewrite: bool = False) -> int:
     """Run trace files, or folders of them, through etcd/raft, and print each output that differs from the recorded one.
 
     With `rewrite`, write etcd/raft's outputs into the files instead. A trace then ends before any command that makes
-    etcd/raft panic or that compacts unapplied entries, because later output would be meaningless. The remaining
-    commands are kept as comments.
+    etcd/raft panic, compacts unapplied entries or sends a snapshot in term 0, because later output would be
+    meaningless. The remaining commands are kept as comments.
 
     Return 0 if nothing differs or the comparison was skipped, 1 if something differs or etcd/raft panics, and 2 for an
     error in a file or in the Go program, or if there is no command to compare. With `rewrite`, differences and panics

@@ -147,7 +147,10 @@ class _WatchedCluster(InteractionCluster):
             return None
         node = self.nodes[id - 1]
         before = self.recorder.known(id)
-        return self._inspector.see(id, node.raw, node.storage, 0, before.conf if before is not None else "")
+        conf = before.conf if before is not None else ""
+        if self.recorder.timeline.events[-1].kind is Kind.CRASH:
+            return self._inspector.see_disk(id, node.storage, conf)
+        return self._inspector.see(id, node.raw, node.storage, 0, conf)
 
     def note(self, kind: Kind, text: str) -> None:
         """Add an event that does not belong to any one node."""
@@ -159,6 +162,11 @@ class _WatchedCluster(InteractionCluster):
         if isinstance(node, _WatchedNode):
             node.watcher = self
         self.recorder.add(Kind.START, self.moment, node.id, "start")
+
+    def restart(self, node: InteractionNode) -> None:
+        self.recorder.add(Kind.CRASH, self.moment, node.id, "crash")
+        self.recorder.add(Kind.START, self.moment, node.id, "restart")
+        super().restart(node)
 
     def send(self, node: InteractionNode, messages: Iterable[Message]) -> None:
         messages = list(messages)

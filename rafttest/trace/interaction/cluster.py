@@ -61,6 +61,11 @@ class InteractionCluster:
                 raise ValueError("configure must keep the id, the storage and the logger")
         self.nodes.append(self.node_class(config, storage))
 
+    def restart(self, node: InteractionNode) -> None:
+        """Crash `node` and start it again. Its node-local messages are lost; those on the network stay queued."""
+        node.restart()
+        self.messages = [message for message in self.messages if message.to != node.id or not _is_local(message)]
+
     def node(self, text: str) -> InteractionNode:
         """Return the node whose ID is written in `text`. Raises CommandError if there is none."""
         number = to_number(text)
@@ -93,9 +98,22 @@ class InteractionCluster:
         taken: list[Message] = []
         kept: list[Message] = []
         for message in self.messages:
-            matches = message.to == id and type in {None, message.type} and not (drop and _is_local(message))
-            (taken if matches else kept).append(message)
+            (taken if _matches(message, id, type, drop) else kept).append(message)
         self.messages = kept
+        return taken
+
+    def take_oldest(
+        self, count: int | None, id: int, type: MessageType | None = None, *, drop: bool = False
+    ) -> list[Message]:
+        """Like `take`, but stop after `count` messages, unless it is None.
+
+        The rest of the queue is set aside while `take` runs, so a subclass that overrides `take` sees what is taken.
+        """
+        places = [place for place, message in enumerate(self.messages) if _matches(message, id, type, drop)]
+        end = len(self.messages) if count is None or count >= len(places) else places[count]
+        self.messages, rest = self.messages[:end], self.messages[end:]
+        taken = self.take(id, type, drop=drop)
+        self.messages += rest
         return taken
 
     def deliver(self, node: InteractionNode, message: Message) -> None:
@@ -109,6 +127,10 @@ class InteractionCluster:
             node.raw.step_storage(message)
         else:
             node.raw.step(message)
+
+
+def _matches(message: Message, id: int, type: MessageType | None, drop: bool) -> bool:
+    return message.to == id and type in {None, message.type} and not (drop and _is_local(message))
 
 
 def _is_local(message: Message) -> bool:

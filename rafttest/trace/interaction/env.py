@@ -6,7 +6,7 @@
     print(env.handle("stabilize"))
     assert env.nodes[0].raw.basic_status().soft_state.leader == 1
 
-The commands are functions in `setup`, `drive`, `messages`, `ready` and `show`; `COMMANDS` declares them, and
+The commands are functions in `setup`, `drive`, `crash`, `messages`, `ready` and `show`; `COMMANDS` declares them, and
 docs/reference/trace-commands.md is generated from it.
 By default, nodes use etcd/raft's options rather than pyraft's, and get the shortest possible election timeout.
 
@@ -25,6 +25,7 @@ from raftpb.message import Message
 from rafttest.trace.command import Command, Shape, Spec, declare
 from rafttest.trace.environment import Environment
 from rafttest.trace.interaction.cluster import InteractionCluster
+from rafttest.trace.interaction.crash import restart
 from rafttest.trace.interaction.drive import (
     campaign,
     forget_leader,
@@ -103,8 +104,17 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
         "[step-down-on-removal=BOOL] [disable-conf-change-validation=BOOL]",
         "Add `COUNT` nodes, which get the next unused ids.",
     ),
+    "restart": declare(
+        restart,
+        "ID",
+        "Crash the node and start it again from what it has stored and applied. It loses everything else, including "
+        "the queued work and responses of its storage threads. Messages between nodes stay in the network. This "
+        "command is pyraft's own; etcd's runner lacks it.",
+    ),
     "campaign": declare(campaign, "ID", "Make the node start an election."),
-    "propose": declare(propose, "ID DATA", "Propose an entry that contains `DATA`, which must be a single word."),
+    "propose": declare(
+        propose, "ID DATA", "Propose an entry that contains `DATA`, which must be a single word without `=`."
+    ),
     # etcd/raft ignores extra words and reports an unknown option as output, so the handler validates the arguments.
     "propose-conf-change": replace(
         declare(
@@ -142,8 +152,9 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
     ),
     "deliver-msgs": declare(
         deliver_msgs,
-        "[ID...] [type=TYPE] [drop=(ID,...)]",
-        "Deliver the pending messages for the listed nodes, and discard those for the nodes in `drop`.",
+        "[ID...] [type=TYPE] [drop=(ID,...)] [count=N]",
+        "Deliver the pending messages for the listed nodes, and discard those for the nodes in `drop`. With `count`, "
+        "take only the oldest `N` of these messages for each node. `count` is pyraft's own; etcd's runner ignores it.",
     ),
     "send-snapshot": declare(send_snapshot, "ID PEER", "Queue the node's snapshot for a peer, bypassing the core."),
     "compact": declare(compact, "ID INDEX", "Discard the log up to and including the index."),

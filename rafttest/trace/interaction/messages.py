@@ -2,7 +2,7 @@
 
 Recipients are handled in the order written. Dropped messages may be addressed to a node that does not exist yet.
 
-Source: etcd rafttest/interaction_env_handler_deliver_msgs.go, ..._send_snapshot.go.
+Source: etcd rafttest/interaction_env_handler_deliver_msgs.go, ..._send_snapshot.go; count= is pyraft's own.
 """
 
 from __future__ import annotations
@@ -20,30 +20,33 @@ from rafttest.trace.interaction.node import InteractionNode
 def deliver_msgs(cluster: InteractionCluster, command: Command) -> None:
     """Deliver or drop the queued messages of the listed nodes, printing each message first."""
     wanted = _to_type(command.value("type"))
+    count = _to_count(command.value("count"))
     handled = 0
     seen: set[int] = set()
     for argument in command.arguments:
         if not argument.values:
             node = cluster.node(argument.key)
             seen.add(node.id)
-            handled += deliver_to(cluster, node, wanted)
+            handled += deliver_to(cluster, node, wanted, count)
         elif argument.key == "drop":
             for text in argument.values:
                 recipient = to_number(text)
                 if recipient in seen:
                     raise CommandError(f"messages to {recipient} cannot be dropped: it is listed before")
                 seen.add(recipient)
-                handled += _drop_for(cluster, recipient, wanted)
+                handled += _drop_for(cluster, recipient, wanted, count)
     if handled == 0:
         cluster.output.write("no messages\n")
 
 
-def deliver_to(cluster: InteractionCluster, node: InteractionNode, type: MessageType | None = None) -> int:
-    """Deliver the queued messages for `node`, optionally only those of one `type`, and return their number.
+def deliver_to(
+    cluster: InteractionCluster, node: InteractionNode, type: MessageType | None = None, count: int | None = None
+) -> int:
+    """Deliver the queued messages for `node`, optionally only of one `type` or at most `count`. Return their number.
 
     A non-fatal error from the core is printed below the message that caused it.
     """
-    messages = cluster.take(node.id, type)
+    messages = cluster.take_oldest(count, node.id, type)
     for message in messages:
         cluster.output.write(describe_message(message) + "\n")
         try:
@@ -55,11 +58,19 @@ def deliver_to(cluster: InteractionCluster, node: InteractionNode, type: Message
     return len(messages)
 
 
-def _drop_for(cluster: InteractionCluster, id: int, type: MessageType | None) -> int:
-    messages = cluster.take(id, type, drop=True)
+def _drop_for(cluster: InteractionCluster, id: int, type: MessageType | None, count: int | None) -> int:
+    messages = cluster.take_oldest(count, id, type, drop=True)
     for message in messages:
         cluster.output.write(f"dropped: {describe_message(message)}\n")
     return len(messages)
+
+
+def _to_count(text: str | None) -> int | None:
+    if text is None:
+        return None
+    if not text.isdigit() or to_number(text) == 0:
+        raise CommandError(f"count is {text!r}; expected a number of messages, at least 1")
+    return to_number(text)
 
 
 def _to_type(name: str | None) -> MessageType | None:

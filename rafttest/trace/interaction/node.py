@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import replace
 
 from pyraft.core.config import Config
 from pyraft.core.memory_storage import MemoryStorage
@@ -18,7 +19,7 @@ from pyraft.core.ready import Ready
 from raftpb.codec import decode_change
 from raftpb.enums import ENTRY_NORMAL
 from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata
-from rafttest.trace.command import CommandRefusedError
+from rafttest.trace.command import CommandError, CommandRefusedError
 
 
 class EnvironmentStorage:
@@ -85,6 +86,33 @@ class InteractionNode:
         self._promised = (hard_state.term, hard_state.vote)
         self.append_work: deque[Message] = deque()
         self.apply_work: deque[Message] = deque()
+        self._last_change = 0  # The index of the last membership change that was applied.
+
+    def restart(self) -> None:
+        """Replace the core with one that knows only what is stored and applied, and discard the queued storage work.
+
+        Raises CommandError if entries were compacted before they were applied.
+        """
+        storage, memory = self.storage, self.storage.memory
+        stored = memory.snapshot()
+        if stored.metadata.index > storage.position.index:
+            storage.applied = stored
+        elif stored.metadata.index >= self._last_change:
+            # A snapshot from a leader never reached `position`, which may still have the members from before it.
+            storage.position = SnapshotMetadata(
+                stored.metadata.conf_state, storage.position.index, storage.position.term
+            )
+        applied = storage.position.index
+        if memory.first_index() > applied + 1:
+            raise CommandError(f"node {self.id} cannot restart: entry {applied + 1} was compacted but not applied")
+        hard_state = memory.initial_state()[0]
+        if hard_state.commit < applied:  # The apply thread was ahead of the append thread.
+            memory.set_hard_state(HardState(hard_state.term, hard_state.vote, applied))
+        self.config = replace(self.config, applied=applied, conf_state=storage.position.conf_state)
+        self.raw = RawNode(self.config)
+        self._promised = (hard_state.term, hard_state.vote)
+        self.append_work.clear()
+        self.apply_work.clear()
 
     def reference_must_sync(self, ready: Ready) -> bool:
         """Return etcd/raft's MustSync for `ready`, which must be the latest Ready. That flag ignores snapshots."""
@@ -118,4 +146,5 @@ class InteractionNode:
                 change = decode_change(entry)
                 conf_state = self.raw.apply_conf_change(change)
                 update = change.context
+                self._last_change = entry.index
             self.storage.extend(update, SnapshotMetadata(conf_state, entry.index, entry.term))

@@ -147,6 +147,16 @@ def test_a_snapshot_of_a_trace(tmp_path: Path) -> None:
     assert installed.text == f"installs a snapshot at {installed.state.first - 1}"
 
 
+def test_a_restart_in_a_trace_is_a_crash_and_a_start_without_the_unsaved_vote() -> None:
+    timeline = timeline_of_trace(ROOT / "tests/traces/interaction/restart_before_save.txt")
+    at = timeline.events.index(timeline.of_kind(Kind.CRASH)[0])
+    assert [
+        (event.kind, event.node, event.state.is_up, event.state.vote)
+        for event in timeline.events[at - 1 : at + 2]
+        if event.state is not None
+    ] == [(Kind.RECEIVE, 3, True, 1), (Kind.CRASH, 3, False, 0), (Kind.START, 3, True, 0)]
+
+
 def test_a_core_that_fails_is_a_violation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(self: InteractionNode, state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
         raise InvariantError("made up")

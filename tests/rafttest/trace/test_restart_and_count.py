@@ -1,0 +1,78 @@
+"""`restart` and `deliver-msgs count=N`. The traces `restart_*.txt` show what a restarted node keeps."""
+
+import pytest
+from environments import leader_of, led, run, say
+
+from raftpb import Message, MessageType
+from rafttest import InteractionEnv
+from rafttest.trace.command import CommandError
+from rafttest.trace.interaction.cluster import InteractionCluster
+
+TWO_APPENDS = ("propose 1 a", "propose 1 b", "process-ready 1")
+
+
+def test_count_takes_the_oldest_messages_of_each_node_and_keeps_the_order_of_the_rest() -> None:
+    env = run(*TWO_APPENDS, env=led())
+    later = env.messages[2:]
+    assert say(env, "deliver-msgs 2 drop=(3) count=1") == [
+        '1->2 MsgApp Term:1 Log:1/3 Commit:3 Entries:[1/4 EntryNormal "a"]',
+        'dropped: 1->3 MsgApp Term:1 Log:1/3 Commit:3 Entries:[1/4 EntryNormal "a"]',
+    ]
+    assert env.messages == later
+    assert len(say(env, "deliver-msgs 2 3 count=9")) == 2
+    assert say(env, "deliver-msgs 2 count=1") == ["no messages"]
+
+
+def test_count_counts_only_messages_of_the_given_type() -> None:
+    env = run("tick-heartbeat 1", *TWO_APPENDS, env=led())
+    (line,) = say(env, "deliver-msgs 2 type=MsgApp count=1")
+    assert '"a"' in line
+
+
+def test_a_subclass_that_overrides_take_sees_only_the_counted_messages() -> None:
+    seen: list[Message] = []
+
+    class Watching(InteractionCluster):
+        def take(self, id: int, type: MessageType | None = None, *, drop: bool = False) -> list[Message]:
+            taken = super().take(id, type, drop=drop)
+            seen.extend(taken)
+            return taken
+
+    env = InteractionEnv()
+    env.cluster = Watching(env.output)
+    run("add-nodes 3 voters=(1,2,3) index=2", "campaign 1", "campaign 2", "process-ready 1 2", env=env)
+    env.handle("deliver-msgs 3 count=1")
+    assert [message.from_ for message in seen] == [1]
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        ("deliver-msgs 2 count=0", "count is '0'; expected a number of messages, at least 1"),
+        ("deliver-msgs 2 count=x", "count is 'x'; expected a number"),
+        ("deliver-msgs 2 count=-1", "count is '-1'; expected a number"),
+        ("deliver-msgs 2 count=", "count is ''; expected a number"),
+        ("deliver-msgs 2 count=(1,2)", "count takes one value"),
+        ("deliver-msgs 4 count=1", "there is no node 4"),
+        ("restart", "usage: restart ID"),
+        ("restart 4", "there is no node 4"),
+        ("restart 1 2", "restart does not take '2'"),
+    ],
+)
+def test_a_bad_argument_is_refused_and_changes_nothing(command: str, error: str) -> None:
+    env = run(*TWO_APPENDS, env=led())
+    with pytest.raises(CommandError, match=error):
+        env.handle(command)
+    assert (len(env.messages), leader_of(env, 1)) == (4, 1)
+
+
+def test_a_restart_after_compacting_unapplied_entries_is_refused() -> None:
+    env = run(*TWO_APPENDS, "compact 1 5", env=led())
+    with pytest.raises(CommandError, match="node 1 cannot restart: entry 4 was compacted but not applied"):
+        env.handle("restart 1")
+
+
+def test_a_node_that_compacted_beyond_its_stored_commit_index_restarts() -> None:
+    env = run("propose 1 a", "stabilize 1", "stabilize 2", env=led(2, "async-storage-writes=true"))
+    run("deliver-msgs 1", "process-ready 1", "process-apply-thread 1", "compact 1 4", "restart 1", env=env)
+    assert env.nodes[0].raw.basic_status().hard_state.commit == 4
