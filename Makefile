@@ -76,6 +76,7 @@ replay: $(VENV)/.runs  ## traces against the core: make replay TRACES=path
 reference: $(VENV)/.ready  ## the project's traces and generated scripts against the Go reference (needs Go): make reference TRACES=path
 	@$(PY) -m rafttest compare $(TRACES)
 	@$(PY) -m rafttest compare --generated 500
+	@$(PY) -m rafttest compare --generated 100 --restarts
 
 etcd-traces: $(VENV)/.ready  ## replay the test scripts that come with etcd's library (needs Go)
 	@go -C rafttest/etcd mod download go.etcd.io/raft/v3

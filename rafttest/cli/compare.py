@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import os
 import sys
+from contextlib import suppress
 
 from pyraft.user_input import argument, typed_path
 from rafttest.etcd.compare import compare
 from rafttest.etcd.compare_generated import compare_generated
 from rafttest.etcd.compare_state_traces import compare_state_traces
-from rafttest.trace.file import MalformedTraceError, read_trace
-from rafttest.trace.paths import files_below
-from rafttest.trace.replay import check_rewritable
+from rafttest.trace.file import MalformedTraceError, Trace, read_trace
+from rafttest.trace.paths import UsageError, trace_files
+from rafttest.trace.replay import check_rewritable, is_typo, replay, typo_report
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -24,6 +24,9 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         "--generated", type=int, metavar="N", help="compare the two libraries on N random scripts instead of files"
     )
     parser.add_argument("--seed", type=int, default=1, help="seed of the first generated script (default 1)")
+    parser.add_argument(
+        "--restarts", action="store_true", help="let the generated scripts use restart, and deliver-msgs with count"
+    )
     parser.add_argument(
         "--rewrite", action="store_true", help="write the outputs of etcd/raft into the files instead of comparing"
     )
@@ -43,19 +46,33 @@ def run(options: argparse.Namespace) -> int:
             return _refuse("--generated takes no PATH, --rewrite or --state-traces")
         if generated < 1:
             return _refuse(f"--generated is {generated}; expected at least 1")
-        return compare_generated(range(options.seed, options.seed + generated))
+        return compare_generated(range(options.seed, options.seed + generated), restarts=options.restarts)
+    if options.restarts:
+        return _refuse("--restarts needs --generated N")
     if not paths:
         return _refuse("expected a PATH, or --generated N")
     if state_traces and rewrite:
         return _refuse("--rewrite records outputs, and --state-traces looks at none")
-    if rewrite:
-        try:
-            for path in paths:
-                for file in files_below(path) if os.path.isdir(path) else [path]:
-                    check_rewritable(read_trace(file))
-        except (MalformedTraceError, OSError) as error:
-            return _refuse(str(error))
-    return compare_state_traces(paths) if state_traces else compare(paths, rewrite=rewrite)
+    try:
+        files = [file for path in paths for file in trace_files(path)]
+        if rewrite:
+            for trace in map(read_trace, files):
+                check_rewritable(trace)
+                if report := _first_typo(trace):
+                    print(*report, sep="\n")
+                    return 1
+    except (UsageError, MalformedTraceError, OSError) as error:
+        return _refuse(str(error))
+    return compare_state_traces(files) if state_traces else compare(files, rewrite=rewrite)
+
+
+def _first_typo(trace: Trace) -> list[str]:
+    """Return the report of the first typo, if any. pyraft finds it, because etcd/raft prints it like other output."""
+    with suppress(MalformedTraceError):  # etcd/raft judges a command that pyraft cannot run.
+        for outcome in replay(trace):
+            if is_typo(trace, outcome):
+                return typo_report(trace, outcome)
+    return []
 
 
 def _refuse(text: str) -> int:

@@ -74,8 +74,8 @@ def first_difference(trace: Trace) -> tuple[Outcome, str] | None:
     return None
 
 
-def compare_generated(seeds: range) -> int:
-    """Compare the scripts generated from `seeds`, and print each unexplained difference.
+def compare_generated(seeds: range, *, restarts: bool = False) -> int:
+    """Compare the scripts generated from `seeds`, with or without `restarts`, and print each unexplained difference.
 
     Return 0 if there is none or the comparison was skipped, 1 if there is one, and 2 if the Go program fails.
     """
@@ -85,9 +85,9 @@ def compare_generated(seeds: range) -> int:
         try:
             program = build_reference(folder)
             for start in range(0, len(seeds), _BATCH):
-                traces = _answered(program, Path(folder), seeds[start : start + _BATCH])
+                traces = _answered(program, Path(folder), seeds[start : start + _BATCH], restarts)
                 commands += sum(len(trace.directives) for trace in traces.values())
-                ends.update(_classify(seed, trace) for seed, trace in traces.items())
+                ends.update(_classify(seed, trace, restarts) for seed, trace in traces.items())
                 print(f"{ends.total()}/{len(seeds)} scripts", file=sys.stderr, flush=True)
         except NoReferenceError as error:
             print(error)
@@ -99,11 +99,11 @@ def compare_generated(seeds: range) -> int:
     return 1 if ends[""] else 0
 
 
-def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
+def _answered(program: str, folder: Path, seeds: range, restarts: bool) -> dict[int, Trace]:
     """Return each seed's script with etcd/raft's outputs, cut short where etcd/raft panics. Raises NoReferenceError."""
     paths = {seed: folder / f"seed_{seed}.txt" for seed in seeds}
     for seed, path in paths.items():
-        path.write_text(random_script(seed), encoding="utf-8")
+        path.write_text(random_script(seed, restarts=restarts), encoding="utf-8")
     done = subprocess.run([program, "-rewrite", "--", *paths.values()], capture_output=True, check=False)
     if done.returncode != 0:
         raise NoReferenceError(f"the etcd/raft driver failed: {done.stderr.decode(errors='replace')}", 2)
@@ -113,7 +113,7 @@ def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
     return traces
 
 
-def _classify(seed: int, trace: Trace) -> str:
+def _classify(seed: int, trace: Trace, restarts: bool) -> str:
     """Replay a trace and return "same" or the name of a known difference. Print any other difference and return ""."""
     try:
         found = first_difference(trace)
@@ -128,7 +128,7 @@ def _classify(seed: int, trace: Trace) -> str:
         report = outcome.report(f"seed {seed}")
     print(*report, sep="\n")
     print(
-        f"for the whole trace: python -m rafttest.generate --seed {seed} --out scripts"
-        " && rafttest compare --rewrite scripts && rafttest replay scripts\n"
+        f"for the whole trace: python -m rafttest.generate --seed {seed}{' --restarts' if restarts else ''}"
+        " --out scripts && rafttest compare --rewrite scripts && rafttest replay scripts\n"
     )
     return ""

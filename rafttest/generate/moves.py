@@ -1,7 +1,8 @@
 """The moves from which random scripts are built. A move writes a few commands that act out one scenario.
 
 Each move takes a `ScriptWriter`. It may leave the cluster in any state, so no move relies on the previous one. `MOVES`
-lists them with their base weights.
+lists them with their base weights. A change to it changes the script of every seed, so the moves that use `restart` and
+`count=` are in `RESTART_MOVES`, which a script gets only on request.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from rafttest.generate.writer import ScriptWriter
+from rafttest.generate.writer import ScriptWriter, in_a_row, in_parentheses
 
 # Command templates for `noise`; {a} and {b} are node ids.
 _COMMANDS: Final = """\
@@ -368,6 +369,60 @@ def trouble(w: ScriptWriter) -> None:
     w.progress()
 
 
+# Restarts and single messages.
+
+
+def crash(w: ScriptWriter) -> None:
+    """Restart one node or several, often in the middle of a write, an election or a membership change."""
+    begun = w.rng.choice(("write", "election", "change", "nothing"))
+    if begun == "write":
+        w.propose(w.leader)
+    elif begun == "election":
+        w.run(w.voter())
+        w.sure = False
+    elif begun == "change" and w.validating:
+        _propose_change(w)
+    for _ in range(w.rng.randint(0, 3)):
+        w.rng.choice((ScriptWriter.rounds, trickle))(w)
+    for node in w.some(w.nodes()) if w.chance(0.3) else [w.node()]:
+        _restart(w, node)
+    w.progress()
+    ensure_leader(w)
+
+
+def crash_after_snapshot(w: ScriptWriter) -> None:
+    """Restart a follower that was sent a snapshot: before or after it stores it, or after it applies later entries."""
+    ensure_leader(w)
+    if w.size == 1 or not _can_send_snapshot(w):
+        return
+    node = w.rng.choice(w.nodes(w.leader))
+    w.propose(w.leader)
+    w.stabilize(w.nodes(node))
+    w.drop([node])
+    w.say(f"send-snapshot {w.leader} {node}")
+    w.say(f"deliver-msgs {node}")
+    w.work([node])
+    if w.chance(0.4):
+        write(w)
+    _restart(w, node)
+    w.progress()
+
+
+def _restart(w: ScriptWriter, node: int) -> None:
+    w.say(f"restart {node}")
+    w.sure = w.sure and node != w.leader
+
+
+def trickle(w: ScriptWriter) -> None:
+    """Deliver or drop only the oldest messages of some nodes."""
+    w.work(w.some(w.nodes())[:4])
+    for _ in range(w.rng.randint(1, 3)):
+        nodes = w.some(w.nodes())[:3]
+        recipients = f"drop={in_parentheses(nodes)}" if w.chance(0.2) else in_a_row(nodes)
+        only = w.rng.choice(("", "", "", " type=MsgApp", " type=MsgAppResp"))
+        w.say(f"deliver-msgs {recipients}{only} count={w.rng.choice((1, 1, 2, 3))}")
+
+
 # Inspection.
 
 
@@ -426,4 +481,10 @@ MOVES: Final[tuple[tuple[Callable[[ScriptWriter], None], float], ...]] = (
     (look, 2),
     (hush, 0.5),
     (mistake, 0.5),
+)
+
+RESTART_MOVES: Final[tuple[tuple[Callable[[ScriptWriter], None], float], ...]] = (
+    (crash, 12),
+    (crash_after_snapshot, 4),
+    (trickle, 5),
 )

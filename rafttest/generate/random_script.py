@@ -15,16 +15,20 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from pyraft.user_input import argument, typed_path
-from rafttest.generate.moves import MOVES, close
+from rafttest.generate.moves import MOVES, RESTART_MOVES, close
 from rafttest.generate.writer import ScriptWriter
 
 
-def random_script(seed: int, commands: int = 200) -> str:
-    """Return a script of about `commands` commands plus a final dump of every node, with empty expected outputs."""
+def random_script(seed: int, commands: int = 200, *, restarts: bool = False) -> str:
+    """Return a script of about `commands` commands plus a final dump of every node, with empty expected outputs.
+
+    With `restarts`, the seed gives another script, which also uses `restart` and `deliver-msgs` with `count`.
+    """
     rng = random.Random(seed)
     writer = ScriptWriter(rng)
-    moves = [move for move, _ in MOVES]
-    weights = [weight * rng.choice((0.3, 1, 1, 1, 3)) for _, weight in MOVES]
+    weighted = MOVES + RESTART_MOVES if restarts else MOVES
+    moves = [move for move, _ in weighted]
+    weights = [weight * rng.choice((0.3, 1, 1, 1, 3)) for _, weight in weighted]
     writer.create()
     while len(writer.written) < commands:
         rng.choices(moves, weights)[0](writer)
@@ -42,9 +46,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument(
         "--commands", type=int, default=200, help="approximate number of commands in each script (default 200)"
     )
+    parser.add_argument("--restarts", action="store_true", help="also use restart, and deliver-msgs with count")
     parser.add_argument("--out", type=argument(typed_path), required=True, help="folder to write to")
     options = parser.parse_args(arguments)
     folder: Path = options.out
     folder.mkdir(parents=True, exist_ok=True)
     for seed in range(options.seed, options.seed + options.runs):
-        (folder / f"seed_{seed:06}.txt").write_text(random_script(seed, options.commands), encoding="utf-8")
+        script = random_script(seed, options.commands, restarts=options.restarts)
+        (folder / f"seed_{seed:06}.txt").write_text(script, encoding="utf-8")

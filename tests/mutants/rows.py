@@ -63,6 +63,7 @@ FILES: Final = (
     "operator.toml",
     "kit.toml",
     "async_apply.toml",
+    "restarts.toml",
 )
 
 

@@ -84,8 +84,16 @@ def test_nodes_are_created_before_they_are_named(seed: int) -> None:
 
 
 @pytest.mark.long
-def test_every_command_appears() -> None:
-    assert {command.name for seed in MANY for command in commands(seed)} == set(COMMANDS)
+def test_every_command_but_restart_appears() -> None:
+    assert {command.name for seed in MANY for command in commands(seed)} == set(COMMANDS) - {"restart"}
+
+
+def test_the_flag_for_restarts_adds_restart_and_count(tmp_path: Path) -> None:
+    main(["--seed", "7", "--restarts", "--out", str(tmp_path)])
+    written = (tmp_path / "seed_000007.txt").read_text(encoding="utf-8")
+    assert written == random_script(7, restarts=True)
+    assert "\nrestart " in written
+    assert " count=" in written
 
 
 @pytest.mark.parametrize(

@@ -214,6 +214,14 @@ def test_rewriting_cuts_before_a_compaction_of_what_is_not_applied(
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
+def test_rewriting_cuts_before_a_snapshot_in_term_0(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    path = write(tmp_path, "add-nodes 2 voters=(1,2) index=5\n----\n\nsend-snapshot 1 2\n----\n")
+    assert compare([str(path)], rewrite=True) == 0
+    assert "no application may do this: send a snapshot in term 0" in capfd.readouterr().out
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("go")
 def test_folders_are_searched_without_leftovers(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "deeper").mkdir()
     write(tmp_path, MATCHING)
@@ -289,7 +297,7 @@ REFUSED = ("propose-conf-change 1", "propose 1 a", "stabilize")
     ids=["impossible change", "smaller entry"],
 )
 def test_a_documented_difference_is_recognised(text, cause, monkeypatch, capfd) -> None:
-    monkeypatch.setattr(compare_generated, "random_script", lambda seed: text)
+    monkeypatch.setattr(compare_generated, "random_script", lambda seed, restarts: text)
     assert main(["compare", "--generated", "1"]) == 0
     assert f"1 differ as documented, after {cause}" in capfd.readouterr().out
     differences = Path(__file__).parents[3] / "docs" / "differences.md"
@@ -301,7 +309,7 @@ def test_a_documented_difference_is_recognised(text, cause, monkeypatch, capfd) 
 def test_any_other_difference_fails(monkeypatch, capfd) -> None:
     """Also behind a refused change, if the limit does not bind at its bytes."""
     text = script("max-committed-size-per-ready=40", *REFUSED, "raft-state")
-    monkeypatch.setattr(compare_generated, "random_script", lambda seed: text)
+    monkeypatch.setattr(compare_generated, "random_script", lambda seed, restarts: text)
     assert main(["compare", "--generated", "1"]) == 0
     read = compare_generated.read_trace
 
@@ -316,7 +324,28 @@ def test_any_other_difference_fails(monkeypatch, capfd) -> None:
     assert "rafttest.generate --seed 7" in shown
 
 
-@pytest.mark.parametrize("arguments", [[], ["--generated", "0"], ["--generated", "1", "a.txt"]], ids=str)
+@pytest.mark.long
+@pytest.mark.usefixtures("go")
+def test_generated_scripts_with_restarts_match(capfd: pytest.CaptureFixture[str]) -> None:
+    assert main(["compare", "--generated", "10", "--restarts"]) == 0
+    with_restarts = capfd.readouterr().out
+    assert main(["compare", "--generated", "10"]) == 0
+    assert capfd.readouterr().out != with_restarts
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("go")
+@pytest.mark.parametrize(
+    "command", ["restart", "restart 3", "restart 1 2", "deliver-msgs 1 count=0", "deliver-msgs 1 count=x"]
+)
+def test_a_bad_restart_or_count_is_malformed(tmp_path: Path, capfd: pytest.CaptureFixture[str], command: str) -> None:
+    assert compare([str(write(tmp_path, f"{MATCHING}\n{command}\n----\nok\n"))]) == 1
+    assert "the reference refuses this command as malformed" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "arguments", [[], ["--generated", "0"], ["--generated", "1", "a.txt"], ["--restarts", "a.txt"]], ids=str
+)
 def test_either_files_or_generated_scripts_are_compared(arguments, capfd) -> None:
     assert main(["compare", *arguments]) == 2
     assert "--generated" in capfd.readouterr().err

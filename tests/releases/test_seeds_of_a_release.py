@@ -1,0 +1,13 @@
+"""A seed of the trace generator gives the script that it gave in a release."""
+
+from pathlib import Path
+
+from released_code import SEVENTH, run
+
+from rafttest.generate.random_script import random_script
+
+
+def test_a_released_seed_gives_the_same_script(tmp_path: Path) -> None:
+    run(SEVENTH, "-m", "rafttest.generate", "--runs", 200, "--out", tmp_path)
+    for seed in range(1, 201):
+        assert random_script(seed) == (tmp_path / f"seed_{seed:06}.txt").read_text(encoding="utf-8"), seed
