@@ -109,8 +109,10 @@ class InteractionCluster:
 
         The rest of the queue is set aside while `take` runs, so a subclass that overrides `take` sees what is taken.
         """
+        if count is None:
+            return self.take(id, type, drop=drop)
         places = [place for place, message in enumerate(self.messages) if _matches(message, id, type, drop)]
-        end = len(self.messages) if count is None or count >= len(places) else places[count]
+        end = len(self.messages) if count >= len(places) else places[count]
         self.messages, rest = self.messages[:end], self.messages[end:]
         taken = self.take(id, type, drop=drop)
         self.messages += rest
