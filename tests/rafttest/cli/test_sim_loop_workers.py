@@ -54,7 +54,14 @@ def test_ctrl_c_removes_the_directories_of_workers(notes, monkeypatch):
 
 
 def test_the_directory_of_a_seed_that_hangs_is_removed(notes, monkeypatch, capsys):
-    monkeypatch.setattr(processes, "HANG_SECONDS", 0.5)
+    wait = processes.wait
+
+    def wait_and_lose_patience_once_it_has_started(*arguments):
+        if notes.read_text():
+            monkeypatch.setattr(processes, "HANG_SECONDS", 0.2)
+        return wait(*arguments)
+
+    monkeypatch.setattr(processes, "wait", wait_and_lose_patience_once_it_has_started)
     assert main(["sim-loop", f"{__name__}:Hangs", "--minutes", "0"]) == 1
     assert "seed 1 hangs" in capsys.readouterr().out
     assert is_removed(notes.read_text())
