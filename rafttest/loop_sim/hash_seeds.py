@@ -41,7 +41,7 @@ def compare_hash_seeds(load: Callable[[], Program], one: LoopSeed) -> Violation 
     hash_seeds = [1 + (2 * one.seed + offset) % (2**32 - 1) for offset in (0, 1)]
     with ThreadPoolExecutor() as pool:
         first, second = pool.map(run, hash_seeds)
-    if first is None or second is None:
+    if first is None or second is None or not (first.entries and second.entries):
         return f"{_NOT_TRIED}a new process could not run the program, or could not pickle its state."
     if (difference := _find_difference(first, second)) is None:
         return None

@@ -61,8 +61,7 @@ def test_no_block_is_left_out():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert len(blocks) >= 421, "the blocks are still found"
-    assert len(checked) == 8, "a new block is run, unless it cannot be"
+    assert (len(blocks), len(run), len(checked)) == (532, 240, 8)
 
 
 def test_the_reader_has_the_package_that_the_tests_have(reader):

@@ -43,6 +43,13 @@ class DiffersByProcess(Tutorial):
         return replica.state, os.getpid()
 
 
+class FailsWithAHashSeed(Tutorial):
+    def create_node(self, place, storage):
+        if "PYTHONHASHSEED" in os.environ:
+            raise RuntimeError("this is a new process")
+        return super().create_node(place, storage)
+
+
 def events_of(path):
     data = json.loads(re.search(r'id="data">(.*?)</script>', path.read_text())[1])
     return data, [(data["strings"][kind], node, data["strings"][text]) for kind, _, node, text, *_ in data["events"]]
@@ -62,7 +69,7 @@ def test_a_failure_has_a_command_that_repeats_it_and_a_page_at_its_cause(tmp_pat
     done = subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stderr
     assert f"seed 1 violates linearizable: {sentence}\n" in done.stdout
-    assert re.search(r"(shrunk|reduced) to .*: linearizable: .*\n  again: .* --without ", done.stdout)
+    assert re.search(r"shrunk to .*: linearizable: .*\n  again: .* --without ", done.stdout)
     assert f"page: {tmp_path}/ReadsLocally-seed-1.html\n" in done.stdout
 
 
@@ -76,9 +83,11 @@ def test_the_summary_lists_what_was_not_checked(capsys):
     [
         (HashesInApply, 1, "seed 1 violates equal-states: At index 1, state['order'] is "),
         (DiffersByProcess, 0, "unchecked: No second hash seed was tried, because the state differs"),
+        (FailsWithAHashSeed, 0, "unchecked: No second hash seed was tried, because a new process could not"),
     ],
 )
-def test_second_hash_seed_blames_only_what_depends_on_it(program, code, words, capsys):
+def test_second_hash_seed_blames_only_what_depends_on_it(program, code, words, capsys, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     arguments = ["--seed=1", "--seconds=0", "--without=last-lag,last-member,last-blackout"]
     assert main(["sim-loop", f"{__name__}:{program.__name__}", *arguments]) == code
     assert words in capsys.readouterr().out

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from loop_programs import LogFile, OwnIo, Streams
 
-from raftpb import Message, decode_message
+from raftpb import HardState, Message, decode_message, encode_hard_state
 from rafttest.loop_sim import run
 
 pytestmark = pytest.mark.long
@@ -47,6 +47,16 @@ def test_log_that_forgets_passes_when_all_kills_are_left_out():
     kills = ["crash", "power", "blackout", "stop", "reload", "last-blackout"]
     result = run(1, program=changed(load=lambda _: []), seconds=3, without=kills)
     assert result, str(result)
+
+
+def test_log_that_drops_only_the_vote_is_found(monkeypatch):
+    def encode_without_vote(state):
+        return encode_hard_state(HardState(term=state.term, commit=state.commit))
+
+    monkeypatch.setattr("raftpb.encode_hard_state", encode_without_vote)
+    violation = first_violation(OwnIo())
+    assert violation.invariant == "votes"
+    assert "has voted for node" in violation.detail
 
 
 def test_torn_tail_that_is_not_cut_off_is_found():
@@ -119,6 +129,20 @@ def test_log_that_is_written_through_is_listed_and_not_blamed():
     result = run_last_phases(changed(store=store), without=["last-lag"])
     assert result, str(result)
     assert "O_SYNC" in result.unchecked[0]
+
+
+@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="needs the flags of pwritev")
+def test_write_with_a_sync_flag_counts_as_synced():
+    def writing(flags):
+        def store(log, line):
+            with open("log", "ab", buffering=0) as file:
+                os.pwritev(file.fileno(), [line + b"\n"], file.tell(), flags)
+
+        return changed(store=store)
+
+    result = run_last_phases(writing(os.RWF_DSYNC), without=["last-lag"])
+    assert (bool(result), result.unchecked) == (True, []), str(result)
+    assert "unsynced changes of log" in first_violation(writing(0)).detail
 
 
 def in_sqlite(settings, after_commit=""):

@@ -144,10 +144,9 @@ def test_a_storage_that_forgets_its_vote_is_found():
         def create_node(self, place, storage):
             return super().create_node(place, storage if place.is_first_start else SqliteStorage(":memory:"))
 
-    assert run(1, program=Forgetful(), seconds=2, without=FAULTS, pages=None).violation.invariant in (
-        "votes",
-        "saved-first",
-    )
+    violation = run(1, program=Forgetful(), seconds=2, without=FAULTS, pages=None).violation
+    assert "has restarted with term 0, no vote" in violation.detail
+    assert violation.invariant == "saved-first"
 
 
 def test_two_groups_of_one_are_found():

@@ -95,3 +95,22 @@ def test_other_uses_of_a_socket_are_refused(use):
             use(near.transport.get_extra_info("socket"))
 
     assert in_simulated_node(snippet).invariant == "unsupported"
+
+
+def test_two_servers_on_one_port_are_refused():
+    async def snippet(loop):
+        for _ in range(2):
+            await loop.create_server(Recorder, "127.0.0.1", 7000, reuse_port=True)
+
+    violation = in_simulated_node(snippet)
+    assert violation.invariant == "unsupported"
+    assert "shares a port" in violation.detail
+
+
+def test_an_exception_handler_that_fails_is_a_violation():
+    async def snippet(loop):
+        loop.set_exception_handler(lambda *_: 1 / 0)
+        loop.call_exception_handler({"message": "a note"})
+        await asyncio.sleep(5)
+
+    assert "ZeroDivisionError" in in_simulated_node(snippet).detail
