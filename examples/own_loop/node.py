@@ -18,6 +18,7 @@ from raftpb import ConfChange, ConfChangeType, Entry, EntryType, Snapshot, decod
 
 from .members import ChangeRefusedError, Members, check_id, parse_address
 from .pending import TAG_BYTES, TIMEOUT_SECONDS, Batcher, Repeat, Requests, UnavailableError
+from .pieces import encode_in_pieces
 from .store import Command, Result, Store, StoreCalls, StoreCopy
 
 logger = logging.getLogger(__name__)
@@ -139,16 +140,15 @@ class Node(StoreCalls):
     # -- Snapshots
 
     def _snapshot_if_due(self) -> None:
-        """If a snapshot is due, copy the state and store it in a thread while the Ready loop continues."""
+        """If a snapshot is due, copy the state. A thread encodes and stores it while the Ready loop continues."""
         if self._storing is not None:
             if not self._storing.done():
                 return
             self._storing.result()  # Raises if the previous snapshot failed.
         if self._storage.needs_snapshot(self.raft, **self._snapshot_policy):
             store_snapshot = self._storage.begin_snapshot(self.raft)
-            state = (self.store.copy(), self.members)
-            loop = asyncio.get_running_loop()
-            self._storing = loop.run_in_executor(None, lambda: store_snapshot(msgpack.encode(state)))
+            pieces = encode_in_pieces((self.store.copy(), self.members))
+            self._storing = asyncio.get_running_loop().run_in_executor(None, store_snapshot, pieces)
 
     def _restore(self, snapshot: Snapshot) -> None:
         store_copy, members = _SNAPSHOT.decode(snapshot.data)

@@ -37,7 +37,8 @@ async def running_node(
         snapshot_entries: The entries between two snapshots. With 0, the storage decides by the size of the log.
     """
     async with AsyncExitStack() as stack:
-        storage = stack.enter_context(SqliteStorage(directory / "raft.db", strict=True))
+        # The log is in memory too, so let it grow only as large as a snapshot.
+        storage = stack.enter_context(SqliteStorage(directory / "raft.db", strict=True, log_per_snapshot=1))
 
         config = Config(id=id, storage=storage)
         raft: RawNode | NodeProxy

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -22,7 +23,7 @@ from pyraft.io.file_format import GROUP, IDENTITY, FileReader, Header, prepare
 from pyraft.io.lone_file import LoneFile
 from pyraft.io.old_formats import StoredLog, empty_log
 from pyraft.io.owner import Owner, read_owner, write_owner
-from pyraft.io.snapshot_files import SnapshotFiles, remove
+from pyraft.io.snapshot_files import SnapshotFiles, StoredData, remove
 from raftpb import Entry, HardState, Snapshot
 
 logger = logging.getLogger("pyraft.io")
@@ -35,9 +36,9 @@ class NoSpaceError(StorageError):
 class LogFile:
     """The database and snapshot files of a `SqliteStorage`. Call `open` first.
 
-    One thread at a time may write or close; other threads may call `store` and `remove_unused`. A failed write raises
-    OSError or DataDirectoryError, after which only `close` may be called. `name_snapshot` and `compact` may also raise
-    NoSpaceError, after which the file remains usable.
+    One thread at a time may write or close; other threads may call `store`, `store_pieces` and `remove_unused`. A
+    failed write raises OSError or DataDirectoryError, after which only `close` may be called. `name_snapshot` and
+    `compact` may also raise NoSpaceError, after which the file remains usable.
     """
 
     def __init__(self, path: Path) -> None:
@@ -148,6 +149,14 @@ class LogFile:
         """Make the data of a snapshot durable, and return its reference. An OSError leaves the log as it was."""
         return self._snapshots.store(data)
 
+    def store_pieces(self, pieces: Iterator[bytes]) -> StoredData:
+        """Like `store`, for data that comes in pieces. An exception from `pieces` leaves the log as it was, too."""
+        return self._snapshots.store_pieces(pieces)
+
+    def load(self, reference: bytes) -> bytes:
+        """Read the data of the current snapshot. Raises OSError and DataDirectoryError, and the file remains usable."""
+        return self._snapshots.load(reference)
+
     def name_snapshot(self, hard_state: HardState, named: Snapshot, compact_to: int) -> None:
         """Record a snapshot whose data is a reference from `store`, and delete the entries up to `compact_to`."""
         try:
@@ -227,6 +236,11 @@ class NoFile:
     def store(self, data: bytes) -> bytes:
         """Discard `data` and return an empty reference."""
         return b""
+
+    def store_pieces(self, pieces: Iterator[bytes]) -> StoredData:
+        """Join the pieces in memory."""
+        data = b"".join(pieces)
+        return StoredData(b"", len(data), data)
 
     def _ignore(self, *args: object, **options: object) -> None:
         pass

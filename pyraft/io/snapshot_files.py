@@ -13,10 +13,11 @@ import logging
 import os
 import re
 import stat
-from itertools import count
+from collections.abc import Iterable, Iterator
+from itertools import chain, count
 from pathlib import Path
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, damaged, sync_directory
@@ -32,6 +33,15 @@ INLINE_BYTES: Final = 256 << 10
 _INLINE: Final = b"\0"
 _IN_FILE: Final = b"\1"
 _FILE_REFERENCE: Final = Struct("!cQQI")
+
+
+class StoredData(NamedTuple):
+    """The data of a snapshot, once it is stored."""
+
+    reference: bytes
+    size: int
+    in_memory: bytes | None
+    """The data, or None if it is only in the file of `reference`."""
 
 
 class SnapshotFiles:
@@ -56,14 +66,26 @@ class SnapshotFiles:
         if len(data) <= INLINE_BYTES:
             return _INLINE + data
         check_space(self._disk.free() - len(data), len(data))
+        return self._store_in_file([data]).reference
+
+    def store_pieces(self, pieces: Iterator[bytes]) -> StoredData:
+        """Store the data that `pieces` make up durably. If this raises, it leaves no file behind."""
+        head = bytearray()
+        for piece in pieces:
+            if len(head) + len(piece) > INLINE_BYTES:
+                return self._store_in_file(chain([bytes(head), piece], pieces))
+            head += piece
+        return StoredData(_INLINE + head, len(head), bytes(head))
+
+    def _store_in_file(self, pieces: Iterable[bytes]) -> StoredData:
         number = next(self._numbers)
         path = self._path(number)
         try:
-            checksum = self._write(path, memoryview(data))
+            size, checksum = self._write(path, pieces)
         except BaseException:
             remove(path)
             raise
-        return _FILE_REFERENCE.pack(_IN_FILE, number, len(data), checksum)
+        return StoredData(_FILE_REFERENCE.pack(_IN_FILE, number, size, checksum), size, None)
 
     def load(self, reference: bytes) -> bytes:
         """Return the data of `reference`. Raises DataDirectoryError if it is missing or changed, and OSError."""
@@ -79,20 +101,25 @@ class SnapshotFiles:
             raise damaged(path, "it does not hold the snapshot that was written")
         return data
 
-    def _write(self, path: Path, data: memoryview) -> int:
-        """Write and sync a new file, and return its checksum."""
+    def _write(self, path: Path, pieces: Iterable[bytes]) -> tuple[int, int]:
+        """Write and sync a new file, and return its size and checksum. It is synced in steps, so none takes long."""
         mode = stat.S_IMODE(self._database.stat().st_mode)  # protect the snapshot with the log's permissions
-        checksum = 0
+        size = synced = checksum = 0
         step = SYNC_BLOCKS * BLOCK_BYTES
+        parts = (memoryview(piece)[start : start + step] for piece in pieces for start in range(0, len(piece), step))
         with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
-            for start in range(0, len(data), step):
-                piece = data[start : start + step]
-                checksum = crc32(piece, checksum)
-                file.write(piece)
+            for part in parts:
+                check_space(self._disk.free() - len(part), size + len(part))
+                checksum = crc32(part, checksum)
+                size += file.write(part)
                 file.flush()
+                if size - synced >= step:
+                    self._disk.sync(path.name)
+                    synced = size
+            if size > synced:
                 self._disk.sync(path.name)
         sync_directory(path.parent)
-        return checksum
+        return size, checksum
 
     def _path(self, number: int) -> Path:
         return self._database.with_name(f"{self._prefix}{number}")

@@ -19,24 +19,24 @@ from pyraft import (
     MisuseError,
     Ready,
     SnapshotOutOfDateError,
+    SnapshotUnavailableError,
     StorageError,
 )
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_type
 from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
+from pyraft.host.snapshots.policy import LOG_PER_SNAPSHOT, SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
 from pyraft.io.errors import StorageMismatchError
 from pyraft.io.followers import Followers
 from pyraft.io.log_file import LogFile, NoFile, NoSpaceError
 from pyraft.io.nodes import AnyNode, applied_of, status_of
 from pyraft.io.owner import Owner
+from pyraft.io.snapshot_files import StoredData
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from raftpb.enums import ENTRY_NORMAL
 
 logger = logging.getLogger("pyraft.io")
-
-_DEFAULT_POLICY: Final = SnapshotPolicy()
 
 _STEP_ENTRIES: Final = 4096
 _STEP_BYTES: Final = 4 << 20
@@ -44,14 +44,15 @@ _STEP_BYTES: Final = 4 << 20
 
 
 class _StoreSnapshot(Protocol):
-    def __call__(self, data: bytes, keep: int = 0) -> None: ...
+    def __call__(self, data: bytes | Iterator[bytes], keep: int = 0) -> None: ...
 
 
 class SqliteStorage:
     """Stores the log of one node in an SQLite file.
 
     The snapshot and the entries are also kept in memory, so any thread can read them without waiting for the disk.
-    After a failed write, every call raises `StorageError` until you reopen the storage.
+    The exception is a large snapshot that you pass in pieces. After a failed write, every call raises `StorageError`
+    until you reopen the storage.
 
     Args:
         path: The database file, or `":memory:"` for no file. The storage also creates files whose names begin with this
@@ -60,6 +61,8 @@ class SqliteStorage:
             that has lost its file must not run under the same id again.
         strict: Whether `claim`, and so a `Transport`, refuses the file of another node or group. By default, such a
             file is used, and an error is logged.
+        log_per_snapshot: How many times the size of the last snapshot the log may reach before `needs_snapshot` asks
+            for the next. A lower value saves memory and disk space, and costs more snapshots.
 
     Raises:
         StorageLockedError: The files are already in use.
@@ -73,7 +76,14 @@ class SqliteStorage:
         ```
     """
 
-    def __init__(self, path: StrPath, *, create: bool = True, strict: bool = False) -> None:
+    def __init__(
+        self, path: StrPath, *, create: bool = True, strict: bool = False, log_per_snapshot: float = LOG_PER_SNAPSHOT
+    ) -> None:
+        if not isinstance(log_per_snapshot, int | float):
+            raise TypeError(f"log_per_snapshot is {log_per_snapshot!r:.60}; expected a number")
+        if not 0 <= log_per_snapshot < math.inf:
+            raise ValueError(f"log_per_snapshot is {log_per_snapshot}; expected a finite number of at least 0")
+        self._policy = SnapshotPolicy(log_per_snapshot=log_per_snapshot)
         self._is_strict = strict
         self._path = as_path(path, "path")
         self._file = NoFile() if str(self._path) == ":memory:" else LogFile(self._path)
@@ -229,9 +239,10 @@ class SqliteStorage:
         By default, a snapshot is due when the entries applied since the last one meet both of these conditions:
 
         - There are 10,000 of them, or they take 16 MiB.
-        - They are four times as large as the last snapshot, or would take five seconds to replay.
+        - They are `log_per_snapshot` times as large as the last snapshot, or would take five seconds to replay.
 
-        A snapshot is also due after a membership change, because a new member ignores snapshots that do not list it.
+        A snapshot is also due after a membership change, because a new member ignores snapshots that do not list it,
+        and after `snapshot` has found its file damaged.
 
         When the result is True, the storage also remembers the members and the entries that slow followers still need.
         A later `keep_snapshot` uses this information to check its arguments and to decide which entries to retain.
@@ -248,23 +259,22 @@ class SqliteStorage:
         """
         _check_count("every", every)
         index, conf_state = applied_of(node)
-        last = self.snapshot()
-        entries = index - last.metadata.index
-        if entries <= 0:
+        if not self._can_snapshot_at(index):
             return False
+        last = self._snapshot.metadata
         if isinstance(every, Unset):
-            is_long = _DEFAULT_POLICY.is_log_long(entries, self._bytes_since_snapshot(index), len(last.data))
+            is_long = self._policy.is_log_long(index - last.index, self._bytes_since_snapshot(index), self._data.size)
         else:
-            is_long = entries >= every
-        stored = last.metadata.conf_state
-        if not is_long and (conf_state == stored or _sets(conf_state) == _sets(stored)):
+            is_long = index - last.index >= every
+        has_same_members = conf_state == last.conf_state or _sets(conf_state) == _sets(last.conf_state)
+        if not is_long and has_same_members and not self._damage:
             return False
         # Record the followers and members here, because `keep_snapshot` has no access to the node.
         self._note_followers(node)
         self._asked_for = (index, conf_state)
         return True
 
-    def make_snapshot(self, node: AnyNode, data: bytes, keep: int = 0) -> None:
+    def make_snapshot(self, node: AnyNode, data: bytes | Iterator[bytes], keep: int = 0) -> None:
         """Store a snapshot of your state, and delete the log entries that it covers.
 
         Call it after `advance()` or `ReadyLoop.run()`. It does nothing if no entry was applied since the last snapshot.
@@ -273,7 +283,7 @@ class SqliteStorage:
 
         Args:
             node: The node, which supplies the applied index and the members. With a `ReadyLoop`, pass the `DrivenNode`.
-            data: Your encoded state, with all applied entries in it.
+            data: Your encoded state, with all applied entries in it, or an iterator of its pieces.
             keep: How many of the covered entries to retain. A leader also retains entries that a follower needs to
                 catch up.
 
@@ -318,17 +328,17 @@ class SqliteStorage:
         index, conf_state = applied_of(node)
         if index > self.last_index():
             raise MisuseError(f"entry {index} is applied, but not in {self._path}; call save(ready) for every Ready")
-        if index > self.snapshot().metadata.index:
+        if self._can_snapshot_at(index):
             self._note_followers(node)
 
-        def store(data: bytes, keep: int = 0) -> None:
-            if index > self.snapshot().metadata.index:
+        def store(data: bytes | Iterator[bytes], keep: int = 0) -> None:
+            if self._can_snapshot_at(index):
                 with suppress(SnapshotOutOfDateError):  # a newer snapshot can arrive after the check
                     self.keep_snapshot(index, conf_state, data, keep)
 
         return store
 
-    def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, keep: int = 0) -> None:
+    def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes | Iterator[bytes], keep: int = 0) -> None:
         """Store a snapshot of a state that you captured earlier, and delete the log entries that it covers.
 
         You can call this method in another thread. Reads and `save` continue to work while it writes. Prefer
@@ -342,7 +352,9 @@ class SqliteStorage:
         Args:
             index: The index of the last entry that was applied to the state.
             conf_state: The members at that index.
-            data: The encoded state.
+            data: The encoded state, or an iterator of its pieces. Each piece is written as it comes, and a large
+                snapshot then stays on the disk until `snapshot` is called. An exception from the iterator leaves the
+                previous snapshot in place.
             keep: How many of the covered entries to retain, even if no follower needs them.
 
         Raises:
@@ -361,19 +373,18 @@ class SqliteStorage:
         _check_count("index", index)
         _check_count("keep", keep)
         check_type("conf_state", conf_state, ConfState)
-        if not isinstance(data, bytes | bytearray | memoryview):
-            raise TypeError(f"data is a {type(data).__name__}; expected bytes")
+        if not isinstance(data, bytes | bytearray | memoryview | Iterator):
+            raise TypeError(f"data is a {type(data).__name__}; expected bytes, or an iterator of bytes")
         self._check()
         self._check_members(index, conf_state)
         with self._snapshotting:
             with self._writing:
                 self._check_not_older(index)
                 metadata = SnapshotMetadata(conf_state, index, self.term(index))
-            snapshot = Snapshot(bytes(data), metadata)
-            reference = self._store_data(snapshot.data)
-            compact_to = self._compact_to(snapshot, keep)
+            stored = self._store_data(data)
+            compact_to = self._compact_to(index, stored.size, keep)
             try:
-                self._name_snapshot(snapshot, reference, compact_to)
+                self._name_snapshot(Snapshot(stored.in_memory or b"", metadata), stored, compact_to)
             finally:
                 self._file.remove_unused()
             while self.first_index() <= compact_to:
@@ -382,42 +393,51 @@ class SqliteStorage:
 
     # -- the steps of a snapshot; between any two, `save` may write entries or a newer snapshot
 
+    def _can_snapshot_at(self, index: int) -> bool:
+        """Return True if a snapshot at `index` would be newer than the stored one, or would replace a damaged one."""
+        self._check()
+        stored = self._snapshot.metadata.index
+        return index > stored or (index == stored and bool(self._damage))
+
     def _note_followers(self, node: AnyNode) -> None:
         status = status_of(node)
-        self._followers.note(status.progress, status.id, self.snapshot().metadata.index, self.first_index())
+        self._followers.note(status.progress, status.id, self._snapshot.metadata.index, self.first_index())
 
-    def _store_data(self, data: bytes) -> bytes:
-        """Store a snapshot's data durably, and return the reference to record in the log."""
+    def _store_data(self, data: bytes | Iterator[bytes]) -> StoredData:
+        """Store a snapshot's data durably. The log does not refer to it yet."""
         try:
-            return self._file.store(data)
+            if isinstance(data, Iterator):
+                return self._file.store_pieces(map(_checked_piece, data))
+            data = bytes(data)
+            return StoredData(self._file.store(data), len(data), data)
         except OSError as error:
             raise StorageError(f"no snapshot was stored beside {self._path}; the log is unchanged: {error}") from error
 
-    def _compact_to(self, snapshot: Snapshot, keep: int) -> int:
-        """Return the index up to which the log can be compacted once `snapshot` is stored; 0 for no compaction."""
+    def _compact_to(self, index: int, size: int, keep: int) -> int:
+        """Return up to where the log can be compacted after a snapshot of `size` bytes at `index`; 0 for nowhere."""
         # Keep entries for a slow follower as long as they are smaller, and so cheaper to send, than the snapshot.
-        slow_follower_bytes = max(SLOW_FOLLOWER_BYTES, len(snapshot.data))
+        slow_follower_bytes = max(SLOW_FOLLOWER_BYTES, size)
         policy = SnapshotPolicy(catch_up_entries=keep, slow_follower_bytes=slow_follower_bytes)
         needed, self._followers.needed_from = self._followers.needed_from, NO_LIMIT
         try:
-            return max(policy.search_compaction(self, snapshot.metadata.index, needed), default=0)
+            return max(policy.search_compaction(self, index, needed), default=0)
         except CompactedError:  # a snapshot from the leader has replaced the log
             return 0
 
-    def _name_snapshot(self, snapshot: Snapshot, reference: bytes, compact_to: int) -> None:
+    def _name_snapshot(self, snapshot: Snapshot, data: StoredData, compact_to: int) -> None:
         """Record `snapshot` in the log and do the first compaction step, unless a newer snapshot has arrived."""
         with self._writing:
             self._check()
             if snapshot.metadata.index < self._snapshot.metadata.index:
-                self._file.discard(reference)
+                self._file.discard(data.reference)
                 return
             hard_state = _covering(self._hard_state, snapshot)
             step = self._end_of_step(compact_to)
             with self._stopping_on_error():
-                self._file.name_snapshot(hard_state, Snapshot(reference, snapshot.metadata), step)
+                self._file.name_snapshot(hard_state, Snapshot(data.reference, snapshot.metadata), step)
                 with self._reading:
                     self._hard_state = hard_state
-                    self._set_snapshot(snapshot)
+                    self._set_snapshot(snapshot, data)
                     self._forget(step)
 
     def _compact_step(self, compact_to: int) -> None:
@@ -439,8 +459,12 @@ class SqliteStorage:
         if index >= self._log.first_index():
             self._log.compact(index)
 
-    def _set_snapshot(self, snapshot: Snapshot) -> None:
+    def _set_snapshot(self, snapshot: Snapshot, data: StoredData | None = None) -> None:
         self._snapshot = snapshot
+        """The latest snapshot. It lacks its data while that is only on the disk."""
+        self._data = data or StoredData(b"", len(snapshot.data), snapshot.data)
+        self._damage = ""
+        """Why that data cannot be read; empty if no read has failed."""
         self._counted_to = snapshot.metadata.index
         self._counted_bytes = 0
         """The size of the entries after the snapshot, up to `_counted_to`."""
@@ -553,11 +577,43 @@ class SqliteStorage:
     def snapshot(self) -> Snapshot:
         """Return the most recent snapshot, or an empty snapshot if none has been stored.
 
-        Restore your application's state from this snapshot when the node starts.
+        Restore your application's state from this snapshot when the node starts. A large snapshot that you have passed
+        in pieces is read from the disk by the first call, and then stays in memory until the next one replaces it.
+
+        Raises:
+            SnapshotUnavailableError: That read has failed. `needs_snapshot` then asks for a new snapshot.
         """
         self._check()
         with self._reading:
+            if self._data.in_memory is not None:
+                return self._snapshot
+        with self._writing:  # No newer snapshot may remove the file meanwhile.
+            self._check()
+            if self._data.in_memory is None and not self._damage:
+                self._read_snapshot()
+            if self._damage:
+                raise SnapshotUnavailableError(self._damage)
             return self._snapshot
+
+    def _read_snapshot(self) -> None:
+        """Read the snapshot's data. A failure stops nothing, since the application's state can replace the file."""
+        assert isinstance(self._file, LogFile)
+        try:
+            data = self._file.load(self._data.reference)
+        except (OSError, DataDirectoryError) as error:
+            cause = f"{error.path} {error.problem}" if isinstance(error, DataDirectoryError) else str(error)
+            self._damage = f"the snapshot cannot be read: {cause}. Make a new snapshot before you stop this node"
+            logger.error("%s", self._damage)
+        else:
+            with self._reading:
+                self._snapshot = Snapshot(data, self._snapshot.metadata)
+                self._data = self._data._replace(in_memory=data)
+
+
+def _checked_piece(piece: object) -> bytes:
+    if not isinstance(piece, bytes | bytearray | memoryview):
+        raise TypeError(f"a piece of data is of type {type(piece).__name__}; expected bytes")
+    return bytes(piece)
 
 
 def _log_after(index: int, term: int) -> MemoryStorage:

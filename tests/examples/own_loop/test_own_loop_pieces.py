@@ -1,0 +1,52 @@
+"""The example encodes its snapshots in pieces, and they stay on the disk."""
+
+from collections import OrderedDict, namedtuple
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import msgpack
+
+from examples.own_loop.members import Members
+from examples.own_loop.pieces import encode_in_pieces
+from examples.own_loop.test_simulation import Simulated
+from pyraft.io import snapshot_files
+from pyraft.io.log_file import LogFile
+from rafttest.loop_sim import run
+
+VALUES = st.recursive(
+    st.none() | st.integers(-(2**63), 2**63) | st.binary(max_size=5) | st.text(max_size=5),
+    lambda inner: st.lists(inner) | st.tuples(inner, inner) | st.dictionaries(st.binary(max_size=3), inner),
+    max_leaves=40,
+)
+
+
+def assert_same_value(value):
+    assert msgpack.decode(b"".join(encode_in_pieces(value))) == msgpack.decode(msgpack.encode(value))
+
+
+@given(VALUES)
+def test_pieces_decode_to_the_same_value(value):
+    assert_same_value(value)
+
+
+@pytest.mark.parametrize("count", [0, 1, 30, 31, 32, 70_000])
+def test_collections_of_any_length_decode_to_the_same_value(count):
+    pair = namedtuple("Pair", "values ids")(OrderedDict.fromkeys(range(count)), list(range(count)))
+    assert_same_value((pair, Members({1: "a:1"}, frozenset({2}))))
+
+
+def test_no_piece_of_a_large_state_is_large():
+    state = (({b"%d" % key: bytes(4096) for key in range(1000)}, []), Members())
+    assert max(map(len, encode_in_pieces(state))) < 300_000
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 12))])
+def test_example_survives_faults_with_its_snapshots_in_files(seed, monkeypatch):
+    late_reads, load = [], LogFile.load
+    monkeypatch.setattr(snapshot_files, "INLINE_BYTES", 0)
+    monkeypatch.setattr(LogFile, "load", lambda *arguments: late_reads.append(1) or load(*arguments))
+    result = run(seed, program=Simulated(), seconds=5, pages=None)
+    assert (bool(result), result.unchecked) == (True, []), str(result)
+    assert late_reads

@@ -1,0 +1,187 @@
+"""A snapshot that `SqliteStorage` takes in pieces stays on the disk until it is asked for."""
+
+import errno
+import shutil
+import sys
+import tracemalloc
+
+import pytest
+
+from pyraft import Config, Peer, RawNode, SnapshotUnavailableError, StorageError
+from pyraft.host.snapshots.files import DiskFiles
+from pyraft.io import SqliteStorage, snapshot_files
+from raftpb import EntryType, decode_change
+from rafttest.storage import check_crashes
+
+PIECE = bytes(range(256)) * 400
+
+
+def pieces(count=8):
+    return (PIECE for _ in range(count))
+
+
+def settle(node):
+    while node.has_ready():
+        node.storage.save(ready := node.ready())
+        for entry in ready.committed_entries:
+            if entry.type is not EntryType.EntryNormal:
+                node.apply_conf_change(decode_change(entry))
+        node.advance()
+
+
+def write(node, data=b"value"):
+    node.propose(data)
+    settle(node)
+
+
+@pytest.fixture
+def start(tmp_path):
+    storages = []
+
+    def start(path=tmp_path / "log", **options):
+        storages.append(SqliteStorage(path, **options))
+        node = RawNode(Config(id=1, storage=storages[-1], max_entry_size=0))
+        node.bootstrap([Peer(1)])
+        settle(node)
+        node.campaign()
+        settle(node)
+        return node, storages[-1]
+
+    yield start
+    for storage in storages:
+        storage.close()
+
+
+@pytest.mark.parametrize("count", [0, 1, 8])
+@pytest.mark.parametrize("in_memory", [False, True])
+def test_pieces_come_back_whole_and_only_a_large_snapshot_gets_a_file(start, tmp_path, count, in_memory):
+    node, storage = start(":memory:") if in_memory else start()
+    storage.make_snapshot(node, pieces(count))
+    assert storage.snapshot().data == PIECE * count
+    assert storage.snapshot() is storage.snapshot(), "the file is read once"
+    assert len(list(tmp_path.glob("*snapshot*"))) == (count == 8 and not in_memory)
+    if not in_memory:
+        storage.close()
+        with SqliteStorage(tmp_path / "log") as reopened:
+            assert reopened.snapshot().data == PIECE * count
+
+
+def test_pieces_may_share_one_buffer(start):
+    def refilling():
+        buffer = bytearray(100_000)
+        for number in range(6):
+            buffer[:] = bytes([number]) * len(buffer)
+            yield memoryview(buffer)
+
+    node, storage = start()
+    storage.make_snapshot(node, refilling())
+    assert storage.snapshot().data == b"".join(bytes([number]) * 100_000 for number in range(6))
+
+
+def test_large_snapshot_is_never_in_memory_while_the_node_goes_on(start):
+    node, storage = start()
+    tracemalloc.start()
+    try:
+        storage.make_snapshot(node, pieces(100))
+        write(node)
+        storage.needs_snapshot(node), storage.begin_snapshot(node)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 20 * len(PIECE)
+
+
+def failing(error):
+    yield from pieces()
+    raise error
+
+
+@pytest.mark.parametrize(
+    ("make_data", "error", "words"),
+    [
+        (lambda: failing(KeyError("own")), KeyError, "own"),
+        (lambda: failing(OSError(errno.EIO, "own")), StorageError, "the log is unchanged"),
+        (lambda: iter([*pieces(), "text"]), TypeError, "a piece of data is of type str"),
+        (lambda: iter([7]), TypeError, "a piece of data is of type int"),
+        (lambda: {b"key": b"value"}, TypeError, "expected bytes, or an iterator"),
+    ],
+)
+def test_failing_iterator_leaves_the_last_snapshot_and_the_log(start, tmp_path, make_data, error, words):
+    node, storage = start()
+    storage.make_snapshot(node, pieces(9))
+    write(node)
+    with pytest.raises(error, match=words):
+        storage.make_snapshot(node, make_data())
+    write(node)
+    assert (storage.snapshot().data, storage.first_index(), storage.last_index()) == (PIECE * 9, 3, 4)
+    assert len(list(tmp_path.glob("*snapshot*"))) == 1
+
+
+def test_disk_that_fills_up_between_two_pieces_leaves_the_log_usable(start, tmp_path, monkeypatch):
+    def filling():
+        yield from pieces()
+        monkeypatch.setattr(DiskFiles, "free", lambda _: 1000)
+        yield PIECE
+
+    node, storage = start()
+    with pytest.raises(StorageError, match=r"the log is unchanged.* no space for a snapshot"):
+        storage.make_snapshot(node, filling())
+    write(node)
+    assert (storage.first_index(), list(tmp_path.glob("*snapshot*"))) == (1, [])
+
+
+def test_damaged_file_is_reported_and_replaced_by_the_next_snapshot(start, tmp_path, caplog):
+    node, storage = start()
+    storage.make_snapshot(node, pieces())
+    assert not storage.needs_snapshot(node)
+    with next(tmp_path.glob("*snapshot*")).open("r+b") as file:
+        file.write(b"damage")
+    for _ in range(2):
+        with pytest.raises(SnapshotUnavailableError, match=r"log-snapshot-1.*Make a new snapshot"):
+            storage.snapshot()
+    assert caplog.text.count("Make a new snapshot") == 1
+
+    assert storage.needs_snapshot(node), "although nothing was applied since"
+    storage.make_snapshot(node, pieces())
+    assert not storage.needs_snapshot(node)
+    storage.close()
+    with SqliteStorage(tmp_path / "log") as reopened:
+        assert reopened.snapshot().data == PIECE * 8
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "mebibytes"), [({}, 68), ({"log_per_snapshot": 1.5}, 26)])
+def test_log_grows_to_a_multiple_of_the_snapshot(start, options, mebibytes):
+    node, storage = start(":memory:", **options)
+    storage.make_snapshot(node, iter([bytes(17 << 20)]))
+    written = 0
+    while not storage.needs_snapshot(node):
+        write(node, bytes(1 << 20))
+        written += 1
+    assert written == mebibytes
+
+
+@pytest.mark.parametrize(("value", "error"), [(-1, ValueError), (float("nan"), ValueError), ("1", TypeError)])
+def test_invalid_log_per_snapshot_is_refused_before_a_file_is_made(tmp_path, value, error):
+    with pytest.raises(error, match="log_per_snapshot"):
+        SqliteStorage(tmp_path / "log", log_per_snapshot=value)
+    assert list(tmp_path.iterdir()) == []
+
+
+class InPieces(SqliteStorage):
+    def keep_snapshot(self, index, conf_state, data):
+        before, snapshot_files.INLINE_BYTES = snapshot_files.INLINE_BYTES, 0
+        try:
+            super().keep_snapshot(index, conf_state, iter([data[:3], b"", data[3:]]))
+        finally:
+            snapshot_files.INLINE_BYTES = before
+
+
+def open_in_pieces(directory):
+    return InPieces(directory / "raft.db")
+
+
+@pytest.mark.long
+@pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
+def test_pieces_in_files_survive_power_failures():
+    assert check_crashes(open_in_pieces, states=100, seed=2).states == 100
