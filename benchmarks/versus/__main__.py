@@ -142,7 +142,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return draw(console)
     rows = [row for row in (rows_beside_before() if options.before else ROWS) if options.match in row.label]
     if options.before and not (options.before / "examples" / "own_loop").is_dir():
-        rows = [row for row in rows if row.ours.side != "own_loop"]
+        rows = [row for row in rows if not row.ours.side.startswith("own_loop")]
     loads = chosen_loads(rows, options)
     if not loads or options.rounds < 1 or options.seconds <= 0:
         parser.error("nothing is left to measure")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -47,7 +48,7 @@ class Row:
     ours: Load
     theirs: Load
     target: float | None
-    """None in a comparison of two checkouts, which is only shown."""
+    """None if the row is only shown."""
 
     @property
     def label(self) -> str:
@@ -55,7 +56,7 @@ class Row:
         return f"{self.ours.side} / {self.theirs.side}: {self.ours.label}"
 
 
-def _rows(ours: str, theirs: str, kind: str, targets: dict[int, float], **more: int) -> list[Row]:
+def _rows(ours: str, theirs: str, kind: str, targets: Mapping[int, float | None], **more: int) -> list[Row]:
     return [
         Row(Load(ours, kind, count, **more), Load(theirs, kind, count, **more), at) for count, at in targets.items()
     ]
@@ -71,6 +72,7 @@ ROWS: Final = (
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
     *_rows("own_loop", "dragonboat", "propose", {1: 0.9, 16: 1.0, 256: 1.0, 1024: 0.9}),
+    *_rows("own_loop counting", "dragonboat", "propose", dict.fromkeys((1, 16, 256, 1024))),
     *_rows("own_loop", "hashicorp", "propose", {1: 1.0, 16: 1.0, 256: 1.0, 1024: 1.0}),
 )
 

@@ -18,6 +18,7 @@ from benchmarks.versus.ours import Build, Raftexample
 _PATIENCE_SECONDS: Final = 90.0
 _HOST: Final = "pyraft.host, built as raftexample, with the default garbage collector"
 _OWN_LOOP: Final = "the node of examples/own_loop, built as raftexample, with a request id for each write"
+_COUNTING: Final = "own_loop with a store that only counts"
 
 
 @dataclass(frozen=True)
@@ -135,6 +136,9 @@ def our_sides(build: Build) -> dict[str, Side]:
         ),
         "host": Side(host, _within, figures=_metrics),
         "own_loop": Side(Library(_OWN_LOOP, lambda: build.command("own_loop_node.py")), _within),
+        "own_loop counting": Side(
+            Library(_COUNTING, lambda: build.command("own_loop_node.py", "--only-count")), _within
+        ),
     }
 
 

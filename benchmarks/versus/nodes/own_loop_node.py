@@ -8,15 +8,30 @@ from __future__ import annotations
 import argparse
 import asyncio
 import time
+from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from aiohttp import web
 
 from examples.own_loop.node import Node
 from examples.own_loop.startup import running_node
+from examples.own_loop.store import Command, Result, Store
 from pyraft.host import new_event_loop
+
+
+class Counter(Store):
+    """Only counts commands, as the nodes in Go do: it keeps neither keys nor request ids."""
+
+    applied = 0
+
+    def apply(self, commands: Iterable[Command]) -> list[Result]:
+        """See Store."""
+        results: list[Result] = [None for _ in commands]
+        Counter.applied += len(results)
+        return results
 
 
 async def run(node: Node, job: dict[str, Any]) -> dict[str, object]:
@@ -24,7 +39,7 @@ async def run(node: Node, job: dict[str, Any]) -> dict[str, object]:
     numbers = count(time.time_ns())
     keys = [b"key %d" % client for client in range(job["clients"])]
     value = next(numbers).to_bytes(job["value_bytes"])
-    answered = 0
+    before, answered = Counter.applied, 0
     is_over = False
 
     async def write(key: bytes) -> None:
@@ -40,7 +55,10 @@ async def run(node: Node, job: dict[str, Any]) -> dict[str, object]:
     rate = (answered - warm) / (time.perf_counter() - start)
     is_over = True
     await clients
-    if any(node.store.values.get(key) != value for key in keys):
+    if isinstance(node.store, Counter):
+        if Counter.applied - before != answered:
+            return {"error": f"{answered} requests were answered, and {Counter.applied - before} applied"}
+    elif any(node.store.values.get(key) != value for key in keys):
         return {"error": "a write was answered, and not applied"}
     return {"a_second": rate, "requests": answered}
 
@@ -72,8 +90,12 @@ def main() -> None:
     parser.add_argument("--peers", required=True, help="the addresses of all nodes, by id, with commas")
     parser.add_argument("--control", required=True, help="where to listen for the benchmark")
     parser.add_argument("--data-dir", type=Path, required=True)
+    parser.add_argument("--only-count", action="store_true", help="replace the example's store with a counter")
+    options = parser.parse_args()
+    if options.only_count:
+        patch("examples.own_loop.node.Store", Counter).start()
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        runner.run(serve(parser.parse_args()))
+        runner.run(serve(options))
 
 
 if __name__ == "__main__":
