@@ -8,7 +8,6 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final
 
 from rich.console import Console
@@ -16,11 +15,11 @@ from rich.console import Console
 from benchmarks.builds import HERE, ROOT, NotBuiltError
 from benchmarks.results import where
 from benchmarks.versus.cluster import ClusterError
-from benchmarks.versus.measuring import TAIL_TIMES, by_cluster, measure
-from benchmarks.versus.ours import build_of
+from benchmarks.versus.measuring import LATENCY_TIMES, by_cluster, job_of, measure
+from benchmarks.versus.ours import build_of, checkout_path
 from benchmarks.versus.profile import profile, show_profile
 from benchmarks.versus.results import COLUMNS, LEGEND, Result, Run, Sample
-from benchmarks.versus.rows import BEFORE, ROWS, Load, Row, rows_beside_before
+from benchmarks.versus.rows import BEFORE, FAILOVER, ROWS, Load, Row, rows_beside_before
 from benchmarks.versus.sides import Side, our_sides, peers
 from benchmarks.versus.terminal import progress, terminal_table
 
@@ -86,10 +85,11 @@ def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], op
 
 
 def chosen_loads(rows: Sequence[Row], options: argparse.Namespace) -> list[Load]:
-    """Return the loads that will run. A profile leaves out the peers, and the rows that are times."""
+    """Return the loads that will run. A profile leaves out the peers and the failover, and runs each job once."""
     loads = list(dict.fromkeys(load for row in rows for load in (row.ours, row.theirs)))
     if options.profile:
-        return [load for load in loads if load.side not in peers() and not load.is_time]
+        ours = [load for load in loads if load.side not in peers() and load.kind != FAILOVER]
+        return list({(load.side, job_of(load, options.seconds)): load for load in ours}.values())
     return loads
 
 
@@ -110,22 +110,14 @@ def allow_files() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
-def _checkout(text: str) -> Path:
-    path = Path(text).resolve()
-    # Nodes would not fail on another directory: they would import the installed package, and measure that.
-    if not (path / "pyraft" / "__init__.py").is_file():
-        raise argparse.ArgumentTypeError(f"{text} is not a checkout of pyraft")
-    return path
-
-
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.versus", description=__doc__)
     add = parser.add_argument
     add("--match", default="", metavar="TEXT", help="only rows whose label contains this")
     add("--rounds", type=int, default=_ROUNDS, help="clusters of each side (default: %(default)s)")
-    length = f"length of one measurement; a p99.9 takes {TAIL_TIMES} times as long (default: %(default)s)"
+    length = f"length of one measurement; a latency takes {LATENCY_TIMES} times as long (default: %(default)s)"
     add("--seconds", type=float, default=_SECONDS, help=length)
-    add("--before", type=_checkout, metavar="CHECKOUT", help="compare with that checkout, in place of the peers")
+    add("--before", type=checkout_path, metavar="CHECKOUT", help="compare with that checkout, in place of the peers")
     add("--profile", action="store_true", help="instead: where the time of our nodes goes, by function")
     add("--interpreted", action="store_true", help="do not compile our nodes, and do not build uvloop")
     add("--look", action="store_true", help="exit with 0 though a target is missed")

@@ -11,7 +11,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from benchmarks.versus.results import Result, Run
-from benchmarks.versus.rows import FAILOVER, TAIL, Load
+from benchmarks.versus.rows import FAILOVER, Load
 
 _PANELS: Final = {
     ("raftexample", "etcd"): ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
@@ -19,7 +19,7 @@ _PANELS: Final = {
     ("own_loop", "dragonboat"): ("examples/own_loop, on RawNode, beside dragonboat", "#b5651d"),
     ("own_loop counting", "dragonboat"): ("the same with a store that only counts, as dragonboat's does", "#d9a066"),
 }
-_KINDS: Final = {"put": "writes", "get": "linearizable reads", TAIL: "p99.9 of writes"}
+_KINDS: Final = {"put": "writes", "get": "linearizable reads"}
 _LONGEST: Final = 3.0
 """A longer bar ends in an arrow, so that it does not squeeze the others."""
 _GREY: Final = "#57606a"
@@ -71,11 +71,12 @@ def _draw(axes: Axes, results: list[Result], title: str, colour: str) -> None:
 def _name(load: Load) -> str:
     if load.kind == FAILOVER:
         return "next write after kill -9 of the leader"
+    if load.rate:
+        return load.label
     if load.kind not in _KINDS:
         return f"{load.kind}, {load.clients:,} waiting"
     size = "" if load.value_bytes == Load.value_bytes else f" of {load.value_bytes // 1024} KiB"
-    keys = f", {load.keys:,} keys" if load.keys else ""
-    return f"{_KINDS[load.kind]}{size}, {load.clients:,} client{'' if load.clients == 1 else 's'}{keys}"
+    return f"{_KINDS[load.kind]}{size}, {load.clients:,} client{'' if load.clients == 1 else 's'}"
 
 
 def _caption(run: Run, panels: dict[tuple[str, str], list[Result]]) -> str:

@@ -12,13 +12,15 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-from benchmarks.versus.cluster import Cluster, ClusterError, Place
+from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.results import Sample
-from benchmarks.versus.rows import FAILOVER, TAIL, Load
+from benchmarks.versus.rows import FAILOVER, Load
 from benchmarks.versus.sides import Answer, Job, Side, client_address
 
-TAIL_TIMES: Final = 6
-"""A p99.9 is measured so many times as long as a rate."""
+LATENCY_TIMES: Final = 6
+"""A latency is measured so many times as long as a rate."""
+_SNAPSHOTS: Final = 5
+"""Of each node, while a latency is measured."""
 _WARM_UP_SECONDS: Final = 0.7
 _FILLING_CLIENTS: Final = 256
 
@@ -30,69 +32,90 @@ def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
 
 
 @contextmanager
-def started(side: Side) -> Iterator[Cluster]:
-    """Run a new cluster of a side for a block. Raises ClusterError."""
+def started(side: Side, load: Load, seconds: float) -> Iterator[Cluster]:
+    """Run a new cluster of a side for a block, with the keys of `load`. Raises ClusterError, OSError."""
+    writes = int(load.rate * seconds * LATENCY_TIMES / _SNAPSHOTS)
+    flags = side.flags_for_keys(max(1, writes)) if load.rate else ()
+
+    def command(place: Place) -> Command:
+        usual = side.nodes.command(place)
+        return replace(usual, arguments=(*usual.arguments, *flags))
+
     with (
         tempfile.TemporaryDirectory(prefix="versus-") as folder,
-        Cluster(side.nodes.title, side.nodes.command, Path(folder)) as cluster,
+        Cluster(side.nodes.title, command, Path(folder)) as cluster,
     ):
+        if load.keys:
+            fill = Job("fill", _FILLING_CLIENTS, load.value_bytes, 0, 0, load.keys)
+            _run_job(side, load, cluster.places[cluster.leader(side.nodes.leader)], fill)
         yield cluster
 
 
 def job_of(load: Load, seconds: float) -> Job:
-    """Return what the clients do for a load, if a rate is measured for `seconds`."""
-    length = seconds * TAIL_TIMES if load.kind == TAIL else seconds
-    return Job(load.kind, load.clients, load.value_bytes, min(seconds, _WARM_UP_SECONDS), length, load.keys)
+    """Return what the clients do for a load, if a rate is measured for `seconds`. Percentiles have the same job."""
+    kind, length = ("fixed_rate", seconds * LATENCY_TIMES) if load.rate else (load.kind, seconds)
+    return Job(kind, load.clients, load.value_bytes, min(seconds, _WARM_UP_SECONDS), length, load.keys, load.rate)
 
 
 def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[str], None]) -> dict[Load, Sample]:
     """Start a cluster, write its keys, and put each load on its leader. Raises ClusterError, OSError."""
     samples = {}
-    with started(side) as cluster:
-        if (first := loads[0]).keys:
-            fill = Job("fill", _FILLING_CLIENTS, first.value_bytes, 0, 0, first.keys)
-            run_job(side, first, cluster.places[cluster.leader(side.nodes.leader)], fill)
+    answers: dict[Job, Answer] = {}
+    with started(side, loads[0], seconds) as cluster:
         for load in loads:
             step(f"{load.side}: {load.label}")
             job = job_of(load, seconds)
-            samples[load] = (_failover if load.kind == FAILOVER else _steady)(side, cluster, load, job)
+            if job not in answers:
+                answers[job] = (_failover if load.kind == FAILOVER else steady)(side, cluster, load, job)
+            answer = answers[job]
+            figure = answer[load.kind if load.is_time else "a_second"]
+            samples[load] = Sample(figure, answer.get("microseconds"), answer.get("snapshots"))
     return samples
 
 
-def _steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Sample:
+def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
+    """Put a job on the leader. Add to its answer the `microseconds` for a request, and at a fixed rate the `snapshots`.
+
+    Raises ClusterError, OSError.
+    """
+
     def used() -> float:
         return sum(cluster.usage(id).cpu_seconds for id in cluster.places)
 
-    def snapshot_halfway(place: Place) -> None:
-        if load.kind == TAIL and side.make_snapshot:
-            time.sleep(job.warm_up_seconds + job.seconds / 2)
-            side.make_snapshot(place)
+    def made() -> int:
+        return side.snapshots(leader) if job.rate and side.snapshots else 0
+
+    def make_snapshots(place: Place) -> None:
+        if job.rate and side.make_snapshot:
+            warm = time.monotonic() + job.warm_up_seconds
+            for number in range(_SNAPSHOTS):
+                time.sleep(max(0, warm + (number + 0.5) * job.seconds / _SNAPSHOTS - time.monotonic()))
+                side.make_snapshot(place)
 
     leader = cluster.places[cluster.leader(side.nodes.leader)]
-    made, before = side.snapshots(leader) if side.snapshots else 0, used()
+    made_before, used_before = made(), used()
     with ThreadPoolExecutor(len(cluster.places)) as threads:
-        asked = threads.map(snapshot_halfway, cluster.places.values())
-        answer = run_job(side, load, leader, job)
+        asked = threads.map(make_snapshots, cluster.places.values())
+        answer = _run_job(side, load, leader, job)
+        snapshots = made() - made_before
         list(asked)  # raises what they have raised
     if cluster.leader(side.nodes.leader) != leader.id:
         raise ClusterError(f"{load.side}: another node was elected meanwhile")
-    return Sample(
-        answer["ms" if load.is_time else "a_second"],
-        1e6 * (used() - before) / max(1, answer["requests"]),
-        answer.get("longest_ms"),
-        side.snapshots(leader) - made if side.snapshots else None,
-    )
+    if job.rate and not snapshots:
+        raise ClusterError(f"{load.side}: the leader made no snapshot meanwhile")
+    microseconds = 1e6 * (used() - used_before) / max(1, answer["requests"])
+    return {**answer, "microseconds": microseconds, "snapshots": snapshots if job.rate else None}
 
 
-def _failover(side: Side, cluster: Cluster, load: Load, job: Job) -> Sample:
+def _failover(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
     """The client kills the leader itself, so that one clock has both ends of the time."""
     leader = cluster.places[cluster.leader(side.nodes.leader)]
     followers = tuple(client_address(place) for place in cluster.places.values() if place is not leader)
     job = replace(job, process=cluster.process(leader.id).pid, followers=followers)
-    return Sample(run_job(side, load, leader, job)["ms"])
+    return _run_job(side, load, leader, job)
 
 
-def run_job(side: Side, load: Load, place: Place, job: Job) -> Answer:
+def _run_job(side: Side, load: Load, place: Place, job: Job) -> Answer:
     """Put a job on a node, and return the answer of its clients. Raises ClusterError if that is an error."""
     answer = side.load(place, job)
     if answer.get("error"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import subprocess
 import sys
@@ -36,7 +37,7 @@ class Build:
         """Find or compile the modules, once. Raises NotBuiltError."""
         if self._environment:
             return
-        environment = {"PYTHONPATH": os.pathsep.join(map(str, self._find()))}
+        environment = {"PYTHONPATH": os.pathsep.join(map(str, (*self._find(), _PROGRAMS)))}  # for `key_loads`
         command = [sys.executable, "-P", "-c", _IS_COMPILED]
         said = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if said.stdout.strip() != str(self._is_compiled):
@@ -47,6 +48,15 @@ class Build:
         """Return how a file of `nodes/` is run with these modules. Raises NotBuiltError."""
         self.make()
         return Command((sys.executable, "-P", *self._wrapper, str(_PROGRAMS / program), *arguments), self._environment)
+
+
+def checkout_path(text: str) -> Path:
+    """Convert the argument of `--before`."""
+    path = Path(text).resolve()
+    # Nodes would not fail on another directory: they would import the installed package, and measure that.
+    if not (path / "pyraft" / "__init__.py").is_file():
+        raise argparse.ArgumentTypeError(f"{text} is not a checkout of pyraft")
+    return path
 
 
 def build_of(checkout: Path, *, interpreted: bool, sampled: bool = False) -> Build:

@@ -13,7 +13,7 @@ from typing import Final
 from rich.console import Console
 
 from benchmarks.versus.cluster import Cluster, ClusterError
-from benchmarks.versus.measuring import job_of, run_job, started
+from benchmarks.versus.measuring import job_of, started, steady
 from benchmarks.versus.nodes.sampler import FILE
 from benchmarks.versus.ours import frames_sent
 from benchmarks.versus.rows import Load
@@ -56,18 +56,16 @@ class Share:
 
 def profile(side: Side, load: Load, seconds: float) -> Profile:
     """Put `load` on a side of ours whose build is sampled. Raises ClusterError, OSError."""
-    with started(side) as cluster:
+    with started(side, load, seconds) as cluster:
         leader = cluster.leader(side.nodes.leader)
         roles = {"leader": leader, "follower": next(id for id in cluster.places if id != leader)}
         counted = _metrics(side, cluster)
         used = {id: cluster.usage(id).cpu_seconds for id in cluster.places}
         cluster.signal(signal.SIGUSR1)
-        answer = run_job(side, load, cluster.places[leader], job_of(load, seconds))
+        answer = steady(side, cluster, load, job_of(load, seconds))
         cluster.signal(signal.SIGUSR2)
         used = {id: cluster.usage(id).cpu_seconds - before for id, before in used.items()}
         counted = _metrics(side, cluster) - counted
-        if cluster.leader(side.nodes.leader) != leader:
-            raise ClusterError(f"{load.side}: another node was elected meanwhile")
         stacks = {role: read_stacks(_wait_for(cluster.places[id].directory / FILE)) for role, id in roles.items()}
     requests = max(1, answer["requests"])
     microseconds = {role: 1e6 * used[id] / requests for role, id in roles.items()}
@@ -76,7 +74,8 @@ def profile(side: Side, load: Load, seconds: float) -> Profile:
 
 def show_profile(console: Console, found: Profile) -> None:
     """Print for each role the packages and the functions that take most."""
-    name = f"{found.load.side}: {found.load.label}"
+    load = found.load
+    name = f"{load.side}: {load.rate:,} writes a second" if load.rate else f"{load.side}: {load.label}"
     if found.frames:
         console.print(f"{name}: {found.syncs:.2f} syncs and {found.frames:.2f} frames a request, on all nodes together")
     for role, stacks in found.stacks.items():

@@ -10,7 +10,7 @@ from statistics import median
 from typing import Any, Final
 
 from benchmarks.table import markdown
-from benchmarks.versus.rows import TAIL, Load, Row
+from benchmarks.versus.rows import Load, Row
 
 COLUMNS: Final = (
     *("ours / theirs: load", "unit", "ours", "theirs", "ratio", "by round"),
@@ -27,7 +27,6 @@ class Sample:
     """See `Load.is_time`."""
     microseconds: float | None = None
     """Processor time for a request, of all three nodes."""
-    longest_ms: float | None = None
     snapshots: int | None = None
     """Those that the leader made meanwhile."""
 
@@ -93,16 +92,15 @@ class Run:
     results: Sequence[Result]
 
     def notes(self) -> list[str]:
-        """Return what a p99.9 does not show: the longest writes, and whether snapshots fell into the time."""
-        notes = []
-        for one in (one for one in self.results if one.row.ours.kind == TAIL):
-            ours, theirs = (max(sample.longest_ms or 0 for sample in side) for side in (one.ours, one.theirs))
-            made = ", ".join(str(sample.snapshots) for sample in one.ours)
-            notes.append(
-                f"{one.row.label}: the longest write took {ours:,.0f} ms, theirs {theirs:,.0f}. "
-                f"Snapshots that our leader made meanwhile, by round: {made}."
-            )
-        return notes
+        """Return how many snapshots fell into the measurements at a fixed rate."""
+        made = {
+            load.side: ", ".join(str(sample.snapshots) for sample in samples)
+            for one in self.results
+            for load, samples in ((one.row.ours, one.ours), (one.row.theirs, one.theirs))
+            if load.rate
+        }
+        sides = "; ".join(f"{side} {counts}" for side, counts in made.items())
+        return [f"Snapshots that the leader made at the fixed rate, by round: {sides}."] if made else []
 
     def write(self, path: Path) -> None:
         """Write the samples to `path` as JSON, and the table beside it as Markdown."""

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-TAIL: Final = "tail"
-"""A kind of load: writes among many keys. Its figure is their p99.9."""
+PERCENTILES: Final = ("p50", "p99", "p99.9")
+"""Kinds of load: writes at a fixed rate, whose figure is that percentile of their latency. They share a measurement."""
 FAILOVER: Final = "failover"
 """A kind of load: the leader is killed. Its figure is the time until a write is acknowledged."""
 BEFORE: Final = " before"
 """Ends the name of a side of ours that runs another checkout."""
-_KEYS: Final = 100_000
+_KEYS: Final = 50_000
 
 
 @dataclass(frozen=True)
@@ -24,19 +24,21 @@ class Load:
     clients: int
     value_bytes: int = 128
     keys: int = 0
+    rate: int = 0
+    """For a percentile: the writes a second, in place of `clients`."""
 
     @property
     def is_time(self) -> bool:
         """True if its figure is in milliseconds, and less is better; otherwise it is in requests a second."""
-        return self.kind in (TAIL, FAILOVER)
+        return self.kind in (*PERCENTILES, FAILOVER)
 
     @property
     def label(self) -> str:
         """Its name, without the side."""
         if self.kind == FAILOVER:
             return "kill -9 to the next write"
-        if self.kind == TAIL:
-            return f"p99.9 of put {self.clients:,} among {self.keys:,} keys"
+        if self.rate:
+            return f"{self.kind} at {self.rate:,} writes a second"
         size = "" if self.value_bytes == Load.value_bytes else f" of {self.value_bytes // 1024} KiB"
         return f"{self.kind} {self.clients:,}{size}"
 
@@ -62,16 +64,23 @@ def _rows(ours: str, theirs: str, kind: str, targets: Mapping[int, float | None]
     ]
 
 
+def _latencies(ours: str, theirs: str, rate: int, targets: Mapping[str, float]) -> list[Row]:
+    loads = [Load(ours, kind, 0, keys=_KEYS, rate=rate) for kind in PERCENTILES]
+    return [Row(load, replace(load, side=theirs), targets.get(load.kind)) for load in loads]
+
+
 ROWS: Final = (
     *_rows("raftexample", "etcd", "put", {1: 1.2, 16: 1.6, 64: 1.8, 256: 1.9}),
     *_rows("raftexample", "etcd", "get", {1: 1.6, 64: 1.6}),
     *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
-    *_rows("raftexample", "etcd", TAIL, {64: 1.0}, keys=_KEYS),
+    *_latencies("raftexample", "etcd", 1000, {}),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
     *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
+    *_latencies("host", "dragonboat", 5000, {}),
     *_rows("own_loop", "dragonboat", "propose", {1: 0.9, 16: 1.0, 256: 1.0, 1024: 0.9}),
+    *_latencies("own_loop", "dragonboat", 5000, {"p99": 1.0, "p99.9": 1.0}),
     *_rows("own_loop counting", "dragonboat", "propose", dict.fromkeys((1, 16, 256, 1024))),
     *_rows("own_loop", "hashicorp", "propose", {1: 1.0, 16: 1.0, 256: 1.0, 1024: 1.0}),
 )

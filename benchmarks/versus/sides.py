@@ -6,7 +6,7 @@ import json
 import re
 import subprocess
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, cast
 
 from benchmarks import builds
@@ -23,7 +23,7 @@ _COUNTING: Final = "own_loop with a store that only counts"
 
 @dataclass(frozen=True)
 class Job:
-    """So many clients, each with one request at a time; `benchmarks/peers/load` reads it."""
+    """So many clients, each with one request at a time, or writes at a fixed `rate`; `peers/load` reads it."""
 
     kind: str
     clients: int
@@ -31,6 +31,7 @@ class Job:
     warm_up_seconds: float
     seconds: float
     keys: int = 0
+    rate: int = 0
     process: int = 0
     """For a failover: the leader's process, which the client kills."""
     followers: tuple[str, ...] = ()
@@ -38,7 +39,7 @@ class Job:
 
 
 Answer = Mapping[str, Any]
-"""`a_second` and `requests`, for a time also `ms` and perhaps `longest_ms`; or `error`."""
+"""`requests`, and `a_second` or milliseconds by the kind of load; or `error`."""
 
 
 @dataclass(frozen=True)
@@ -50,7 +51,9 @@ class Side:
     snapshots: Callable[[Place], int] | None = None
     """Asks a node how many it has made."""
     make_snapshot: Callable[[Place], object] | None = None
-    """For a side whose snapshots are too rare to be sure to fall into a measurement."""
+    """Asks a node for one. None if it cannot be asked, and follows `flags_for_keys`."""
+    flags_for_keys: Callable[[int], tuple[str, ...]] = lambda _: ()
+    """Returns a node's further flags in a cluster with keys, given the writes from one snapshot to the next."""
     figures: Callable[[Place], Mapping[str, int]] | None = None
     """Asks a node of ours for its `Host.figures`."""
     client: str = ""
@@ -64,7 +67,7 @@ class Side:
 
 
 class Library:
-    """Nodes of a library that count requests, and propose them within the leader's process. See Nodes."""
+    """Nodes of a library that count requests or keep keys, with callers in the leader's process. See Nodes."""
 
     def __init__(self, title: str, program: Callable[[], Command]) -> None:
         self.title = title
@@ -91,11 +94,14 @@ def client_address(place: Place) -> str:
     return f"{place.client[0]}:{place.client[1]}"
 
 
-def _snapshots_made(place: Place) -> int:
-    found = re.search(r"^raftexample_snapshots_made_total (\S+)$", str(ask(place.client, "/-/metrics")), re.MULTILINE)
-    if found is None:
-        raise ClusterError("the metrics of raftexample do not count its snapshots")
-    return round(float(found[1]))
+def _counter(path: str, name: str) -> Callable[[Place], int]:
+    def read(place: Place) -> int:
+        found = re.search(rf"^{name} (\S+)$", str(ask(place.client, path)), re.MULTILINE)
+        if found is None:
+            raise ClusterError(f"{path} has no {name}")
+        return round(float(found[1]))
+
+    return read
 
 
 def _make_snapshot(place: Place) -> object:
@@ -122,20 +128,34 @@ def _by_go_client(module: str) -> Callable[[Place, Job], Answer]:
     return load
 
 
-def _go_library(name: str, title: str) -> Side:
-    return Side(Library(title, lambda: Command((str(builds.go_peer(name)),))), _within)
+def _library(title: str, program: Callable[[], Command]) -> Side:
+    return Side(
+        Library(title, program),
+        _within,
+        snapshots=lambda place: cast(int, ask(place.client, "/snapshots")),
+        make_snapshot=lambda place: ask(place.client, "/snapshots", {}, seconds=_PATIENCE_SECONDS),
+        flags_for_keys=lambda _: ("--keep-keys",),
+    )
+
+
+def _go_program(name: str) -> Callable[[], Command]:
+    return lambda: Command((str(builds.go_peer(name)),))
 
 
 def our_sides(build: Build) -> dict[str, Side]:
     """Return our sides on a build, by name."""
     store = Raftexample(build)
-    host = Library(_HOST, lambda: build.command("library_node.py"))
     return {
         "raftexample": Side(
-            store, _by_go_client("http_client"), _snapshots_made, _make_snapshot, store.figures, client="http_client"
+            store,
+            _by_go_client("http_client"),
+            snapshots=_counter("/-/metrics", "raftexample_snapshots_made_total"),
+            make_snapshot=_make_snapshot,
+            figures=store.figures,
+            client="http_client",
         ),
-        "host": Side(host, _within, figures=_metrics),
-        "own_loop": Side(Library(_OWN_LOOP, lambda: build.command("own_loop_node.py")), _within),
+        "host": replace(_library(_HOST, lambda: build.command("library_node.py")), figures=_metrics),
+        "own_loop": _library(_OWN_LOOP, lambda: build.command("own_loop_node.py")),
         "own_loop counting": Side(
             Library(_COUNTING, lambda: build.command("own_loop_node.py", "--only-count")), _within
         ),
@@ -145,7 +165,12 @@ def our_sides(build: Build) -> dict[str, Side]:
 def peers() -> dict[str, Side]:
     """Return the other projects' sides by name."""
     return {
-        "etcd": Side(Etcd(), _by_go_client("etcd")),
-        "dragonboat": _go_library("dragonboat", "dragonboat 3.3.8, without sessions and snapshots"),
-        "hashicorp": _go_library("hashicorp", "hashicorp/raft 1.7.2 on BoltDB"),
+        "etcd": Side(
+            Etcd(),
+            _by_go_client("etcd"),
+            snapshots=_counter("/metrics", "etcd_debugging_snap_save_total_duration_seconds_count"),
+            flags_for_keys=lambda writes: (f"--snapshot-count={writes}",),
+        ),
+        "dragonboat": _library("dragonboat 3.3.8, without sessions", _go_program("dragonboat")),
+        "hashicorp": Side(Library("hashicorp/raft 1.7.2 on BoltDB", _go_program("hashicorp")), _within),
     }

@@ -1,7 +1,9 @@
 """The benchmark of clusters: its table, and our side of it. Only the benchmark builds the Go programs."""
 
+import asyncio
 import re
 import sys
+import time
 from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
@@ -15,10 +17,11 @@ from benchmarks.versus import many_groups
 from benchmarks.versus.__main__ import main
 from benchmarks.versus.cluster import ClusterError
 from benchmarks.versus.measuring import by_cluster, measure
+from benchmarks.versus.nodes import key_loads
 from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
-from benchmarks.versus.rows import FAILOVER, ROWS, TAIL, Load
+from benchmarks.versus.rows import FAILOVER, PERCENTILES, ROWS, Load
 from benchmarks.versus.sides import Side, client_address, our_sides
 from pyraft import COMPILED
 
@@ -72,26 +75,51 @@ def test_of_a_time_less_is_better():
 
 
 def test_loads_share_a_cluster_by_their_keys_and_none_follows_the_kill():
-    kill, tail = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", TAIL, 2, keys=9)
+    kill, p99 = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", "p99", 0, keys=9, rate=2)
     put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
-    assert by_cluster([kill, put, tail, get]) == [[put, get], [tail, kill]]
+    assert by_cluster([kill, put, p99, get]) == [[put, get], [p99, kill]]
+
+
+def test_a_pause_counts_for_every_write_that_was_due_in_it():
+    values = {}
+    job = {"keys": 100, "value_bytes": 8, "rate": 1000, "warm_up_seconds": 0, "seconds": 0.05}
+
+    async def put(key, value):
+        if not values:
+            time.sleep(0.1)
+        values[key] = value
+
+    answer = asyncio.run(key_loads.fixed_rate(put, values.get, job))
+    assert answer["requests"] == len(values) == 50
+    assert 50 <= answer["p50"] <= answer["p99"] <= answer["p99.9"]
+    assert "not applied" in asyncio.run(key_loads.fixed_rate(put, {}.get, job))["error"]
+
+
+def test_a_profile_runs_the_fixed_rate_once_for_its_three_rows(checkouts, monkeypatch):
+    profiled = []
+    monkeypatch.setattr(Side, "build", lambda _: None)
+    monkeypatch.setattr(versus, "profile", lambda side, load, seconds: load.side)
+    monkeypatch.setattr(versus, "show_profile", lambda console, side: profiled.append(side))
+    assert main(["--profile", "--match", "writes a second"]) == 0
+    assert profiled == ["raftexample", "host", "own_loop"]
 
 
 @pytest.mark.slow
 def test_the_chart_is_drawn_from_the_file_alone(results):
     titles = {load.side: f"{load.side}-1.0" for row in ROWS for load in (row.ours, row.theirs)}
-    rows = [Result(row, [Sample(200, 1, 31, 2)], [Sample(1600, 1, 47)]) for row in ROWS]
+    rows = [Result(row, [Sample(200, 1, 5)], [Sample(1600, 1, 4)]) for row in ROWS]
     run = Run("today", "Measured on an abacus.", titles, rows)
     run.write(results)
     assert Run.read(results) == run
     table = results.with_suffix(".md").read_text(encoding="utf-8")
-    assert "took 31 ms, theirs 47. Snapshots that our leader made meanwhile, by round: 2." in table
+    assert "by round: raftexample 5; etcd 4; host 5; dragonboat 4; own_loop 5." in table
     assert main(["--draw"]) == 0
     picture = results.with_suffix(".svg").read_text(encoding="utf-8")
     assert ElementTree.fromstring(picture).tag.endswith("svg")
     assert all(text in picture for text in ("abacus", "raftexample-1.0", "etcd-1.0", "dragonboat-1.0"))
     assert "hashicorp" not in picture
-    assert picture.count("<!-- 8.00 -->") == 2  # the two times
+    assert picture.count("<!-- 8.00 -->") == 10  # the nine percentiles, and the kill
+    assert "only counts" in picture
 
 
 @pytest.mark.slow
@@ -132,7 +160,7 @@ def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, che
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    assert order[6:12] == order[5::-1]
+    assert order[8:16] == order[7::-1]
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", capsys.readouterr().out)
     assert not results.exists()
 
@@ -192,7 +220,32 @@ def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
 
 @pytest.mark.long
 @needs_nodes
-def test_the_keys_come_first_a_snapshot_falls_into_the_tail_and_the_client_is_told_whom_to_kill():
+def test_the_example_runs_with_a_store_that_only_counts():
+    load = Load("own_loop counting", "propose", 4)
+    assert measure(as_imported_here(load.side), [load], 0.2, lambda _: None)[load].figure > 0
+
+
+@pytest.mark.long
+@needs_nodes
+@pytest.mark.parametrize("name", ["host", "own_loop"])
+def test_a_library_makes_snapshots_at_a_fixed_rate(name):
+    loads = [Load(name, kind, 0, keys=100, rate=200) for kind in PERCENTILES]
+    p50, p99, p999 = measure(as_imported_here(name), loads, 0.2, lambda _: None).values()
+    assert 0 < p50.figure <= p99.figure <= p999.figure
+    assert 1 <= p50.snapshots <= 6
+
+
+@pytest.mark.long
+@needs_nodes
+def test_a_latency_without_a_snapshot_does_not_count():
+    side = replace(as_imported_here("host"), make_snapshot=None)
+    with pytest.raises(ClusterError, match="made no snapshot"):
+        measure(side, [Load("host", "p99", 0, keys=10, rate=100)], 0.05, lambda _: None)
+
+
+@pytest.mark.long
+@needs_nodes
+def test_the_keys_come_first_percentiles_share_a_job_and_the_client_is_told_whom_to_kill():
     store, jobs = as_imported_here("raftexample"), []
 
     def client(place, job):
@@ -201,13 +254,16 @@ def test_the_keys_come_first_a_snapshot_falls_into_the_tail_and_the_client_is_to
             assert store.nodes.leader(place) == place.id
             assert str(place.directory) in Path(f"/proc/{job.process}/cmdline").read_text()
             assert len({client_address(place), *job.followers}) == 3
-        return {"a_second": 1, "requests": 1, "ms": 7, "longest_ms": 9}
+        elif job.rate:
+            store.make_snapshot(place)
+        return {"requests": 1, "p50": 3, "p99": 5, FAILOVER: 7}
 
-    loads = [Load("raftexample", TAIL, 2, keys=10), Load("raftexample", FAILOVER, 1, keys=10)]
-    tail, kill = measure(replace(store, load=client), loads, 0.125, lambda _: None).values()
-    assert [(job.kind, job.seconds) for job in jobs] == [("fill", 0), (TAIL, 0.75), (FAILOVER, 0.125)]
+    loads = [Load("raftexample", kind, 0, keys=10, rate=2) for kind in ("p50", "p99")]
+    loads.append(Load("raftexample", FAILOVER, 1, keys=10))
+    p50, p99, kill = measure(replace(store, load=client), loads, 0.125, lambda _: None).values()
+    assert [(job.kind, job.seconds) for job in jobs] == [("fill", 0), ("fixed_rate", 0.75), (FAILOVER, 0.125)]
     assert {job.keys for job in jobs} == {10}
-    assert (tail.figure, tail.longest_ms, tail.snapshots, kill) == (7, 9, 1, Sample(7))
+    assert (p50.figure, p99.figure, p99.snapshots, kill) == (3, 5, 1, Sample(7))
 
 
 @pytest.mark.slow

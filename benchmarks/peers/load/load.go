@@ -1,5 +1,5 @@
-// Package load is the closed loop that all Go peers are measured with, and the port by which the benchmark asks a node
-// to run it. benchmarks/versus/nodes/library_node.py does the same for this library.
+// Package load has the loads that all Go peers are measured with, and the port by which the benchmark asks a node
+// to run one. benchmarks/versus/nodes/library_node.py does the same for this library.
 package load
 
 import (
@@ -22,8 +22,11 @@ type Job struct {
 	WarmUp     float64 `json:"warm_up_seconds"`
 	Seconds    float64 `json:"seconds"`
 
-	// For the stores only: the keys of "fill" and "tail"; the leader's process and the other nodes, for "failover".
-	Keys      int      `json:"keys"`
+	// The keys of "fill" and "fixed_rate", and the writes a second of the latter, which has no Clients.
+	Keys int `json:"keys"`
+	Rate int `json:"rate"`
+
+	// For "failover": the leader's process and the other nodes.
 	Process   int      `json:"process"`
 	Followers []string `json:"followers"`
 }
@@ -34,9 +37,11 @@ type Result struct {
 	Requests int64   `json:"requests"`
 	Error    string  `json:"error,omitempty"`
 
-	// For the stores only: the p99.9 of "tail" or the time of "failover", and the longest write of "tail".
-	Milliseconds float64 `json:"ms,omitempty"`
-	Longest      float64 `json:"longest_ms,omitempty"`
+	// In milliseconds: the time of "failover", and the latencies of "fixed_rate".
+	Failover float64 `json:"failover,omitempty"`
+	P50      float64 `json:"p50,omitempty"`
+	P99      float64 `json:"p99,omitempty"`
+	P999     float64 `json:"p99.9,omitempty"`
 }
 
 // Run repeats request for each client until the job's time is over. The first error ends it.
@@ -78,6 +83,7 @@ type Place struct {
 	Peers     []string
 	Control   string
 	Directory string
+	KeepsKeys bool
 }
 
 // Flags reads the command line.
@@ -86,22 +92,45 @@ func Flags() Place {
 	peers := flag.String("peers", "", "the addresses of all nodes, by id, with commas")
 	control := flag.String("control", "", "where to listen for the benchmark")
 	directory := flag.String("data-dir", "", "where to keep the log")
+	keepsKeys := flag.Bool("keep-keys", false, "keep keys instead of counting requests (dragonboat only)")
 	flag.Parse()
-	return Place{*id, strings.Split(*peers, ","), *control, *directory}
+	return Place{*id, strings.Split(*peers, ","), *control, *directory, *keepsKeys}
 }
 
 // Serve answers GET /leader and POST /load for ever. applied counts the requests that this node has applied.
 func Serve(place Place, leader func() int, propose func([]byte) error, applied *atomic.Int64) {
-	http.HandleFunc("/leader", func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(leader()) })
-	http.HandleFunc("/load", func(w http.ResponseWriter, r *http.Request) {
-		var job Job
-		Check(json.NewDecoder(r.Body).Decode(&job))
+	serve(place, leader, func(job Job) Result {
 		value, before := make([]byte, job.ValueBytes), applied.Load()
 		result := Run(job, func(int) error { return propose(value) })
 		if count := applied.Load() - before; result.Error == "" && count != result.Requests {
 			result.Error = fmt.Sprintf("%d requests were answered, and %d applied", result.Requests, count)
 		}
-		json.NewEncoder(w).Encode(result)
+		return result
+	})
+}
+
+// ServeKeys is Serve for a node that keeps keys. POST /snapshots makes a snapshot, and GET /snapshots counts them.
+func ServeKeys(place Place, leader func() int, s Store, snapshot func() error, made *atomic.Int64) {
+	http.HandleFunc("GET /snapshots", func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(made.Load()) })
+	http.HandleFunc("POST /snapshots", func(w http.ResponseWriter, _ *http.Request) {
+		if err := snapshot(); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+		}
+	})
+	serve(place, leader, func(job Job) Result {
+		if job.Kind == "fill" {
+			return Fill(s, job)
+		}
+		return FixedRate(s, job)
+	})
+}
+
+func serve(place Place, leader func() int, run func(Job) Result) {
+	http.HandleFunc("/leader", func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(leader()) })
+	http.HandleFunc("/load", func(w http.ResponseWriter, r *http.Request) {
+		var job Job
+		Check(json.NewDecoder(r.Body).Decode(&job))
+		json.NewEncoder(w).Encode(run(job))
 	})
 	Check(http.ListenAndServe(place.Control, nil))
 }

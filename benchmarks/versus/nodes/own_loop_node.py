@@ -8,10 +8,10 @@ from __future__ import annotations
 import argparse
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from aiohttp import web
@@ -20,6 +20,12 @@ from examples.own_loop.node import Node
 from examples.own_loop.startup import running_node
 from examples.own_loop.store import Command, Result, Store
 from pyraft.host import new_event_loop
+from pyraft.io import SqliteStorage
+
+if TYPE_CHECKING:
+    from benchmarks.versus.nodes import key_loads
+else:
+    import key_loads
 
 
 class Counter(Store):
@@ -32,6 +38,24 @@ class Counter(Store):
         results: list[Result] = [None for _ in commands]
         Counter.applied += len(results)
         return results
+
+
+class Storage(SqliteStorage):
+    """Also needs a snapshot when the benchmark has asked for one. The example has no call for that."""
+
+    is_asked = False
+    snapshots = 0
+
+    def needs_snapshot(self, node: Any, *policy: int, **named: int) -> bool:
+        """See SqliteStorage."""
+        if Storage.is_asked:
+            is_due = super().needs_snapshot(node, every=1)
+        else:
+            is_due = super().needs_snapshot(node, *policy, **named)
+        if is_due:
+            Storage.is_asked = False
+            Storage.snapshots += 1
+        return is_due
 
 
 async def run(node: Node, job: dict[str, Any]) -> dict[str, object]:
@@ -64,18 +88,33 @@ async def run(node: Node, job: dict[str, Any]) -> dict[str, object]:
 
 
 async def serve(options: argparse.Namespace) -> None:
-    """Answer GET /leader and POST /load until the node fails."""
+    """Answer the benchmark until the node fails. POST /snapshots asks for a snapshot, and GET counts them."""
+    request_ids = count(time.time_ns())
+
+    def put(key: bytes, value: bytes) -> Awaitable[None]:
+        return node.put(key, value, next(request_ids).to_bytes(8))
 
     async def leader(_: web.Request) -> web.Response:
         return web.json_response(node.raft.basic_status().soft_state.leader)
 
     async def load(request: web.Request) -> web.Response:
-        return web.json_response(await run(node, await request.json()))
+        job = await request.json()
+        if job["kind"] == "fill":
+            return web.json_response(await key_loads.fill(put, job))
+        if job["kind"] == "fixed_rate":
+            return web.json_response(await key_loads.fixed_rate(put, node.store.values.get, job))
+        return web.json_response(await run(node, job))
+
+    async def snapshots(request: web.Request) -> web.Response:
+        if request.method == "POST":
+            Storage.is_asked = True
+        return web.json_response(Storage.snapshots)
 
     cluster = dict(enumerate(options.peers.split(","), 1))
     async with running_node(options.id, cluster, options.data_dir) as node:
         application = web.Application()
         application.add_routes([web.get("/leader", leader), web.post("/load", load)])
+        application.router.add_route("*", "/snapshots", snapshots)
         runner = web.AppRunner(application)
         await runner.setup()
         address, _, port = options.control.rpartition(":")
@@ -91,7 +130,10 @@ def main() -> None:
     parser.add_argument("--control", required=True, help="where to listen for the benchmark")
     parser.add_argument("--data-dir", type=Path, required=True)
     parser.add_argument("--only-count", action="store_true", help="replace the example's store with a counter")
+    parser.add_argument("--keep-keys", action="store_true", help="make snapshots when asked; keys are kept anyway")
     options = parser.parse_args()
+    if options.keep_keys:
+        patch("examples.own_loop.startup.SqliteStorage", Storage).start()
     if options.only_count:
         patch("examples.own_loop.node.Store", Counter).start()
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

@@ -15,22 +15,11 @@ import (
 // Patience is the longest time for a connection or a failover.
 const Patience = 30 * time.Second
 
-// Store is the client of one node.
-type Store interface {
-	Put(key string, value []byte) error
-	Get(key string) ([]byte, error) // linearizable
-}
+// Store is the client of one node. Its Get is linearizable.
+type Store = load.Store
 
 // Connect returns a Store that so many clients will share.
 type Connect func(address string, clients int) Store
-
-func expect(s Store, key string, written []byte) error {
-	value, err := s.Get(key)
-	if err == nil && !bytes.Equal(value, written) {
-		err = fmt.Errorf("%s does not have what was written last", key)
-	}
-	return err
-}
 
 // measure gives each client a key of its own. The load counts if each reads back what it wrote last.
 func measure(s Store, job load.Job) load.Result {
@@ -40,7 +29,7 @@ func measure(s Store, job load.Job) load.Result {
 		copy(values[client], fmt.Sprintf("%012d", counts[client]))
 		return s.Put(keys[client], values[client])
 	}
-	get := func(client int) error { return expect(s, keys[client], values[client]) }
+	get := func(client int) error { return load.Expect(s, keys[client], values[client]) }
 	for client := range job.Clients {
 		keys[client], values[client] = fmt.Sprintf("key-%d", client), bytes.Repeat([]byte("v"), job.ValueBytes)
 		load.Check(put(client))
@@ -57,9 +46,9 @@ func run(connect Connect, address string, job load.Job) load.Result {
 	case "failover":
 		return failover(connect, job)
 	case "fill":
-		return fill(connect(address, job.Clients), job)
-	case "tail":
-		return tail(connect(address, job.Clients), job)
+		return load.Fill(connect(address, job.Clients), job)
+	case "fixed_rate":
+		return load.FixedRate(connect(address, job.Rate), job)
 	}
 	return measure(connect(address, job.Clients), job)
 }
