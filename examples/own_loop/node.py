@@ -10,14 +10,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from msgspec import ValidationError, msgpack
+from msgspec import msgpack
 
 from pyraft import NodeProxy, ProgressState, ProposalDroppedError, RawNode, ReadState
 from pyraft.io import SqliteStorage, Transport
 from raftpb import ConfChange, ConfChangeType, Entry, EntryType, Snapshot, decode_conf_change
 
 from .members import ChangeRefusedError, Members, check_id, parse_address
-from .pending import TAG_BYTES, TIMEOUT_SECONDS, Batcher, Repeat, Requests, UnavailableError
+from .pending import TAG_BYTES, TIMEOUT_SECONDS, Batcher, InvalidItemError, Repeat, Requests, UnavailableError
 from .pieces import encode_in_pieces
 from .store import Command, Result, Store, StoreCalls, StoreCopy
 
@@ -28,7 +28,6 @@ _CAUGHT_UP_SECONDS: Final = 0.25
 """A learner has caught up when it is at most this far behind the leader."""
 _HAND_OVER_SECONDS: Final = 1.0
 
-_COMMAND: Final = msgpack.Decoder(Command)
 _BATCH: Final = msgpack.Decoder(tuple[bytes, list[Command]])
 """The data of a normal entry: the tag of its request, and the commands."""
 _CHANGE: Final = msgpack.Decoder(tuple[bytes, str | None])
@@ -162,13 +161,14 @@ class Node(StoreCalls):
 
     def write(self, command: Command, size: int, *, is_repeatable: bool) -> asyncio.Future[Result]:
         """Propose a command and return a future for its result. A new leader gets it again only if `is_repeatable`."""
-        try:  # Once committed, a command that does not decode would stop every member.
-            _COMMAND.decode(msgpack.encode(command))
-        except ValidationError as error:
-            raise ValueError(f"the command does not match the type Command: {error}") from None
         return (self._repeatable_writes if is_repeatable else self._writes).add(command, size)
 
     async def _write_batch(self, repeat: Repeat, commands: list[Command]) -> list[Result]:
+        try:  # Once committed, a command that does not decode would stop every member.
+            _BATCH.decode(msgpack.encode((b"", commands)))
+        except Exception as error:
+            raise InvalidItemError(f"the command does not match the type Command: {error}") from None
+
         def propose(tag: bytes) -> None:
             self.raft.propose(msgpack.encode((tag, commands)))
 

@@ -32,6 +32,10 @@ class UnavailableError(Exception):
         return f"{self.reason}; this attempt {outcome}"
 
 
+class InvalidItemError(ValueError):
+    """A batch was not submitted, because one of its items is invalid."""
+
+
 class Repeat(Enum):
     """The policy for resubmitting a request that the node has already accepted."""
 
@@ -142,6 +146,8 @@ class Batcher(Generic[T]):
                 if not caller.done():  # The caller may have been cancelled.
                     caller.set_result(result)
         except Exception as error:
+            if isinstance(error, InvalidItemError) and len(items) > 1:  # Try each alone, so that the others succeed.
+                await asyncio.gather(*(self._run_batch([items[i]], [callers[i]]) for i in range(len(items))))
             for caller in callers:
                 if not caller.done():
                     caller.set_exception(error)

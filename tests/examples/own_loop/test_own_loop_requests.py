@@ -82,7 +82,7 @@ def test_bad_input_is_explained_and_never_reaches_the_log(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("command", [(b"key", 1.5, b""), (b"key", None, b""), (b"key", b""), {"key": b""}])
+@pytest.mark.parametrize("command", [(b"key", 1.5, b""), (b"key", None, b""), (b"key", b""), {"key": b""}, object()])
 def test_mistyped_command_is_refused_to_its_caller_alone(tmp_path, command):
     async def scenario():
         async with running_node(1, addresses(1), tmp_path) as node:
