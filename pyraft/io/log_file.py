@@ -174,11 +174,11 @@ class LogFile:
         if path := self._snapshots.path_of(reference):
             self._unused.append(path)
 
-    def remove_unused(self) -> None:
-        """Remove the files of snapshots that were replaced or discarded."""
+    def remove_unused(self, *, in_steps: bool = False) -> None:
+        """Remove the files of snapshots that were replaced or discarded. See `remove` for `in_steps`."""
         while self._unused:
             with suppress(IndexError):  # another thread has taken the last one
-                remove(self._unused.popleft())
+                remove(self._unused.popleft(), in_steps=in_steps)
 
     def _write_if_it_fits(self, write: Write, hard_state: HardState) -> None:
         try:

@@ -14,6 +14,7 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import chain, count
 from pathlib import Path
 from struct import Struct
@@ -21,14 +22,16 @@ from typing import Final, NamedTuple
 
 from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, damaged, sync_directory
-from pyraft.host.snapshots.file_writer import SYNC_BLOCKS, check_space
+from pyraft.host.snapshots.file_writer import check_space
 from pyraft.host.snapshots.files import DiskFiles
-from pyraft.host.snapshots.manifest import BLOCK_BYTES
 
 logger = logging.getLogger("pyraft.io")
 
 INLINE_BYTES: Final = 256 << 10
 """Snapshots up to this size go into the log itself, where they delay a `save` no more than a batch of entries."""
+
+_STEP_BYTES: Final = 4 << 20
+"""How much of a file is written, or freed, between two syncs. A sync of the log may have to wait for one step."""
 
 _INLINE: Final = b"\0"
 _IN_FILE: Final = b"\1"
@@ -105,7 +108,7 @@ class SnapshotFiles:
         """Write and sync a new file, and return its size and checksum. It is synced in steps, so none takes long."""
         mode = stat.S_IMODE(self._database.stat().st_mode)  # protect the snapshot with the log's permissions
         size = synced = checksum = 0
-        step = SYNC_BLOCKS * BLOCK_BYTES
+        step = _STEP_BYTES
         parts = (memoryview(piece)[start : start + step] for piece in pieces for start in range(0, len(piece), step))
         with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
             for part in parts:
@@ -129,8 +132,18 @@ class SnapshotFiles:
         return [int(match[1]) for name in self._disk.names("") if (match := pattern.fullmatch(name))]
 
 
-def remove(path: Path) -> None:
-    """Remove an unreferenced snapshot file. On failure, log a warning; the next open retries."""
+def remove(path: Path, *, in_steps: bool = False) -> None:
+    """Remove an unreferenced snapshot file. On failure, log a warning; the next open retries.
+
+    While a file system frees a large file, the log's syncs wait. `in_steps` takes longer, but lets them pass.
+    """
+    if in_steps:
+        with suppress(OSError), path.open("r+b") as file:
+            status = os.fstat(file.fileno())
+            if status.st_nlink == 1:  # another link may be somebody's backup
+                for size in range(status.st_size - _STEP_BYTES, 0, -_STEP_BYTES):
+                    file.truncate(size)
+                    os.fsync(file.fileno())
     try:
         path.unlink(missing_ok=True)
     except OSError as error:

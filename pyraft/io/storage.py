@@ -220,7 +220,8 @@ class SqliteStorage:
                         self._set_snapshot(snapshot)
                     self._log.append(entries)
                     self._hard_state = hard_state
-        self._file.remove_unused()
+        if snapshot is not None:
+            self._file.remove_unused()
 
     def _commits_membership_change(self, hard_state: HardState) -> bool:
         """Return True if `hard_state` newly commits a stored membership change.
@@ -386,7 +387,7 @@ class SqliteStorage:
             try:
                 self._name_snapshot(Snapshot(stored.in_memory or b"", metadata), stored, compact_to)
             finally:
-                self._file.remove_unused()
+                self._file.remove_unused(in_steps=stored.in_memory is None)
             while self.first_index() <= compact_to:
                 self._let_save_pass()
                 self._compact_step(compact_to)
@@ -607,7 +608,7 @@ class SqliteStorage:
         else:
             with self._reading:
                 self._snapshot = Snapshot(data, self._snapshot.metadata)
-                self._data = self._data._replace(in_memory=data)
+                self._data = StoredData(self._data.reference, len(data), data)
 
 
 def _checked_piece(piece: object) -> bytes:

@@ -67,7 +67,7 @@ async def write_asynchronously(trial):
 
 
 def keep_a_log(trial):
-    with trial.call(SqliteStorage, "raft.db") as storage:
+    with trial.call(SqliteStorage, "raft.db", log_per_snapshot=4) as storage:
         trial.call(storage.claim, 1, "g")
         node = RawNode(config_of(1, storage))
         node.bootstrap([Peer(1)])

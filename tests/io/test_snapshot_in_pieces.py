@@ -91,6 +91,20 @@ def test_large_snapshot_is_never_in_memory_while_the_node_goes_on(start):
     assert peak < 20 * len(PIECE)
 
 
+@pytest.mark.parametrize(("is_linked", "steps_left"), [(False, 1), (True, 3)])
+def test_old_snapshot_is_freed_in_steps_unless_it_has_another_link(start, tmp_path, monkeypatch, is_linked, steps_left):
+    monkeypatch.setattr(snapshot_files, "_STEP_BYTES", len(PIECE))
+    node, storage = start()
+    storage.make_snapshot(node, pieces(3))
+    (old,) = tmp_path.glob("*snapshot*")
+    if is_linked:
+        (tmp_path / "backup").hardlink_to(old)
+    write(node)
+    with old.open("rb") as file:
+        storage.make_snapshot(node, pieces())
+        assert (old.exists(), file.read()) == (False, PIECE * steps_left)
+
+
 def failing(error):
     yield from pieces()
     raise error

@@ -106,8 +106,7 @@ class Disk:
             self._take_over_files()
         self.log = self._open_and_compare(self._files)
         self._is_new = False
-        piece_bytes = snapshot_files.SYNC_BLOCKS * snapshot_files.BLOCK_BYTES
-        if len(self.saved.snapshot.data) > max(piece_bytes, snapshot_files.INLINE_BYTES):
+        if len(self.saved.snapshot.data) > max(snapshot_files._STEP_BYTES, snapshot_files.INLINE_BYTES):
             self._count("starts from a snapshot file of several pieces")
         return self.log
 

@@ -121,8 +121,7 @@ def _thresholds(options: Options) -> Iterator[None]:
         "pyraft.io.send_queue.PIECE_BYTES": piece_bytes,
         "pyraft.io.link._BYTES_WITHOUT_PAUSE": 300,
         "pyraft.io.snapshot_files.INLINE_BYTES": 40,
-        "pyraft.io.snapshot_files.SYNC_BLOCKS": 1,
-        "pyraft.io.snapshot_files.BLOCK_BYTES": 100_000 if options.snapshot_bytes else 32,
+        "pyraft.io.snapshot_files._STEP_BYTES": 100_000 if options.snapshot_bytes else 32,
         "pyraft.io.storage._STEP_ENTRIES": 3,
         "pyraft.io.storage._STEP_BYTES": 1000,
     }
