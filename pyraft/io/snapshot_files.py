@@ -9,10 +9,13 @@ can leave only unreferenced files, which are removed at the next open.
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import os
 import re
+import signal
 import stat
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, count
@@ -137,14 +140,23 @@ def remove(path: Path, *, in_steps: bool = False) -> None:
 
     While a file system frees a large file, the log's syncs wait. `in_steps` takes longer, but lets them pass.
     """
-    if in_steps:
-        with suppress(OSError), path.open("r+b") as file:
-            status = os.fstat(file.fileno())
-            if status.st_nlink == 1:  # another link may be somebody's backup
-                for size in range(status.st_size - _STEP_BYTES, 0, -_STEP_BYTES):
-                    file.truncate(size)
-                    os.fsync(file.fileno())
     try:
+        if in_steps:
+            with suppress(OSError), path.open("r+b", buffering=0) as file:
+                path.unlink()
+                _shorten_if_unused(file.fileno())
         path.unlink(missing_ok=True)
     except OSError as error:
         logger.warning("an unused snapshot cannot be removed: %s", error)
+
+
+def _shorten_if_unused(descriptor: int) -> None:
+    """Free an unlinked file step by step, unless a backup may need it: through a hard link, or while it copies it."""
+    status = os.fstat(descriptor)
+    if sys.platform == "linux" and status.st_nlink == 0 and status.st_size > _STEP_BYTES:
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # The default signal of a lease would end the process.
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)  # Raises OSError if the file is open elsewhere.
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        for size in range(status.st_size - _STEP_BYTES, 0, -_STEP_BYTES):
+            os.ftruncate(descriptor, size)
+            os.fsync(descriptor)

@@ -83,7 +83,7 @@ class SqliteStorage:
             raise TypeError(f"log_per_snapshot is {log_per_snapshot!r:.60}; expected a number")
         if not 0 <= log_per_snapshot < math.inf:
             raise ValueError(f"log_per_snapshot is {log_per_snapshot}; expected a finite number of at least 0")
-        self._policy = SnapshotPolicy(log_per_snapshot=log_per_snapshot)
+        self._snapshot_policy = SnapshotPolicy(log_per_snapshot=log_per_snapshot)
         self._is_strict = strict
         self._path = as_path(path, "path")
         self._file = NoFile() if str(self._path) == ":memory:" else LogFile(self._path)
@@ -264,11 +264,14 @@ class SqliteStorage:
             return False
         last = self._snapshot.metadata
         if isinstance(every, Unset):
-            is_long = self._policy.is_log_long(index - last.index, self._bytes_since_snapshot(index), self._data.size)
+            stored = self._snapshot_data
+            # A subclass may keep the data elsewhere, and return it from `snapshot`.
+            size = stored.size if stored.in_memory is None else len(self.snapshot().data)
+            is_long = self._snapshot_policy.is_log_long(index - last.index, self._bytes_since_snapshot(index), size)
         else:
             is_long = index - last.index >= every
         has_same_members = conf_state == last.conf_state or _sets(conf_state) == _sets(last.conf_state)
-        if not is_long and has_same_members and not self._damage:
+        if not is_long and has_same_members and not self._snapshot_damage:
             return False
         # Record the followers and members here, because `keep_snapshot` has no access to the node.
         self._note_followers(node)
@@ -398,7 +401,7 @@ class SqliteStorage:
         """Return True if a snapshot at `index` would be newer than the stored one, or would replace a damaged one."""
         self._check()
         stored = self._snapshot.metadata.index
-        return index > stored or (index == stored and bool(self._damage))
+        return index > stored or (index == stored and bool(self._snapshot_damage))
 
     def _note_followers(self, node: AnyNode) -> None:
         status = status_of(node)
@@ -463,8 +466,8 @@ class SqliteStorage:
     def _set_snapshot(self, snapshot: Snapshot, data: StoredData | None = None) -> None:
         self._snapshot = snapshot
         """The latest snapshot. It lacks its data while that is only on the disk."""
-        self._data = data or StoredData(b"", len(snapshot.data), snapshot.data)
-        self._damage = ""
+        self._snapshot_data = data or StoredData(b"", len(snapshot.data), snapshot.data)
+        self._snapshot_damage = ""
         """Why that data cannot be read; empty if no read has failed."""
         self._counted_to = snapshot.metadata.index
         self._counted_bytes = 0
@@ -586,29 +589,30 @@ class SqliteStorage:
         """
         self._check()
         with self._reading:
-            if self._data.in_memory is not None:
+            if self._snapshot_data.in_memory is not None:
                 return self._snapshot
         with self._writing:  # No newer snapshot may remove the file meanwhile.
             self._check()
-            if self._data.in_memory is None and not self._damage:
+            if self._snapshot_data.in_memory is None and not self._snapshot_damage:
                 self._read_snapshot()
-            if self._damage:
-                raise SnapshotUnavailableError(self._damage)
+            if self._snapshot_damage:
+                raise SnapshotUnavailableError(self._snapshot_damage)
             return self._snapshot
 
     def _read_snapshot(self) -> None:
         """Read the snapshot's data. A failure stops nothing, since the application's state can replace the file."""
         assert isinstance(self._file, LogFile)
         try:
-            data = self._file.load(self._data.reference)
+            data = self._file.load(self._snapshot_data.reference)
         except (OSError, DataDirectoryError) as error:
             cause = f"{error.path} {error.problem}" if isinstance(error, DataDirectoryError) else str(error)
-            self._damage = f"the snapshot cannot be read: {cause}. Make a new snapshot before you stop this node"
-            logger.error("%s", self._damage)
+            advice = "Make a new snapshot before you stop this node"
+            self._snapshot_damage = f"the snapshot cannot be read: {cause}. {advice}"
+            logger.error("%s", self._snapshot_damage)
         else:
             with self._reading:
                 self._snapshot = Snapshot(data, self._snapshot.metadata)
-                self._data = StoredData(self._data.reference, len(data), data)
+                self._snapshot_data = StoredData(self._snapshot_data.reference, len(data), data)
 
 
 def _checked_piece(piece: object) -> bytes:

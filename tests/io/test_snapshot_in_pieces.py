@@ -1,16 +1,18 @@
 """A snapshot that `SqliteStorage` takes in pieces stays on the disk until it is asked for."""
 
 import errno
+import os
 import shutil
 import sys
 import tracemalloc
+from contextlib import ExitStack
 
 import pytest
 
 from pyraft import Config, Peer, RawNode, SnapshotUnavailableError, StorageError
 from pyraft.host.snapshots.files import DiskFiles
 from pyraft.io import SqliteStorage, snapshot_files
-from raftpb import EntryType, decode_change
+from raftpb import EntryType, Snapshot, decode_change
 from rafttest.storage import check_crashes
 
 PIECE = bytes(range(256)) * 400
@@ -91,18 +93,45 @@ def test_large_snapshot_is_never_in_memory_while_the_node_goes_on(start):
     assert peak < 20 * len(PIECE)
 
 
-@pytest.mark.parametrize(("is_linked", "steps_left"), [(False, 1), (True, 3)])
-def test_old_snapshot_is_freed_in_steps_unless_it_has_another_link(start, tmp_path, monkeypatch, is_linked, steps_left):
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems cannot tell who has a file open")
+def test_old_snapshot_is_freed_in_steps(start, monkeypatch):
     monkeypatch.setattr(snapshot_files, "_STEP_BYTES", len(PIECE))
     node, storage = start()
     storage.make_snapshot(node, pieces(3))
-    (old,) = tmp_path.glob("*snapshot*")
-    if is_linked:
-        (tmp_path / "backup").hardlink_to(old)
     write(node)
-    with old.open("rb") as file:
+    sizes, truncate = [], os.ftruncate
+    monkeypatch.setattr(os, "ftruncate", lambda descriptor, size: sizes.append(size) or truncate(descriptor, size))
+    storage.make_snapshot(node, pieces())
+    assert sizes == [2 * len(PIECE), len(PIECE)]
+
+
+@pytest.mark.parametrize("how", ["hard link", "open file"])
+def test_backup_of_the_old_snapshot_stays_whole(start, tmp_path, monkeypatch, how):
+    monkeypatch.setattr(snapshot_files, "_STEP_BYTES", len(PIECE))
+    node, storage = start()
+    storage.make_snapshot(node, pieces(3))
+    write(node)
+    (old,) = tmp_path.glob("*snapshot*")
+    with ExitStack() as stack:
+        if how == "hard link":
+            (tmp_path / "backup").hardlink_to(old)
+            read = (tmp_path / "backup").read_bytes
+        else:
+            read = stack.enter_context(old.open("rb")).read
         storage.make_snapshot(node, pieces())
-        assert (old.exists(), file.read()) == (False, PIECE * steps_left)
+        assert (old.exists(), read() == PIECE * 3) == (False, True)
+
+
+@pytest.mark.slow
+def test_log_grows_with_the_snapshot_that_a_subclass_keeps_elsewhere(start, monkeypatch):
+    node, storage = start(":memory:")
+    storage.make_snapshot(node, b"reference")
+    whole = Snapshot(bytes(5 << 20), storage.snapshot().metadata)
+    monkeypatch.setattr(storage, "snapshot", lambda: whole)
+    write(node, bytes(17 << 20))
+    assert not storage.needs_snapshot(node)
+    write(node, bytes(3 << 20))
+    assert storage.needs_snapshot(node)
 
 
 def failing(error):
