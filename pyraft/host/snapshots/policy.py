@@ -47,7 +47,8 @@ class SnapshotPolicy:
     catch_up_entries: int = 0
     catch_up_bytes: int = NO_LIMIT
     slow_follower_bytes: int = SLOW_FOLLOWER_BYTES
-    log_per_snapshot: float = LOG_PER_SNAPSHOT
+    log_per_snapshot: float | None = None
+    """None stands for `LOG_PER_SNAPSHOT`."""
 
     def is_log_long(self, entries: int, size: int, snapshot_size: int, apply_seconds: float = 0.0) -> bool:
         """Return True if a snapshot is due, given the `entries` and `size` bytes applied since the last snapshot.
@@ -63,7 +64,8 @@ class SnapshotPolicy:
         if has_enough_bytes and not isinstance(self.snapshot_bytes, Unset):
             return True
         replay_seconds = apply_seconds + entries * _READ_SECONDS_PER_ENTRY + size / _READ_BYTES_PER_SECOND
-        return size >= self.log_per_snapshot * snapshot_size or replay_seconds >= REPLAY_SECONDS
+        factor = LOG_PER_SNAPSHOT if self.log_per_snapshot is None else self.log_per_snapshot
+        return size >= factor * snapshot_size or replay_seconds >= REPLAY_SECONDS
 
     def estimate_freed(self, entries: int, size: int, lag: int) -> int:
         """Estimate how many of the log's `size` bytes a snapshot frees, if a follower lacks the last `lag` `entries`.
