@@ -22,7 +22,7 @@ from pyraft.processes import LOOPBACK, Child, NodeDiedError, Supervisor
 
 _VALUE_BYTES: Final = 4096
 _SNAPSHOTS: Final = 5
-_PATIENCE_SECONDS: Final = 120.0
+_TIMEOUT_SECONDS: Final = 120.0
 _POLL_SECONDS: Final = 0.02
 _SETTLED_SECONDS: Final = 1.0
 
@@ -30,8 +30,8 @@ _MEMORY: Final = "steady writes: peak memory / state"
 _PAUSE: Final = "making a snapshot: median pause, ms"
 _TERMS: Final = "joining: new terms"
 _TARGET_MIB: Final = 100
-_MOST_MEMORY: Final = 3.0
-_MOST_PAUSE_RATIO: Final = 0.25
+_MAX_MEMORY: Final = 3.0
+_MAX_PAUSE_RATIO: Final = 0.25
 
 Figures = Mapping[str, float]
 
@@ -54,7 +54,7 @@ class Group(Supervisor[Child]):
 
     def ask(self, id: int, path: str, body: object = None) -> Figures:
         """Ask a node; see `versus/nodes/memory_node.py`. Raises OSError."""
-        return cast(Figures, ask((LOOPBACK, self._ports[id]), path, body, seconds=_PATIENCE_SECONDS))
+        return cast(Figures, ask((LOOPBACK, self._ports[id]), path, body, seconds=_TIMEOUT_SECONDS))
 
     def take(self, id: int) -> Figures:
         """Return a node's peak memory and longest pause since the last call."""
@@ -62,14 +62,14 @@ class Group(Supervisor[Child]):
 
     def wait_until(self, what: str, is_so: Callable[[], object]) -> None:
         """Poll a condition, also while a node does not listen yet. Raises NodeDiedError, TimeoutError."""
-        deadline = time.monotonic() + _PATIENCE_SECONDS
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         while time.monotonic() < deadline:
             self.check()
             with suppress(ConnectionRefusedError):
                 if is_so():
                     return
             time.sleep(_POLL_SECONDS)
-        raise TimeoutError(f"waited {_PATIENCE_SECONDS:.0f} s for {what}")
+        raise TimeoutError(f"waited {_TIMEOUT_SECONDS:.0f} s for {what}")
 
     def launch(self, id: int) -> None:
         """Start a node, and wait until it answers."""
@@ -187,9 +187,9 @@ def lines(mib: int, here: Figures, before: Figures | None) -> list[list[str]]:
     """Return a line for each figure: its name, its value, perhaps the other's and the ratio, its target and verdict."""
     targets = {_TERMS: ("0", here[_TERMS] == 0)}
     if mib == _TARGET_MIB:
-        targets[_MEMORY] = (f"≤ {_MOST_MEMORY:g}", here[_MEMORY] <= _MOST_MEMORY)
+        targets[_MEMORY] = (f"≤ {_MAX_MEMORY:g}", here[_MEMORY] <= _MAX_MEMORY)
         if before:
-            targets[_PAUSE] = (f"ratio ≤ {_MOST_PAUSE_RATIO}", here[_PAUSE] <= _MOST_PAUSE_RATIO * before[_PAUSE])
+            targets[_PAUSE] = (f"ratio ≤ {_MAX_PAUSE_RATIO}", here[_PAUSE] <= _MAX_PAUSE_RATIO * before[_PAUSE])
     found = []
     for name, figure in here.items():
         digits = 2 if name.endswith("/ state") else 0
