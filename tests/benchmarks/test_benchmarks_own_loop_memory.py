@@ -33,11 +33,13 @@ def test_the_table_has_ratios_and_targets():
         (10, figures(terms=1), 1),
     ],
 )
-def test_a_missed_target_sets_the_exit_code(monkeypatch, mib, here, code):
+def test_a_missed_target_sets_the_exit_code(monkeypatch, tmp_path, mib, here, code):
+    (tmp_path / "pyraft").mkdir()
+    (tmp_path / "pyraft" / "__init__.py").touch()
     answers = iter([here, figures(7.5, 200)])
     monkeypatch.setattr(Build, "make", lambda _: None)
     monkeypatch.setattr(own_loop_memory, "measure", lambda *_: next(answers))
-    assert main(["--mib", str(mib), "--before", str(ROOT)]) == code
+    assert main(["--mib", str(mib), "--before", str(tmp_path)]) == code
 
 
 @pytest.mark.long
