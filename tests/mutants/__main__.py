@@ -13,22 +13,28 @@ import tempfile
 import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from datetime import date
 from pathlib import Path
 from typing import Final
 
 from rafttest.progress_bar import ProgressBar
+from tests.releases.released_code import NEWEST
 
 from .killing import Killer, Outcome, Verdict, fallback_killers, kill, named_killers, shoot
 from .planting import CopyError, check_imports, copy_source, plant
+from .rotation import MAX_ROWS, due_rows, files_changed_since
 from .rows import CANARY, Row, all_rows
 
-_ALL_AT_ONCE_SECONDS: Final = 900.0
+_ALL_AT_ONCE_SECONDS: Final = 1800.0
 _SLOWEST: Final = 5
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run what the command line asks for; return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
+    parser.add_argument(
+        "--due", action="store_true", help=f"up to {MAX_ROWS} rows: those of changed files, then this week's share"
+    )
     parser.add_argument("--stars", action="store_true", help="only the rows with a star")
     parser.add_argument("--only", metavar="IDS", help="only these rows: 12,13,84b; a number alone brings its letters")
     parser.add_argument("--jobs", type=int, default=1, help="how many at a time (default: 1)")
@@ -37,6 +43,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--plant", metavar="DIR", help="leave a copy of the source with the one bug of --only in DIR")
     options = parser.parse_args(arguments)
     rows = _chosen(all_rows(), options.stars, options.only)
+    if options.due:
+        rows = due_rows(rows, files_changed_since(NEWEST), week=date.today().toordinal() // 7)
     if not rows:
         parser.error("there is no such row")
     if options.list:

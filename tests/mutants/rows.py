@@ -1,7 +1,7 @@
 """The rows: one bug each, kept as data in the TOML files beside this one.
 
     id         its number; a letter behind it marks a second way to make the same mistake
-    star       planted at every change, not only by night
+    star       one of the most dangerous, which `--stars` plants
     directed   too rare to be left to chance: a test or a trace of its own leads to it
     bug        what is wrong;  `breaks`: which law falls, and why that matters
     file, old, new     `old` stands in `file` exactly once; `also`: further edits of the same form
@@ -11,7 +11,8 @@
     host_seeds               seeds of simulated hosts that are expected to fail; if none does, `host_seeds.py` looks
                              for another
 
-A row that survives is a missing test.
+Each row names a test or a trace, since any change of the schedule can spoil a seed. A row that survives is a missing
+test.
 """
 
 from __future__ import annotations

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from mutants.killing import Killer, fallback_killers, shoot
 from mutants.planting import CopyError, plant
+from mutants.rotation import MAX_ROWS, due_rows
 from mutants.rows import CANARY, HERE, ROOT, Edit, Row, all_rows
 
 ROWS = [CANARY, *all_rows()]
@@ -54,12 +55,28 @@ def is_defined(test):
 
 @pytest.mark.slow
 def test_what_is_to_kill_each_row_is_there() -> None:
-    def has_killer(row):
-        return row.tests or row.traces or ((row.seeds or row.host_seeds) and not row.directed)
-
-    assert [row.id for row in PLANTED if not has_killer(row)] == []
+    assert [row.id for row in PLANTED if not (row.tests or row.traces)] == []
     assert [(row.id, test) for row in PLANTED for test in row.tests if not is_defined(test)] == []
     assert [(row.id, one) for row in PLANTED for one in row.traces if not (TESTS / "traces" / one).is_file()] == []
+
+
+def rows_in(file, count):
+    return [Row(id=f"{file}{number}", bug="", edits=(Edit(file, "old", "new"),)) for number in range(count)]
+
+
+def test_rows_of_changed_files_are_due_each_week_and_the_others_in_rotation():
+    changed, others = rows_in("changed", 50), rows_in("other", 350)
+    unplanted = Row(id="1", bug="", reason="equivalent")
+    weeks = [due_rows([*others, unplanted, *changed], {"changed"}, week) for week in range(7, 11)]
+    assert all(rows[:50] == changed and len(set(rows)) == MAX_ROWS for rows in weeks)
+    assert {row for rows in weeks for row in rows} == {*changed, *others}
+
+
+def test_rows_of_changed_files_rotate_if_they_exceed_the_limit():
+    changed = rows_in("changed", 200)
+    weeks = [due_rows([*rows_in("other", 10), *changed], {"changed"}, week) for week in (7, 8)]
+    assert [len(set(rows)) for rows in weeks] == [MAX_ROWS, MAX_ROWS]
+    assert {*weeks[0], *weeks[1]} == set(changed)
 
 
 def test_the_tests_for_rows_that_survive_their_own_are_there() -> None:
