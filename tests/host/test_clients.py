@@ -283,7 +283,8 @@ def test_what_a_client_had_sent_before_it_went_does_not_count_for_ever() -> None
                 await until(lambda: len(group.readers) == 2)
             await until(lambda: server.served == 0)
             group.readers[0].set_result(None)
-            await asyncio.sleep(0.05)
+            await until(lambda: server.bytes == 0)
+            await asyncio.sleep(0.05)  # what was not read must not be counted later
             assert server.bytes == 0
 
     run(scenario())

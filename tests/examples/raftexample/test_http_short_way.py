@@ -12,6 +12,7 @@ import pytest
 from aiohttp import web
 from http_streams import HOST, Stream, Wire, compare, two_ways
 from store_node import run, serving
+from waiting import until
 
 from examples.raftexample import connections
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_VALUE_BYTES, HttpApi, asked
@@ -181,8 +182,7 @@ def test_both_ways_end_an_upload_the_same(
             found = await upload(ways.own.node.api, ways.connect)
             assert found == await upload(ways.plain.node.api, ways._connect_plainly)
             assert b"HTTP/1.1 %d " % status in found
-            await asyncio.sleep(0.02)
-            assert (ways.own.node.api.uploads.count, ways.own.node._clients._busy) == (0, set())
+            await until(lambda: ways.own.node.api.uploads.count == 0 and not ways.own.node._clients._busy)
 
     run(scenario())
 

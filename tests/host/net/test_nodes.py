@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from waiting import until
 
 from pyraft.host.identity import Identity
 from pyraft.host.net import nodes as module
@@ -228,7 +229,7 @@ class TestAdmission:
             first = asyncio.create_task(nodes.judge(hello()))
             second = asyncio.create_task(nodes.judge(hello(replace(TWO, id=3))))
             other = asyncio.create_task(nodes.judge(hello(replace(TWO, id=4), cluster_id="e")))
-            await asyncio.sleep(0.01)
+            await until(lambda: admitted)
             assert nodes.identity.cluster_id == ""
             first.cancel()  # its connection was lost
             await asyncio.sleep(0)

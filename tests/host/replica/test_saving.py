@@ -259,7 +259,7 @@ def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> N
         apply()
         saving = MachineOwner(state, life_of().scope, lambda: None, resume)
         captured = await saving.capture(lambda: 1)
-        await asyncio.sleep(0.1)
+        await until(lambda: state.index > 1)
         assert (captured.index, state.index, sums.sum("a")) == (1, 2, 2)
         store = SnapshotStore()
         snapshot = captured.write(store, 1)
