@@ -277,6 +277,7 @@ def test_one_service_of_compose_builds_the_image_and_none_pulls_it(folder):
     assert policies == [("build", True)] + [("never", False)] * 3
 
 
+@pytest.mark.long
 def test_kubernetes_knows_the_manifests():
     validator = pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
     for file in ("kubernetes.yaml", *JOBS):

@@ -105,6 +105,7 @@ def test_the_variables_of_a_service_with_the_programs_name_change_nothing(suffix
     assert parse([], links_of(f"RAFTEXAMPLE{suffix}", protocol) | {"RAFTEXAMPLE_PORT": "7"}).port == 7
 
 
+@pytest.mark.long
 def test_kubernetes_knows_the_manifest() -> None:
     pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
     validate = importlib.import_module("kubernetes_validate").validate

@@ -156,10 +156,18 @@ def test_what_cannot_be_replayed_gets_a_sentence(here: Path, shell: Shell) -> No
     assert (finished.code, finished.err) == (2, "latin.txt:1: not UTF-8: byte 0xe9; save the file as UTF-8\n")
 
 
-@pytest.mark.skipif(os.name != "posix" or os.geteuid() == 0, reason="root may read everything")
+@pytest.mark.skipif(os.name != "posix", reason="needs POSIX permissions")
 def test_a_file_that_may_not_be_read_gets_a_sentence(here: Path, shell: Shell) -> None:
     write(here / "secret.txt", GOOD).chmod(0)
-    finished = shell.run("replay", "secret.txt")
+    user = os.geteuid()
+    if user == 0:  # root may read everything
+        assert shell.run("replay", "secret.txt").code == 0  # also imports what the other user may not read
+        here.chmod(0o755)
+        os.seteuid(65534)
+    try:
+        finished = shell.run("replay", "secret.txt")
+    finally:
+        os.seteuid(user)
     assert (finished.code, finished.err) == (2, "secret.txt: Permission denied\n")
 
 
