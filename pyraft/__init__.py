@@ -11,7 +11,7 @@ This module exports the public names of `pyraft.core`. Import the other layers s
 - `pyraft.blocks` has building blocks for state machines.
 - `pyraft.admin` has the admin port and the commands for operators.
 - `pyraft.service` replicates a typed Python class.
-- `pyraft.examples` has the example stores raftexample and shardkv.
+- `pyraft.examples` has own_loop, a complete node to copy, and the example stores raftexample and shardkv.
 
 The modules `__main__`, `command`, `user_input`, `pem_files`, `processes` and `util` implement commands and check input.
 """

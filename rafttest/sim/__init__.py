@@ -6,5 +6,5 @@
     service      keys, tables, locks and jobs: `rafttest sim-host --parts`
     deployment   replicas and their operator: `rafttest sim-host --replicas`
 
-To simulate your own code, use `rafttest.host_sim` or `rafttest.service`.
+To simulate your own code, use `rafttest.loop_sim`, `rafttest.host_sim` or `rafttest.service`.
 """

@@ -1,8 +1,11 @@
-"""Griffe extensions, loaded by mkdocs.yml, that order the API page of the core and hide internal members.
+"""Griffe extensions, loaded by mkdocs.yml, that order the API pages and hide internal members.
 
 Such members have released names without an underscore, so they stay in the code. The filters of mkdocstrings cannot
 hide them, because a filter matches a name in every class: `Host.send` is internal, but `Transport.send` is not.
 """
+
+import runpy
+from pathlib import Path
 
 import griffe
 
@@ -35,18 +38,16 @@ HIDDEN = {
 }
 """The members to hide, by class or module. `__init__` is listed where only the library creates the objects."""
 
-FIRST = "RawNode Config Ready Peer MemoryStorage Storage WritableStorage ReadState Status SoftState Role SnapshotStatus"
-"""What the page of `pyraft` begins with. The other names follow in the order of `__all__`."""
+FIRST = runpy.run_path(str(Path(__file__).with_name("api_order.py")))["FIRST"]
 
 
 class PutMainClassesFirst(griffe.Extension):
-    """Reorders griffe's copy of `pyraft.__all__`. A name that no longer exists fails the build."""
+    """Reorders griffe's copy of a package's `__all__`. A name that no longer exists fails the build."""
 
     def on_package(self, *, pkg, **_):
-        if pkg.name == "pyraft":
-            for name in reversed(FIRST.split()):
-                pkg.exports.remove(name)
-                pkg.exports.insert(0, name)
+        for name in reversed(FIRST.get(pkg.name, "").split()):
+            pkg.exports.remove(name)
+            pkg.exports.insert(0, name)
 
 
 class HideInternals(griffe.Extension):

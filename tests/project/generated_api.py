@@ -13,6 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PUBLIC_API = runpy.run_path(str(ROOT / "tests/builds/public_api.py"))
+FIRST = runpy.run_path(str(ROOT / "tests/project/api_order.py"))["FIRST"]
 LIBRARY = PUBLIC_API["LIBRARY"]
 INTRODUCTION = "The links lead to the source, which has the full docstrings. `make docs` puts them on this page."
 
@@ -52,8 +53,9 @@ def _section(module):
     link = f"[`{module}`](../../{_source(module)})"
     if not _source(module).endswith("__init__.py"):
         return f"- {link}"
-    things = {path.rpartition("."): thing for path, thing in PUBLIC_API["public_things"]().items()}
-    rows = [_row(name, thing) for (package, _, name), thing in sorted(things.items()) if package == module]
+    paths = ((path.rpartition("."), thing) for path, thing in PUBLIC_API["public_things"]().items())
+    things = {name: thing for (package, _, name), thing in paths if package == module}
+    rows = [_row(name, things[name]) for name in dict.fromkeys([*FIRST.get(module, "").split(), *sorted(things)])]
     return "\n".join([f"| In {link} | Summary |", "|---|---|", *rows])
 
 

@@ -5,7 +5,7 @@ A `diff` block with `title="NAME (changes)"` edits that file; a line ` ...` sepa
 A line `<!-- uses: PAGE TITLE -->` first saves the block of that title from another page, whose path begins at docs/.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
 It must succeed, unless it ends with the comment `# fails`.
-`$CHECKOUT` is the source, and the ports in `PORTS` are replaced by free ones.
+The ports in `PORTS` are replaced by free ones.
 """
 
 import os
@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from code_blocks import ROOT, blocks_in, code_of, patched
+from code_blocks import blocks_in, code_of, patched
 
 from pyraft.processes import free_ports
 
@@ -43,7 +43,7 @@ def check_command(command, expected, directory):
     done = subprocess.run(
         ["bash", "-c", command],
         cwd=directory,
-        env={**environment, "CHECKOUT": str(ROOT)},
+        env=environment,
         capture_output=True,
         text=True,
         timeout=120,
