@@ -26,8 +26,8 @@ from pyraft.processes import Child, NodeDiedError, Supervisor
 from rafttest.progress_bar import ProgressBar
 
 NODES: Final = (1, 2, 3)
-LEAST_SHARE: Final = 0.8
-MOST_GROWTH: Final = 1.1
+MIN_SHARE: Final = 0.8
+MAX_GROWTH: Final = 1.1
 """The memory of a node at the end, over that after half the time. Until then its log is still growing."""
 
 _REQUEST: Final = bytes(128)
@@ -159,9 +159,9 @@ def report(nodes: list[Figures], seconds: float) -> bool:
     share = sum(node.get("completed", 0) for node in nodes) / seconds / best
     memory = ", ".join(f"{node['MiB half way']:.1f} to {node['MiB']:.1f}" for node in nodes)
     targets = {
-        f"{share:.0%} of the best rate, at least {LEAST_SHARE:.0%}": share >= LEAST_SHARE,
+        f"{share:.0%} of the best rate, at least {MIN_SHARE:.0%}": share >= MIN_SHARE,
         f"{terms:.0f} new terms": not terms,
-        f"MiB in the second half: {memory}": all(node["MiB"] <= MOST_GROWTH * node["MiB half way"] for node in nodes),
+        f"MiB in the second half: {memory}": all(node["MiB"] <= MAX_GROWTH * node["MiB half way"] for node in nodes),
     }
     for text, is_met in targets.items():
         print(f"{'met' if is_met else 'MISSED':<7}{text}")

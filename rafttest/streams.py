@@ -18,7 +18,7 @@ __all__ = ["CHECKS", "check_streams"]
 MakeStreams = Callable[[int], Streams]
 
 _TIMEOUT_SECONDS: Final = 60.0
-_MOST_BUFFERED: Final = 64 * 2**20
+_MAX_BUFFERED: Final = 64 * 2**20
 """A byte count larger than the OS socket buffers of the sender and the receiver combined."""
 _PIECE: Final = bytes(2**16)
 
@@ -178,7 +178,7 @@ async def _fill(end: _End) -> int:
         while not end.is_full:
             end.transport.write(_PIECE)
             written += len(_PIECE)
-            _expect(written < _MOST_BUFFERED, f"{written} bytes were taken for a reader that reads nothing")
+            _expect(written < _MAX_BUFFERED, f"{written} bytes were taken for a reader that reads nothing")
         await asyncio.sleep(0.05)
     return written
 

@@ -24,12 +24,12 @@ from benchmarks.versus.asking import ask
 from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.ours import Build, build_of, frames_sent
 
-_MOST_SECONDS: Final = 120.0
-_MOST_TIMES: Final = 15.0
-_MOST_KIB: Final = 40.0
-_MOST_SHARE: Final = 0.65
-_MOST_ANSWER_SECONDS: Final = 1.0
-_MOST_OF_BEFORE: Final = 0.7
+_MAX_SECONDS: Final = 120.0
+_MAX_TIMES: Final = 15.0
+_MAX_KIB: Final = 40.0
+_MAX_SHARE: Final = 0.65
+_MAX_ANSWER_SECONDS: Final = 1.0
+_MAX_OF_BEFORE: Final = 0.7
 """Of the time that commit f6ac69f, the last of release 0.4, takes."""
 _PROGRESS_SECONDS: Final = 10.0
 _IDLE_SECONDS: Final = 5.0
@@ -184,16 +184,16 @@ def judge(few: Result, many: Result, more_groups: int, before: Result | None = N
     rows = []
     for name in ("start", "restart"):
         times = many.steps[name].cpu_seconds / few.steps[name].cpu_seconds
-        rows.append((f"seconds until all serve, {name}", many.steps[name].seconds, _MOST_SECONDS))
-        rows.append((f"times the processor time of a tenth of the groups, {name}", times, _MOST_TIMES))
+        rows.append((f"seconds until all serve, {name}", many.steps[name].seconds, _MAX_SECONDS))
+        rows.append((f"times the processor time of a tenth of the groups, {name}", times, _MAX_TIMES))
         if before is not None:
             part = many.steps[name].seconds / before.steps[name].seconds
-            rows.append((f"of the time of the other checkout, {name}", part, _MOST_OF_BEFORE))
-    rows.append(("seconds for an answer of an admin port", many.answer_seconds, _MOST_ANSWER_SECONDS))
+            rows.append((f"of the time of the other checkout, {name}", part, _MAX_OF_BEFORE))
+    rows.append(("seconds for an answer of an admin port", many.answer_seconds, _MAX_ANSWER_SECONDS))
     rows.append(
-        ("KiB for each further group", (many.resident_bytes - few.resident_bytes) / more_groups / 1024, _MOST_KIB)
+        ("KiB for each further group", (many.resident_bytes - few.resident_bytes) / more_groups / 1024, _MAX_KIB)
     )
-    rows.append(("share of the killed host's groups that one survivor took", many.share, _MOST_SHARE))
+    rows.append(("share of the killed host's groups that one survivor took", many.share, _MAX_SHARE))
     for text, value, most in rows:
         print(f"{'ok    ' if value <= most else 'MISSED'} {value:7.2f}  at most {most:<5g} {text}")
     return all(value <= most for _, value, most in rows)

@@ -14,7 +14,7 @@ from pyraft import RawNode
 from raftpb import Entry, EntryType, HardState
 
 _NODES = 3
-_LEAST_CHUNK = 100
+_MIN_CHUNK = 100
 
 
 class Growth(Bench):
@@ -46,7 +46,7 @@ class Growth(Bench):
     def run(self, operations: int) -> None:
         nodes = self.nodes
         node = nodes.leader.node
-        limit = max(self.length // 10, _LEAST_CHUNK)
+        limit = max(self.length // 10, _MIN_CHUNK)
         left = operations
         while left > 0:
             chunk = min(left, limit - self.grown)

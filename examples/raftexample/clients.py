@@ -24,7 +24,7 @@ from pyraft.host.support import QuietLog
 
 logger = logging.getLogger(__name__)
 
-_MOST_CLIENTS: Final = 2048
+_MAX_CLIENTS: Final = 2048
 _NEXT_REQUEST_SECONDS: Final = 0.2
 """How long `drain` allows a client that has just received a response to send its next request."""
 _READ_SECONDS: Final = 10.0
@@ -37,7 +37,7 @@ def affordable_clients() -> int:
     With TLS, asyncio needs 256 KiB per connection.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _MOST_CLIENTS if limit == resource.RLIM_INFINITY else max(1, min(_MOST_CLIENTS, limit // 2))
+    return _MAX_CLIENTS if limit == resource.RLIM_INFINITY else max(1, min(_MAX_CLIENTS, limit // 2))
 
 
 class ClientListener(HttpPort):

@@ -21,7 +21,7 @@ from pyraft.user_input import argument, printable, printable_lines, typed_path
 
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
 
-MOST_NODES: Final = 9
+MAX_NODES: Final = 9
 SOURCE: Final = import_root(__package__)
 
 
@@ -49,8 +49,8 @@ def main(arguments: list[str]) -> int:
         "--secure", action="store_true", help="use TLS certificates and tokens, which are created in the data directory"
     )
     options, rest = parser.parse_known_args(arguments)
-    if not 1 <= options.nodes <= MOST_NODES:
-        parser.error(f"-n {options.nodes}: expected a number from 1 to {MOST_NODES}")
+    if not 1 <= options.nodes <= MAX_NODES:
+        parser.error(f"-n {options.nodes}: expected a number from 1 to {MAX_NODES}")
     try:
         check_one_cluster(options.data_dir, options.nodes)
     except ValueError as error:
@@ -88,7 +88,7 @@ def _make_certificates(directory: Path) -> Path:
 
     certs = directory / "certs"
     if not certs.exists():
-        make(certs, range(1, MOST_NODES + 1))
+        make(certs, range(1, MAX_NODES + 1))
     return certs
 
 

@@ -8,8 +8,8 @@ from typing import Final
 _EARLIEST_CLOCK: Final = 10**15
 _LATEST_CLOCK: Final = 8 * 10**15
 """Bounds of a plausible clock in microseconds: the years 2001 and 2223. JSON holds this range exactly."""
-_LEAST_SKIPPED: Final = 10**9
-_MOST_ADDED: Final = 10**12
+_MIN_SKIPPED: Final = 10**9
+_MAX_ADDED: Final = 10**12
 
 
 def revision_beyond(known: int) -> int:
@@ -22,4 +22,4 @@ def revision_beyond(known: int) -> int:
     if max(known, _EARLIEST_CLOCK) < clock <= _LATEST_CLOCK:
         return clock
     # The clock is wrong, or an earlier one was. It still gives two restores of one file different revisions.
-    return known + _LEAST_SKIPPED + clock % _MOST_ADDED
+    return known + _MIN_SKIPPED + clock % _MAX_ADDED

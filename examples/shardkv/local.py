@@ -20,7 +20,7 @@ from . import settings
 from .processes import Processes, found_groups
 from .routes import Routes
 
-MOST_HOSTS: Final = 9
+MAX_HOSTS: Final = 9
 _PAGE_PORT: Final = 8300
 
 
@@ -37,8 +37,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--data-dir", type=argument(typed_path), default=Path("shardkv-local"))
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)
-    if not 1 <= given.hosts <= MOST_HOSTS or given.groups < 1:
-        parser.error(f"expected 1 to {MOST_HOSTS} hosts and at least 1 group, got {given.hosts} and {given.groups}")
+    if not 1 <= given.hosts <= MAX_HOSTS or given.groups < 1:
+        parser.error(f"expected 1 to {MAX_HOSTS} hosts and at least 1 group, got {given.hosts} and {given.groups}")
     try:
         check_one_cluster(given.data_dir, given.hosts)
     except ValueError as error:

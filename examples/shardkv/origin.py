@@ -22,8 +22,8 @@ from .routes import META_NAME
 _EARLIEST_CLOCK: Final = 10**15
 _LATEST_CLOCK: Final = 8 * 10**15
 """Bounds of a plausible clock in microseconds: the years 2001 and 2223. JSON holds this range exactly."""
-_LEAST_SKIPPED: Final = 10**9
-_MOST_ADDED: Final = 10**12
+_MIN_SKIPPED: Final = 10**9
+_MAX_ADDED: Final = 10**12
 
 
 def must_begin(host: Host, found: ClusterMap) -> bool:
@@ -49,7 +49,7 @@ def begin_command(host: Host, found: ClusterMap) -> bytes:
     version = clock = time_ns() // 1000
     if not max(found.version, _EARLIEST_CLOCK) < clock <= _LATEST_CLOCK:
         # The clock is wrong, or an earlier one was. It still gives two restores of one file different versions.
-        version = found.version + _LEAST_SKIPPED + clock % _MOST_ADDED
+        version = found.version + _MIN_SKIPPED + clock % _MAX_ADDED
     return f"0 begin {_origin(host)} {version}".encode()
 
 

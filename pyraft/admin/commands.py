@@ -9,7 +9,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import Any, Final
 
-from pyraft.admin.paging import DEFAULT_ROWS, MOST_ROWS
+from pyraft.admin.paging import DEFAULT_ROWS, MAX_ROWS
 from pyraft.admin.secret_commands import add_secret_file
 from pyraft.command import what_is_missing
 from pyraft.host import normalize_address
@@ -199,8 +199,8 @@ def _number(text: str, what: str, least: int) -> int:
 
 
 def _limit(text: str) -> int:
-    if (limit := _number(text, "a limit", 1)) > MOST_ROWS:
-        raise ValueError(f"expected a limit of at most {MOST_ROWS}, got {limit}; --after gives the next page")
+    if (limit := _number(text, "a limit", 1)) > MAX_ROWS:
+        raise ValueError(f"expected a limit of at most {MAX_ROWS}, got {limit}; --after gives the next page")
     return limit
 
 

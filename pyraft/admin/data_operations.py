@@ -11,7 +11,7 @@ from aiohttp import web
 
 from pyraft.admin.answers import ProblemError, answer_json
 from pyraft.admin.data import Listing, ServiceData
-from pyraft.admin.paging import DEFAULT_ROWS, MOST_ROWS, Wanted
+from pyraft.admin.paging import DEFAULT_ROWS, MAX_ROWS, Wanted
 from pyraft.admin.tokens import Caller, Role
 from pyraft.host import Group, Host, HostError
 
@@ -21,7 +21,7 @@ DATA_PATHS: Final = ("/-/keys", "/-/locks", "/-/jobs")
 class _Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: str = ""
     after: str = ""
-    limit: Annotated[int, msgspec.Meta(ge=1, le=MOST_ROWS)] = DEFAULT_ROWS
+    limit: Annotated[int, msgspec.Meta(ge=1, le=MAX_ROWS)] = DEFAULT_ROWS
     values: bool = False
     stale: bool = False
     seconds: Annotated[float, msgspec.Meta(gt=0, le=366 * 86400)] = 2.0

@@ -17,13 +17,13 @@ from pyraft.host import Group, Host, NotServedError, RemovedError
 _ANSWER_SECONDS: Final = 1.0
 """Timeout of the readiness probe's read, in seconds. Load balancers do not wait longer."""
 
-_MOST_READS: Final = 16
+_MAX_READS: Final = 16
 """The most groups for which the readiness probe does a read.
 
 With more groups it checks only the known problems, because every probe would otherwise wake all groups.
 """
 
-_MOST_COUNTED: Final = 100
+_MAX_COUNTED: Final = 100
 """The probe stops counting unready groups beyond this number: a host starting thousands has no time to check all."""
 
 
@@ -78,7 +78,7 @@ class Health:
                 # Probes are unauthenticated, so do not reveal the error.
                 return "this node has failed" if problem.code == "failed" else problem.text
         groups = [group for group in self._host.groups.values() if not group.is_removed]
-        if len(groups) > _MOST_READS:
+        if len(groups) > _MAX_READS:
             return await _problem_of_many(groups)
         reasons = await asyncio.gather(*(_why_not_serving(group, self._max_age) for group in groups))
         problems = [f"group {group.name}: {reason}" for group, reason in zip(groups, reasons, strict=True) if reason]
@@ -90,8 +90,8 @@ async def _problem_of_many(groups: list[Group]) -> str:
     async for group in in_turns(groups):
         if reason := _first_problem(group):
             problems.append(f"group {group.name}: {reason}")
-        if len(problems) > _MOST_COUNTED:
-            return f"{problems[0]} (and at least {_MOST_COUNTED} more groups)"
+        if len(problems) > _MAX_COUNTED:
+            return f"{problems[0]} (and at least {_MAX_COUNTED} more groups)"
     return _summary(problems)
 
 

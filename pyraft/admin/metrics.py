@@ -40,7 +40,7 @@ Values = Iterable[tuple[tuple[str, ...], float]]
 
 Row = tuple[str, str, tuple[str, ...], Callable[[T], "Values | float"]]
 
-MOST_GROUPS: Final = 100
+MAX_GROUPS: Final = 100
 """The most groups with per-group metrics, at about thirty series each. With more groups, only totals are exported."""
 
 
@@ -250,7 +250,7 @@ class Metrics(Collector):
             yield from metric_families(prefix, _GROUP_GAUGES, _GROUP_COUNTERS, {(): at.groups[0]})
             return
         yield from metric_families(prefix, _SUMS, (), {(): at})
-        if len(at.groups) <= MOST_GROUPS:
+        if len(at.groups) <= MAX_GROUPS:
             groups: dict[tuple[str, ...], GroupStatus] = {(group.name,): group for group in at.groups}
             yield from metric_families(prefix, _GROUP_GAUGES, _GROUP_COUNTERS, groups, ("group",))
 

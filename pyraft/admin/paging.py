@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Self
 
-MOST_ROWS: Final = 1000
+MAX_ROWS: Final = 1000
 DEFAULT_ROWS: Final = 100
 _START_BYTES: Final = 512
 

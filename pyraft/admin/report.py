@@ -16,7 +16,7 @@ from pyraft.admin.addresses import is_loopback
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups
 from pyraft.user_input import printable
 
-_MOST_LINES: Final = 20
+_MAX_LINES: Final = 20
 """The most groups that are listed one per line. With more groups, a summary is printed."""
 _PROGRESS_SECONDS: Final = 2.0
 
@@ -76,7 +76,7 @@ def print_results(outcome: str, results: list[Result], *, is_json: bool) -> None
         complain(f"{name_groups(names)}: {text}")
     if is_json:
         print_json({"outcome": outcome, "results": [_as_json(one) for one in results]})
-    elif len(results) > _MOST_LINES:
+    elif len(results) > _MAX_LINES:
         counts = Counter(one.outcome for one in results)
         say([f"{len(results)} groups: " + ", ".join(f"{count} {outcome}" for outcome, count in counts.items())])
     else:
@@ -105,8 +105,8 @@ def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> No
     else:
         rows = [(one.id, one.address, _state(one), one.groups, one.leads, one.release) for one in status.nodes]
         lines += table(("NODE", "ADDRESS", "STATE", "GROUPS", "LEADS", "RELEASE"), rows)
-        if len(groups) > _MOST_LINES and not lists_all:
-            groups = [one for one in groups if one.down or not one.leader or one.is_changing][:_MOST_LINES]
+        if len(groups) > _MAX_LINES and not lists_all:
+            groups = [one for one in groups if one.down or not one.leader or one.is_changing][:_MAX_LINES]
         lines += ["", *_groups(groups)] if groups else []
         if len(groups) < len(status.groups):
             lines += ["", f"{len(status.groups)} groups; --all lists them, and --group NAME shows one"]

@@ -29,7 +29,7 @@ _EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
 """The exit code for each failed outcome. If groups have different outcomes, the first one listed here wins."""
 
 _AT_ONCE: Final = {"backup": 2, "snapshot": 16}
-_MOST_AT_ONCE: Final = 32
+_MAX_AT_ONCE: Final = 32
 """How many groups a command processes concurrently, unless `_AT_ONCE` has a limit for that command."""
 
 _HINTS: Final = {
@@ -167,7 +167,7 @@ async def _for_each(client: AdminClient, groups: list[GroupSummary], options: Na
             results[group.name] = await attempt(group)
             progress.step()
 
-    await asyncio.gather(*(worker() for _ in range(_AT_ONCE.get(options.command, _MOST_AT_ONCE))))
+    await asyncio.gather(*(worker() for _ in range(_AT_ONCE.get(options.command, _MAX_AT_ONCE))))
     return [results[group.name] for group in groups]
 
 

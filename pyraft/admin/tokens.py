@@ -24,7 +24,7 @@ from pyraft.util.secret_files import read_secret
 
 logger = logging.getLogger("pyraft.admin")
 
-LEAST_CHARACTERS: Final = 16
+MIN_CHARACTERS: Final = 16
 
 
 class Role(IntEnum):
@@ -69,8 +69,8 @@ class Tokens:
                 continue
             if len(words) != 3 or words[1].lower() not in ROLES:
                 raise ValueError(f"{place}, line {number}: expected NAME ROLE TOKEN, ROLE one of {', '.join(ROLES)}")
-            if len(words[2]) < LEAST_CHARACTERS:
-                raise ValueError(f"{place}, line {number}: expected a token of {LEAST_CHARACTERS} characters at least")
+            if len(words[2]) < MIN_CHARACTERS:
+                raise ValueError(f"{place}, line {number}: expected a token of {MIN_CHARACTERS} characters at least")
             self._tokens.append(_Token(_digest(words[2]), Caller(words[0], ROLES[words[1].lower()])))
         if not (self._tokens or may_be_empty):
             raise ValueError(f"{place} has no token: nobody could do anything")
@@ -97,9 +97,9 @@ class Tokens:
             ValueError: The token is too short, contains spaces, or begins with `#`.
         """
         token = typed_text(token)
-        if len(token) < LEAST_CHARACTERS or len(token.split()) != 1 or token.startswith("#"):
+        if len(token) < MIN_CHARACTERS or len(token.split()) != 1 or token.startswith("#"):
             raise ValueError(
-                f"expected a token of {LEAST_CHARACTERS} characters at least, without spaces or a leading #; "
+                f"expected a token of {MIN_CHARACTERS} characters at least, without spaces or a leading #; "
                 "python -c 'import secrets; print(secrets.token_urlsafe(32))' makes one"
             )
         return cls([f"administrator admin {token}"], "token")

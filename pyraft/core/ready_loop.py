@@ -24,7 +24,7 @@ from pyraft.core.rawnode import RawNode
 from pyraft.core.storage import WritableStorage
 from pyraft.core.types import NO_LIMIT, u64
 
-_MOST_SERVED: Final = 4096
+_MAX_SERVED: Final = 4096
 """The number of processed items at the head of the run queue at which they are deleted."""
 
 
@@ -140,8 +140,8 @@ class ReadyLoop:
             most -= driven.serve(most)
             if driven.is_active:
                 active.append(driven)  # it still has work: requeue it behind the others
-            if self._next == _MOST_SERVED:
-                del active[:_MOST_SERVED]
+            if self._next == _MAX_SERVED:
+                del active[:_MAX_SERVED]
                 self._next = 0
         active.clear()
         self._next = 0

@@ -51,9 +51,9 @@ _LONG_PAGES: Final = 16384
 _LONG_SHARE: Final = 8
 """Restart the write-ahead log once it exceeds both _LONG_PAGES (64 MiB) and 1/_LONG_SHARE of the database."""
 _FEW_PAGES: Final = 1024
-_MOST_TIMES: Final = 16
+_MAX_TIMES: Final = 16
 """Restarting the write-ahead log blocks the group, so it waits until at most _FEW_PAGES (4 MiB) remain to be copied.
-Under heavy writes more remain; the restart is then forced at _MOST_TIMES the usual length limit.
+Under heavy writes more remain; the restart is then forced at _MAX_TIMES the usual length limit.
 """
 _SPARE_BYTES: Final = 2 << 20
 _SPARE_SHARE: Final = 8
@@ -62,7 +62,7 @@ _SPARE_SHARE: Final = 8
 """
 _QUIET_PAGES: Final = 256
 """If more pages than this were written since the last `reclaim_space`, it skips its checkpoint so that requests do not
-wait, unless the write-ahead log is too long for the disk, or exceeds _MOST_TIMES its usual length limit.
+wait, unless the write-ahead log is too long for the disk, or exceeds _MAX_TIMES its usual length limit.
 """
 _DISK_SHARE: Final = 8
 """The write-ahead log is too long for the disk if it exceeds 1/_DISK_SHARE of the free space."""
@@ -284,7 +284,7 @@ class SqliteStateMachine(ABC):
                 if written == emptied:
                     (pages,) = connection.execute("PRAGMA page_count").fetchone()
                     most = max(_LONG_PAGES, pages // _LONG_SHARE)
-                    self._is_long, self._is_too_long = written > most, written > _MOST_TIMES * most
+                    self._is_long, self._is_too_long = written > most, written > _MAX_TIMES * most
                     break
         database.check_files()  # the host compacts the Raft log next
 
@@ -421,7 +421,7 @@ class _Database:
         if not shrinks and os.stat(f"{self.path}-wal").st_size <= _SPARE_BYTES:
             return False
         room = shutil.disk_usage(self.path).free // _DISK_SHARE // size
-        is_too_long = self._written > min(room, _MOST_TIMES * max(_LONG_PAGES, pages // _LONG_SHARE))
+        is_too_long = self._written > min(room, _MAX_TIMES * max(_LONG_PAGES, pages // _LONG_SHARE))
         if (is_too_long or 0 <= self._written - before <= _QUIET_PAGES) and self._empty_wal() and shrinks:
             self.connection.shrink(max(1, min(room, _FEW_PAGES)))
             self.reusable_bytes = self.connection.number("freelist_count") * size

@@ -20,8 +20,8 @@ from pyraft import RaftError, Storage
 from raftpb import ConfState, DecodeError, Entry, EntryType, decode_conf_change
 
 _ID: Final = Struct("!Q")
-_MOST_MEMBERS: Final = 64
-_MOST_BYTES: Final = 64 * 1024
+_MAX_MEMBERS: Final = 64
+_MAX_BYTES: Final = 64 * 1024
 
 
 class InitialMembers(NamedTuple):
@@ -44,7 +44,7 @@ class InitialMembers(NamedTuple):
     @staticmethod
     def decode(data: bytes) -> InitialMembers:
         """Decode the output of `encode`. Invalid data gives an empty list, meaning unknown."""
-        if len(data) % _ID.size != 1 or len(data) > 1 + _MOST_MEMBERS * _ID.size:
+        if len(data) % _ID.size != 1 or len(data) > 1 + _MAX_MEMBERS * _ID.size:
             return InitialMembers()
         return InitialMembers(frozenset(id for (id,) in _ID.iter_unpack(data[1:])), data[0] == 1)
 
@@ -77,7 +77,7 @@ def _from_entries(storage: Storage) -> InitialMembers:
     last = storage.last_index()
     if last == 0:
         return InitialMembers(is_blank=not storage.initial_state()[1].voters)
-    head = storage.entries(1, min(last, _MOST_MEMBERS) + 1, _MOST_BYTES)
+    head = storage.entries(1, min(last, _MAX_MEMBERS) + 1, _MAX_BYTES)
     ids = [decode_conf_change(entry.data).node_id for entry in takewhile(_is_bootstrap_entry, head)]
     if not ids:
         return InitialMembers()
@@ -87,7 +87,7 @@ def _from_entries(storage: Storage) -> InitialMembers:
 
 def _from_snapshot(storage: Storage) -> InitialMembers:
     compacted = storage.first_index() - 1
-    if compacted > _MOST_MEMBERS or storage.term(compacted) != 1:  # Avoids reading a large snapshot.
+    if compacted > _MAX_MEMBERS or storage.term(compacted) != 1:  # Avoids reading a large snapshot.
         return InitialMembers()
     made = storage.snapshot().metadata
     voters = made.conf_state.voters

@@ -19,7 +19,7 @@ from pyraft.service.kv.keys import Keys
 from pyraft.service.locks.blocking import BlockingHold
 from pyraft.service.locks.blocking_turn import BlockingTurn
 from pyraft.service.locks.jobs import Job, Turn, name_job, run_job, take_turn
-from pyraft.service.locks.lock import LEAST_TTL, AsyncWithBlock, Locks
+from pyraft.service.locks.lock import MIN_TTL, AsyncWithBlock, Locks
 from pyraft.service.state import State
 from pyraft.service.store.state import PartsState
 from pyraft.service.tables.contention import Queues
@@ -374,7 +374,7 @@ class ServiceParts(AsyncParts, Tasks):
                 await app.kv.set("last-report", turn.number)
             ```
         """
-        milliseconds("ttl", ttl, LEAST_TTL)
+        milliseconds("ttl", ttl, MIN_TTL)
         if every is not None:
             milliseconds("every", every)
 

@@ -24,7 +24,7 @@ _ENOUGH: Final = 500
 """Once a --minutes run has this many seeds, it must have hit every coverage point. The rarest occurs in about 1% of
 seeds.
 """
-_MOST_RUNS: Final = 80
+_MAX_RUNS: Final = 80
 """Maximum number of runs spent on shrinking a failing seed."""
 
 
@@ -63,7 +63,7 @@ def simulate(one: Run, keeps_all: bool = False) -> SimResult:
 
 
 def _shrink(one: Run, law: str) -> Run:
-    return Shrinker(_invariant_of, _MOST_RUNS).shrink(one, law)
+    return Shrinker(_invariant_of, _MAX_RUNS).shrink(one, law)
 
 
 def _invariant_of(one: Run) -> str:

@@ -29,7 +29,7 @@ from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
 
 _SHOWN: Final = ("kills", "power losses", "elections", "calls answered", "states compared")
-_MOST_RUNS: Final = 16
+_MAX_RUNS: Final = 16
 """Maximum number of runs spent on shrinking one failure."""
 
 
@@ -114,7 +114,7 @@ def _shrink(target: str, one: LoopSeed, invariant: str) -> LoopSeed:
     options = one.options()
     ticks = round(options.seconds / TICK_SECONDS)
     run = partial(_simulate, target)
-    return shrink_faults(one, invariant, run, faults=options.faults, ticks=ticks, most_runs=_MOST_RUNS)
+    return shrink_faults(one, invariant, run, faults=options.faults, ticks=ticks, most_runs=_MAX_RUNS)
 
 
 def _write_page(target: str, directory: Path, one: LoopSeed, failure: Result) -> str:

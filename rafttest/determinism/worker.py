@@ -27,7 +27,7 @@ from pyraft.host import HasDigest, Request
 
 _MAX_STATE_CHECKS: Final = 500
 """Maximum number of state comparisons per job. Replies are compared after every request."""
-_MOST_PASSING: Final = 3
+_MAX_PASSING: Final = 3
 """Maximum number of requests applied between a capture and its encoding. The number varies on purpose: if a faulty
 capture counted every request exactly twice, a state such as a balance would only be scaled, and give the same replies.
 """
@@ -92,7 +92,7 @@ def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
             reply, digest = bytes(machine.apply([Request(*request)])[0]), b""
             is_due = number % every == 0 or number == len(job.requests)
             if is_due and job.snapshots:
-                data, machine = _snapshot(machine, job.requests[number : number + 1 + number % _MOST_PASSING]), make()
+                data, machine = _snapshot(machine, job.requests[number : number + 1 + number % _MAX_PASSING]), make()
                 machine.install(data)
             if is_due and isinstance(machine, HasDigest):
                 digest = bytes(machine.digest())

@@ -14,7 +14,7 @@ from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
 
-_MOST_RUNS: Final = 60
+_MAX_RUNS: Final = 60
 _ONLY_SLOW: Final = 4
 """With `--slow`, one in this many seeds has slowness only, unless `--without`, `--until` or `--machine` is given."""
 
@@ -73,9 +73,9 @@ def load_application(name: str) -> Application:
 
 
 def shrink(one: SeededRun, law: str) -> SeededRun:
-    """Return the smallest run, found within `_MOST_RUNS` attempts, that still violates the invariant `law`."""
+    """Return the smallest run, found within `_MAX_RUNS` attempts, that still violates the invariant `law`."""
     if one.is_only_slow:
         return one
     options = one.options()
     ticks = round(options.seconds / TICK_SECONDS)
-    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)
+    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)

@@ -17,7 +17,7 @@ from rafttest.virtual.fault_loop import FaultLoop
 from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.network import directions_between
 
-_MOST_NEW_NODES: Final = 3
+_MAX_NEW_NODES: Final = 3
 _CALLS_IN_A_FAULT: Final = 3
 _ELECTION_SECONDS: Final = 4.0
 """The longest time for which a leader is cut off while the others have not elected another."""
@@ -107,7 +107,7 @@ class Faults(FaultLoop):
         if leader is None:
             return
         self._sim.report.note(Kind.FAULT, leader.id, "is cut off")
-        directions = directions_between([leader.id], range(1, self._sim.options.size + _MOST_NEW_NODES + 1))
+        directions = directions_between([leader.id], range(1, self._sim.options.size + _MAX_NEW_NODES + 1))
         self._network.cut |= directions
         if self._random.random() < 0.7:  # Usually pause the leader, or it would notice and step down.
             leader.process.is_paused = True
@@ -154,7 +154,7 @@ class Faults(FaultLoop):
             sim.report.note(Kind.REQUEST, node.id, f"is asked to remove node {id}")
             if (await ask(node, lambda handle: sim.program.remove_member(handle, id), TIMEOUT_SECONDS)).is_answered:
                 self.count("members removed")
-        elif len(cluster.machines) < sim.options.size + _MOST_NEW_NODES and defines(sim.program, "add_member"):
+        elif len(cluster.machines) < sim.options.size + _MAX_NEW_NODES and defines(sim.program, "add_member"):
             await self.add_member(cluster.add_machine())
 
     async def add_member(self, id: int) -> Outcome:

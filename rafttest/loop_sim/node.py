@@ -27,7 +27,7 @@ from rafttest.loop_sim.states import freeze, without_attributes
 from rafttest.view.timeline import Kind
 from rafttest.virtual.process import Process
 
-_MOST_STEPS: Final = 50_000
+_MAX_STEPS: Final = 50_000
 """Maximum steps that a process may take without virtual time advancing."""
 
 
@@ -276,9 +276,9 @@ class NodeProcess:
             sim.last_process = self.process
         if self._moment != now:
             self._moment, self._steps_before_moment = now, self.process.steps
-        elif self.process.steps > self._steps_before_moment + _MOST_STEPS:
+        elif self.process.steps > self._steps_before_moment + _MAX_STEPS:
             sentence = (
-                f"Node {self.id} has taken {_MOST_STEPS} steps without waiting, so virtual time cannot pass. Let each "
+                f"Node {self.id} has taken {_MAX_STEPS} steps without waiting, so virtual time cannot pass. Let each "
                 "of its loops wait for an event or a timer; asyncio.sleep(0) does not."
             )
             sim.report.fail(UNSUPPORTED, sentence, self.id)

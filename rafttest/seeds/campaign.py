@@ -30,7 +30,7 @@ from rafttest.seeds.processes import HANG_SECONDS, WorkerDiedError, spread_on_pr
 from rafttest.seeds.results import Kept, Results, current_commit
 from rafttest.seeds.violation import Violation
 
-_MOST_SHRUNK: Final = 3
+_MAX_SHRUNK: Final = 3
 """The maximum number of failing seeds that one campaign shrinks."""
 
 
@@ -362,7 +362,7 @@ class Campaign(Generic[R]):
         _say(f"seed {one.seed} violates {violation}")
         _say(f"  commit {self.commit}; {result.options}")
         print(f"  again: {simulator.command} {one.arguments()}")
-        if self.shrunk < _MOST_SHRUNK:
+        if self.shrunk < _MAX_SHRUNK:
             self.shrunk += 1
             self._show_shrunk(one, violation.law, result.events)
 

@@ -35,7 +35,7 @@ class Outcome(Protocol):
 
 R = TypeVar("R", bound=Reducible)
 
-LEAST_TICKS: Final = 5
+MIN_TICKS: Final = 5
 """Faults last at least this long in a shrunk run."""
 
 
@@ -102,4 +102,4 @@ def shrink_faults(
         return violation.law if violation is not None else ""
 
     reducer = Reducer(invariant, violated_by, most_runs)
-    return reducer.shorten(reducer.drop(run, faults), LEAST_TICKS, ticks)
+    return reducer.shorten(reducer.drop(run, faults), MIN_TICKS, ticks)

@@ -27,7 +27,7 @@ _LATENCY_SECONDS: Final = 0.001
 _WAIT_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.02
 _SETTLE_SECONDS: Final = 0.1
-_MOST_NODES: Final = 250
+_MAX_NODES: Final = 250
 
 
 class _Loop(ApplicationLoop):
@@ -147,8 +147,8 @@ async def start_cluster(
         )
     if not isinstance(service, Service):
         raise TypeError(f"expected a pyraft.service.Service, got {service!r}")
-    if not 1 <= size <= _MOST_NODES:
-        raise ValueError(f"expected a size from 1 to {_MOST_NODES}, got {size}")
+    if not 1 <= size <= _MAX_NODES:
+        raise ValueError(f"expected a size from 1 to {_MAX_NODES}, got {size}")
     cluster = Cluster(loop, service, size, options or (service.settings or Settings()).group, replay)
     for node in cluster:
         await node.restart()
@@ -388,7 +388,7 @@ class Cluster:
     def __init__(self, loop: _Loop, service: Service, size: int, options: GroupOptions, replay: bool) -> None:
         self._loop = loop
         self._number = len(loop.clusters)
-        self._first_machine = self._number * (_MOST_NODES + 1)
+        self._first_machine = self._number * (_MAX_NODES + 1)
         self._options = options
         self._replays = replay
         self._history = History()

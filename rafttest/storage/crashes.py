@@ -45,7 +45,7 @@ Arrived = Mapping[int, int]
 """Maps each change's number to the bit mask of its sectors that reached the disk."""
 
 _STORY_LINES: Final = 40
-_MOST_IDLE: Final = 100
+_MAX_IDLE: Final = 100
 """The search ends after this many consecutive histories without a new crash state."""
 _DIRECTORY: Final = "node"
 _FEW: Final = 12
@@ -130,7 +130,7 @@ def check_crashes(
         last_new = 0
         for number in count():
             before = explorer.report.states
-            if before >= states or number - last_new > _MOST_IDLE:
+            if before >= states or number - last_new > _MAX_IDLE:
                 break
             explorer.play(random.Random(f"{seed} {number}"), number)
             last_new = number if explorer.report.states > before else last_new

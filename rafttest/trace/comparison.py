@@ -13,7 +13,7 @@ from typing import Final
 
 _LOG_LINE: Final = re.compile(r"[ \t]*(?:DEBUG|INFO|WARN|ERROR|FATAL) ")
 
-_MOST_LINES: Final = 1000
+_MAX_LINES: Final = 1000
 """The maximum number of lines to diff, because difflib takes quadratic time."""
 
 
@@ -29,14 +29,14 @@ def significant_lines(output: str) -> list[str]:
 
 
 def unified_diff(expected: str, actual: str) -> list[str]:
-    """Return a diff of the compared lines. Long outputs are cut to `_MOST_LINES` lines near the first difference."""
+    """Return a diff of the compared lines. Long outputs are cut to `_MAX_LINES` lines near the first difference."""
     old, new = significant_lines(expected), significant_lines(actual)
     notes = []
-    if max(len(old), len(new)) > _MOST_LINES and old != new:
+    if max(len(old), len(new)) > _MAX_LINES and old != new:
         first = next(at for at, (one, other) in enumerate(zip_longest(old, new)) if one != other)
-        shown = slice(max(first - 3, 0), max(first - 3, 0) + _MOST_LINES)
+        shown = slice(max(first - 3, 0), max(first - 3, 0) + _MAX_LINES)
         old, new = old[shown], new[shown]
-        notes = [f"(only {_MOST_LINES} lines from line {shown.start + 1} of the output are shown)"]
+        notes = [f"(only {_MAX_LINES} lines from line {shown.start + 1} of the output are shown)"]
     return [*map(visible, difflib.unified_diff(old, new, "expected", "actual", lineterm="")), *notes]
 
 

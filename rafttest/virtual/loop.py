@@ -40,7 +40,7 @@ else:  # at run time, only the loop methods that a host uses are implemented
 _MANY_TASKS: Final = 4096
 _MAX_AWAITS: Final = 20
 """How many awaits of a task are aborted before `unwind` gives up on it."""
-_LEAST_WAIT: Final = 1e-9
+_MIN_WAIT: Final = 1e-9
 """Seconds added to a timer on a drifting clock. Without them, rounding could make it fire too early forever."""
 
 
@@ -241,7 +241,7 @@ class VirtualLoop(_Loop):
 
     def _moment_of(self, when: float, process: Process | None) -> float:
         """Return the virtual time at which the clock of `process` shows `when`."""
-        return when if process is None or process.clock_rate == 1.0 else when / process.clock_rate + _LEAST_WAIT
+        return when if process is None or process.clock_rate == 1.0 else when / process.clock_rate + _MIN_WAIT
 
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None

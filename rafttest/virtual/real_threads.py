@@ -20,7 +20,7 @@ T = TypeVar("T")
 ANYIO: Final = "anyio._backends._asyncio"
 """The name of the module that implements anyio's worker threads."""
 
-_MOST_SECONDS: Final = 60.0
+_MAX_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.0002
 
 
@@ -71,11 +71,11 @@ class RealThreads(Generic[T]):
     def _wait_for(self, threads: list[threading.Thread]) -> None:
         for thread in threads:
             self._places.setdefault(thread, len(self._places))
-        end = time.monotonic() + _MOST_SECONDS
+        end = time.monotonic() + _MAX_SECONDS
         while (frame := _find_working(threads)) is not None:
             if time.monotonic() > end:
                 raise RuntimeError(
-                    f"virtual time stands still while a thread works, and one has been at work for {_MOST_SECONDS:g} "
+                    f"virtual time stands still while a thread works, and one has been at work for {_MAX_SECONDS:g} "
                     f"s, now at {frame.f_code.co_filename}:{frame.f_lineno}. If it needs the event loop to go on, let "
                     "it wait for a Future, an Event or a Queue"
                 )

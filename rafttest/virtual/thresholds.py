@@ -45,8 +45,8 @@ THRESHOLDS: Final = (
     # Logs
     Threshold("MEMORY_BYTES", (0, 300), ("log.tail",)),
     Threshold("_STEP", (1, 100), ("log.tail",)),
-    Threshold("_LEAST_PAGE", (1, 2), ("snapshots.policy",)),
-    Threshold("_MOST_PAGE", (1, 3), ("snapshots.policy",)),
+    Threshold("_MIN_PAGE", (1, 2), ("snapshots.policy",)),
+    Threshold("_MAX_PAGE", (1, 3), ("snapshots.policy",)),
     Threshold("_PAGE_ENTRIES", (1, 3), ("replica.snapshots.making",)),
     Threshold("_PAGE_BYTES", (1, 200), ("recovery",)),
     # Applying and reading
@@ -57,7 +57,7 @@ THRESHOLDS: Final = (
     Threshold("CALL_BYTES", (1, 200), ("replica.core_config",)),
     Threshold("_READYS", (1, 2), ("base.turns",)),
     Threshold("_ANSWERS", (1, 2), ("base.turns",)),
-    Threshold("_MOST_ROUNDS", (2, 4), ("replica.requests.reads",)),
+    Threshold("_MAX_ROUNDS", (2, 4), ("replica.requests.reads",)),
     # Frames
     Threshold("BATCH_MESSAGES", (1, 2), ("net.frames", "net.message_lane")),
     Threshold("_NODES_A_FRAME", (1, 2), ("net.frames",)),
@@ -67,8 +67,8 @@ THRESHOLDS: Final = (
     Threshold("_LOADS", (1,), ("host",)),
     Threshold("_SLICE", (1, 3), ("runtime.clock",)),
     Threshold("_CROWD", (1, 3), ("runtime.clock",)),
-    Threshold("_MOST_AWAKE", (1, 3), ("runtime.clock",)),
-    Threshold("_LEAST_ROOM", (1, 2), ("runtime.clock",)),
+    Threshold("_MAX_AWAKE", (1, 3), ("runtime.clock",)),
+    Threshold("_MIN_ROOM", (1, 2), ("runtime.clock",)),
     Threshold("_GROUPS_A_LIST", (1, 3), ("runtime.rest",)),
     Threshold("_GROUPS_A_TICK", (1, 3), ("runtime.placement",)),
     Threshold("_GROUPS_A_NOTE", (1, 3), ("base.announcements",)),

@@ -236,7 +236,7 @@ def test_metrics_are_by_group_until_there_are_too_many(tmp_path, monkeypatch):
             made = {one.labels["group"]: one.value for one in found["pyraft_snapshots_made"].samples}
             assert made == {"a": 1, 'b "c"': 0}
             assert found["pyraft_elections_won"].samples[0].value == 1
-            monkeypatch.setattr(metrics, "MOST_GROUPS", 1)
+            monkeypatch.setattr(metrics, "MAX_GROUPS", 1)
             fewer = await scrape(nodes.servers[1])
             assert "pyraft_term" not in fewer
             assert fewer["pyraft_groups_led"].samples[0].value == 2
@@ -264,7 +264,7 @@ def test_a_node_without_a_quorum_is_alive_and_not_ready(tmp_path, monkeypatch, m
             assert (await http("GET", f"{url}/-/health"))[0] == 503
             assert "node 1 has failed" in (await nodes.at(1, "status")).out
 
-    monkeypatch.setattr(health, "_MOST_READS", most_reads)
+    monkeypatch.setattr(health, "_MAX_READS", most_reads)
     run(scenario())
 
 

@@ -139,5 +139,5 @@ async def sweep(home: Path) -> None:
 
 if __name__ == "__main__":
     if len(sys.argv) > 4:
-        sqlite.WAL_LIMIT_BYTES = store.LEAST_SEGMENT_BYTES = files.ZEROED_BYTES = int(sys.argv[4])  # type: ignore[misc]
+        sqlite.WAL_LIMIT_BYTES = store.MIN_SEGMENT_BYTES = files.ZEROED_BYTES = int(sys.argv[4])  # type: ignore[misc]
     asyncio.run({"serve": serve, "sweep": sweep}[sys.argv[1]](Path(sys.argv[2])))

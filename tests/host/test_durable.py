@@ -80,7 +80,7 @@ def test_the_write_ahead_log_begins_anew_although_requests_come_without_a_pause(
     """Later if many pages are left to copy, since the event loop waits for that."""
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     monkeypatch.setattr(durable, "_FEW_PAGES", few_pages)
-    monkeypatch.setattr(durable, "_MOST_TIMES", 4)
+    monkeypatch.setattr(durable, "_MAX_TIMES", 4)
     sums = Sums(tmp_path)
     sizes = []
     for index in range(1, 400):

@@ -28,7 +28,7 @@ Way = tuple[int, int]
 """One direction of a link: (sender id, receiver id)."""
 
 _HEADER: Final = struct.Struct("!IIB")
-_MOST_WAITING: Final = 1 << 20
+_MAX_WAITING: Final = 1 << 20
 """Maximum bytes buffered in one direction before the sender is blocked."""
 _LOOK_AGAIN_SECONDS: Final = 0.02
 
@@ -219,7 +219,7 @@ class _End(asyncio.Protocol):
         self._last = max(self._last, asyncio.get_running_loop().time() + slowness.delay) + len(data) / slowness.rate
         self._waiting.append((self._last, data))
         self._size += len(data)
-        if self._size > _MOST_WAITING:
+        if self._size > _MAX_WAITING:
             self.transport.pause_reading()
         if self._pieces is not None:
             self._pieces.read(data)
@@ -245,7 +245,7 @@ class _End(asyncio.Protocol):
             self._size -= len(data)
             if not way_out.is_closing():
                 way_out.write(data)
-        if self._size <= _MOST_WAITING and not self._has_ended:
+        if self._size <= _MAX_WAITING and not self._has_ended:
             self.transport.resume_reading()
         if self._waiting and self._timer is None and not self._other._is_full:
             self._timer = loop.call_at(self._waiting[0][0], self._wake)

@@ -23,7 +23,7 @@ CAUGHT_UP_SECONDS: Final = 60.0
 
 _BEHIND_SECONDS: Final = 12.0
 _BEGUN_SECONDS: Final = 10.0
-_MOST_PIECES: Final = 5
+_MAX_PIECES: Final = 5
 """A transfer is stalled within this many chunks (256 KiB each) of its start."""
 
 
@@ -46,7 +46,7 @@ async def cut_next(scene: Scene, receiver: int, is_needed: Callable[[], bool] = 
     Return False if no transfer starts before the timeout, or before `is_needed` turns false.
     """
     deadline = time.monotonic() + _BEGUN_SECONDS
-    with scene.links.trap(receiver, scene.rng.randint(1, _MOST_PIECES)) as trap:
+    with scene.links.trap(receiver, scene.rng.randint(1, _MAX_PIECES)) as trap:
         while not trap.caught.is_set():
             if time.monotonic() > deadline or not is_needed():
                 return False

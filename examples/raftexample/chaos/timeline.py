@@ -28,7 +28,7 @@ _TOP: Final = 62
 _ROW: Final = 26
 _BAR: Final = 16
 _WRITES: Final = 90
-_LEAST_WIDTH: Final = 1000
+_MIN_WIDTH: Final = 1000
 _PIXELS_A_SECOND: Final = 3.0
 
 
@@ -72,7 +72,7 @@ class Timeline:
     def draw(self, title: str) -> str:
         """Return the picture as SVG."""
         end = max(self.writes[-1][0] if self.writes else 0.0, 1.0)
-        scale = max(_PIXELS_A_SECOND, _LEAST_WIDTH / end)
+        scale = max(_PIXELS_A_SECOND, _MIN_WIDTH / end)
         rows = _rows(self.spans)
         bottom = _TOP + _ROW * (max(rows.values(), default=0) + 1) + 14
         width, height = _LEFT + end * scale + 16, bottom + _WRITES + 34

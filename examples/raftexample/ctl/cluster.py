@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 _ATTEMPT_SECONDS: Final = 7.0
 """Maximum timeout per attempt. Longer than a node's own 5 s, so that the node's error message arrives first."""
-_LEAST_ATTEMPT_SECONDS: Final = 1.0
+_MIN_ATTEMPT_SECONDS: Final = 1.0
 _PAUSE_SECONDS: Final = 0.2
 _OF_THE_NODE: Final = (UnauthorizedError, ForbiddenError, BadRequestError)
 """Refusals that do not come from the log, and so say nothing about an earlier attempt."""
@@ -55,7 +55,7 @@ class Cluster:
     ) -> None:
         self.urls = dict(enumerate(endpoints))
         # A timeout of 0 asks each node once, and does not shorten the wait for its answer.
-        attempt = min(max(seconds, _LEAST_ATTEMPT_SECONDS), _ATTEMPT_SECONDS) if seconds > 0 else _ATTEMPT_SECONDS
+        attempt = min(max(seconds, _MIN_ATTEMPT_SECONDS), _ATTEMPT_SECONDS) if seconds > 0 else _ATTEMPT_SECONDS
         self.client = Client(self.urls, seconds=attempt, token=token, authority=authority)
         self.has_changed = False
         """True once a modifying request has succeeded, so a later failure cannot report "nothing changed"."""

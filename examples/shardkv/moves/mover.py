@@ -20,10 +20,10 @@ from .carry import Carrier
 
 logger = logging.getLogger(__name__)
 
-MOST_AT_ONCE: Final = 32
+MAX_AT_ONCE: Final = 32
 """Maximum concurrent slot moves."""
 
-_MOST_STUCK: Final = 8
+_MAX_STUCK: Final = 8
 """Maximum concurrent moves between groups whose last move failed, so a group without a quorum blocks no others."""
 
 _LOOK_SECONDS: Final = 0.05
@@ -81,9 +81,9 @@ class Mover(Listener):
             self.problems = {to: why for to, why in self.problems.items() if to in self._meta.map.groups}
             stuck = {slot for slot, move in moves.items() if (self._meta.map.owners[slot], move.to) in self._stuck}
             for slot, move in sorted(moves.items(), key=lambda one: self._failures.get(one[0], 0)):
-                if len(self._moving) >= MOST_AT_ONCE:
+                if len(self._moving) >= MAX_AT_ONCE:
                     break
-                if slot in self._moving or (slot in stuck and len(stuck & self._moving.keys()) >= _MOST_STUCK):
+                if slot in self._moving or (slot in stuck and len(stuck & self._moving.keys()) >= _MAX_STUCK):
                     continue
                 if not self._waits_for_slot_before(slot, move):
                     self._moving[slot] = asyncio.create_task(self._carry(slot, move, self._may_take_back(slot, move)))

@@ -24,7 +24,7 @@ from ..shard.slot import SlotStatus, View
 
 FEW_BUCKETS: Final = 4
 """Freeze the slot once at most this many buckets differ. They are then copied while the slot is unavailable."""
-MOST_COPIES: Final = 5
+MAX_COPIES: Final = 5
 """Freeze anyway after this many copy passes, in case clients write as fast as the slot is copied."""
 
 
@@ -75,4 +75,4 @@ def _fill(number: int, source: View | None, target: View, copies: int) -> Next:
     unlike = source.buckets_unlike(target).bit_count()
     if source.epoch == number:
         return Next.COPY if unlike else Next.OWN
-    return Next.COPY if unlike > FEW_BUCKETS and copies < MOST_COPIES else Next.FREEZE
+    return Next.COPY if unlike > FEW_BUCKETS and copies < MAX_COPIES else Next.FREEZE

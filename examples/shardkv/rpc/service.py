@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 NAME: Final = "eraftkv.EraftKv"
 NOTHING_DONE: Final = ("shardkv-outcome", "nothing-done")
 
-_MOST_SECONDS: Final = 30.0
+_MAX_SECONDS: Final = 30.0
 _BEFORE_DEADLINE: Final = 0.8
 """Fraction of a call's remaining time that is used as the request timeout."""
 _AT_LAST: Final = 0.9
@@ -45,7 +45,7 @@ _AT_LAST: Final = 0.9
 _IDLE_SECONDS: Final = 300.0
 """Idle timeout for connections. gRPC clients reconnect automatically."""
 _PAGE: Final = 500
-_MOST_BYTES: Final = 2 << 20
+_MAX_BYTES: Final = 2 << 20
 """A call fails if it goes on after this many answer bytes: clients accept 4 MiB, and one answer may add 1 MiB."""
 _KINDS: Final = {
     pb.PUT: Kind.PUT,
@@ -69,7 +69,7 @@ class Service:
         size = 0
         try:
             for pair in request.kvs:
-                if size >= _MOST_BYTES:
+                if size >= _MAX_BYTES:
                     raise KeyValueError(
                         f"the answers have {size} bytes already, and none is returned: ask in smaller calls"
                     )
@@ -228,7 +228,7 @@ def _describe(found: ClusterMap) -> pb.ClusterShardGroupChangeResp:
 def _seconds(context: Any) -> float:
     """Return how long a call may take."""
     remaining = context.time_remaining()
-    return _MOST_SECONDS if remaining is None else min(_MOST_SECONDS, _BEFORE_DEADLINE * remaining)
+    return _MAX_SECONDS if remaining is None else min(_MAX_SECONDS, _BEFORE_DEADLINE * remaining)
 
 
 async def _abort(context: Any, error: NotServedError) -> None:

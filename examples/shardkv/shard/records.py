@@ -31,10 +31,10 @@ SUM_BYTES: Final = 16
 PAGE_BYTES: Final = 256 << 10
 """A page ends once its records reach this many bytes."""
 
-_MOST_PASSED_BYTES: Final = 4 << 20
+_MAX_PASSED_BYTES: Final = 4 << 20
 _PASSING_BYTES: Final = 256
-"""Overhead charged per scanned record. A page also ends after scanning `_MOST_PASSED_BYTES`."""
-_MOST_CHANGED: Final = 256
+"""Overhead charged per scanned record. A page also ends after scanning `_MAX_PASSED_BYTES`."""
+_MAX_CHANGED: Final = 256
 """Number of changed records that triggers an update of the otherwise lazily computed sums."""
 
 _MODULUS: Final = 2 ** (8 * SUM_BYTES)
@@ -146,7 +146,7 @@ class BaseRecords(ABC):
         found: list[tuple[bytes, bytes]] = []
         size = passed = 0
         for key, value in self.range(begin, b""):
-            if passed >= _MOST_PASSED_BYTES:
+            if passed >= _MAX_PASSED_BYTES:
                 return Page(buckets, begin, key, found)
             passed += len(key) + len(value) + _PASSING_BYTES
             if not buckets >> _bucket(key) & 1:
@@ -228,7 +228,7 @@ class Records(BaseRecords):
     def _begin_change(self, key: bytes, old: bytes | None) -> None:
         """Subtract a record from the sums, unless already done. `old` is its value, or None if it is absent."""
         if key not in self._changed:
-            if len(self._changed) >= _MOST_CHANGED:
+            if len(self._changed) >= _MAX_CHANGED:
                 self.sums()
             self._changed.add(key)
             if old is not None:

@@ -20,7 +20,7 @@ from pyraft.core.types import NONE_ID, u64
 from raftpb.enums import MSG_READ_INDEX, MSG_READ_INDEX_RESP
 from raftpb.message import Entry, Message
 
-_MOST_FORWARDED: Final = 65536
+_MAX_FORWARDED: Final = 65536
 """A cap on forwarded reads that applies even without `max_pending_reads`, since they may never be answered."""
 _FURTHEST_AHEAD: Final = 2**32
 """A read index more than this far beyond the local log is ignored as invalid, since no follower lags that much."""
@@ -47,8 +47,8 @@ def forward_read(r: Raft, from_: u64, context: bytes) -> ReadDropReason | None:
     if from_ == r.id:
         # At the limit, evict the oldest forwarded read. A late response to it is ignored.
         most: u64 = r.max_pending_reads
-        if most > _MOST_FORWARDED:
-            most = _MOST_FORWARDED
+        if most > _MAX_FORWARDED:
+            most = _MAX_FORWARDED
         if len(r.forwarded_reads) >= most and context not in r.forwarded_reads:
             oldest = next(iter(r.forwarded_reads))
             del r.forwarded_reads[oldest]

@@ -57,7 +57,7 @@ SLOW_DISK: Final = "pyraft.slow_disk"
 Levels = Mapping[str, int]
 NOTHING: Final[Levels] = MappingProxyType({})
 
-_MOST_NAMES: Final = 64
+_MAX_NAMES: Final = 64
 _NAME_LENGTH: Final = 100
 _GROUPS_A_NOTE: Final = 4096
 _LENGTH: Final = struct.Struct(">H")
@@ -76,8 +76,8 @@ def with_level(levels: Levels, name: str, level: int) -> Levels:
     if not 0 <= level < 2**63:
         raise ValueError(f"expected a level in [0, 2^63), got {level}")
     new = {key: value for key, value in {**levels, name: int(level)}.items() if value}
-    if sum(not key.startswith(OWN_PREFIX) for key in new) > _MOST_NAMES:
-        raise ValueError(f"expected at most {_MOST_NAMES} names for a group; level 0 withdraws one")
+    if sum(not key.startswith(OWN_PREFIX) for key in new) > _MAX_NAMES:
+        raise ValueError(f"expected at most {_MAX_NAMES} names for a group; level 0 withdraws one")
     return new
 
 

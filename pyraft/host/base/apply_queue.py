@@ -15,7 +15,7 @@ Resume = Callable[[], None]
 CALL_SECONDS: Final = 0.01
 """The target duration of an `apply` call. Once a turn has spent this long applying, the rest waits for a later turn."""
 
-_MOST_TURNS: Final = 4
+_MAX_TURNS: Final = 4
 """If the host is never idle, admit the next waiting group after this many turns that only handle messages."""
 _ABSENT_TURNS: Final = 16
 """After this many turns, admit the next group even if the last one has not applied: it may be closed or idle."""
@@ -59,7 +59,7 @@ class ApplyQueue:
         self._turns = 0 if has_begun else self._turns + 1
         if self._admitted:
             self._admitted = {one: False for one, begun in self._admitted.items() if not (begun or was_idle)}
-        if self.waiting and (was_idle or self._turns >= (_ABSENT_TURNS if self._admitted else _MOST_TURNS)):
+        if self.waiting and (was_idle or self._turns >= (_ABSENT_TURNS if self._admitted else _MAX_TURNS)):
             resume = next(iter(self.waiting))
             del self.waiting[resume]
             self._admitted[resume], self._turns = False, 0

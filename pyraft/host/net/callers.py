@@ -10,7 +10,7 @@ from typing import Final
 
 _REMEMBERED_SECONDS: Final = 12.0
 """How long a caller is remembered: more than twice the usual retry delay of a refused node."""
-_MOST_CALLERS: Final = 16
+_MAX_CALLERS: Final = 16
 
 
 class Callers:
@@ -25,7 +25,7 @@ class Callers:
         self._last_calls.pop(address, None)
         if has_data:
             self._last_calls[address] = (id, asyncio.get_running_loop().time())
-        if len(self._last_calls) > _MOST_CALLERS:
+        if len(self._last_calls) > _MAX_CALLERS:
             del self._last_calls[next(iter(self._last_calls))]
 
     def recent(self) -> dict[str, int]:

@@ -34,7 +34,7 @@ from raftpb.enums import MSG_PROP, MSG_READ_INDEX, MSG_SNAP, MSG_TRANSFER_LEADER
 _KEEP_THEIR_SENDER: Final = (MSG_PROP, MSG_READ_INDEX, MSG_TRANSFER_LEADER)
 """Message types that can be forwarded, so their `from_` may differ from the sending node."""
 
-_MOST_GROUP_REFUSALS: Final = 4096
+_MAX_GROUP_REFUSALS: Final = 4096
 """Maximum number of group refusals remembered per connection. At the limit all are forgotten, and may be sent again."""
 
 
@@ -264,7 +264,7 @@ class _MessageLane:
         refusal = (group, founding, text)
         if refusal in self._refused_groups:
             return
-        if len(self._refused_groups) >= _MOST_GROUP_REFUSALS:
+        if len(self._refused_groups) >= _MAX_GROUP_REFUSALS:
             self._refused_groups.clear()
         self._refused_groups.add(refusal)
         self._connection.write(encode_group_refusal(group, founding, text))

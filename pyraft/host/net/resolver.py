@@ -20,7 +20,7 @@ from pyraft.host.base.workers import outlive
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
 """An address family and a socket address."""
 
-_MOST_TARGETS: Final = 4
+_MAX_TARGETS: Final = 4
 
 
 class Resolver:
@@ -72,7 +72,7 @@ def _look_up(result: asyncio.Future[list[Target]], host: str, port: int) -> None
     except UnicodeError as error:
         failure = OSError(f"cannot look up {host}: {error}")
     with suppress(RuntimeError):  # the loop may be closed
-        result.get_loop().call_soon_threadsafe(_settle, result, found[:_MOST_TARGETS], failure)
+        result.get_loop().call_soon_threadsafe(_settle, result, found[:_MAX_TARGETS], failure)
 
 
 def _settle(result: asyncio.Future[list[Target]], found: list[Target], failure: Exception | None) -> None:

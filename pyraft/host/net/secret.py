@@ -33,7 +33,7 @@ _Pem = tuple[bytes, bytes, bytes]
 
 _NO_FILE: Final = "<in memory; see TlsFiles.pem>"
 _WAY_OUT: Final = "make one with `pyraft secret`"
-_MOST_SECRETS: Final = 8
+_MAX_SECRETS: Final = 8
 
 
 class _InMemory(TlsFiles):
@@ -315,8 +315,8 @@ def _read_keys(text: str) -> tuple[bytes, ...]:
             raise ValueError(f"{which} has {found}; expected 64 hexadecimal digits: {_WAY_OUT}")
         if _is_weak(item):
             raise ValueError(f"{which} follows a simple pattern, so it can be guessed; {_WAY_OUT}")
-    if len(items) > _MOST_SECRETS:
-        raise ValueError(f"expected at most {_MOST_SECRETS} secrets, got {len(items)}; a rotation needs two")
+    if len(items) > _MAX_SECRETS:
+        raise ValueError(f"expected at most {_MAX_SECRETS} secrets, got {len(items)}; a rotation needs two")
     return tuple(dict.fromkeys(map(bytes.fromhex, items)))
 
 

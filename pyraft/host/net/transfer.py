@@ -51,8 +51,8 @@ from raftpb import Snapshot
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-_LEAST_WINDOW: Final = 3
-_MOST_WINDOW: Final = 16
+_MIN_WINDOW: Final = 3
+_MAX_WINDOW: Final = 16
 _WINDOW_SHARE: Final = 128
 """The window of unacknowledged blocks is 1/128 of all blocks, within the two limits above. A briefly busy disk or CPU
 then does not stall a large snapshot, and ten broken connections waste about a tenth of it.
@@ -262,7 +262,7 @@ class _Sender:
         self._connection = connection
         self._reader = reader
         self._blocks = blocks
-        self._window = min(max(blocks.count // _WINDOW_SHARE, _LEAST_WINDOW), _MOST_WINDOW)
+        self._window = min(max(blocks.count // _WINDOW_SHARE, _MIN_WINDOW), _MAX_WINDOW)
         self._in_flight: dict[int, int] = {}
         """The sizes of the unacknowledged blocks, by block number."""
         self._heard = asyncio.Event()

@@ -44,13 +44,13 @@ _TURNS_A_SLICE: Final = 4
 """Maximum event loop iterations between two slices, so that a busy group cannot delay the others' ticks."""
 _CROWD: Final = 128
 """With more awake groups than this, rounds may pause. With more awake and queued groups, groups quiesce sooner."""
-_MOST_AWAKE: Final = 256
+_MAX_AWAKE: Final = 256
 """With more awake groups than this, groups without a leader are queued."""
-_LEAST_ROOM: Final = 16
+_MIN_ROOM: Final = 16
 """Number of groups that may leave the queue or be woken in each round, however many are awake."""
 _ELECTED_FACTOR: Final = 4
-"""While elections succeed, this many times `_MOST_AWAKE` groups may be awake, as each needs some rounds to quiesce."""
-_MOST_ROUND_TICKS: Final = 3
+"""While elections succeed, this many times `_MAX_AWAKE` groups may be awake, as each needs some rounds to quiesce."""
+_MAX_ROUND_TICKS: Final = 3
 """Maximum ticks from the start of one round to the next that a pause may cause."""
 _TRIAL_TIMEOUTS: Final = 6
 """Election timeouts after which a group that finds no leader yields its place to the queued groups."""
@@ -163,7 +163,7 @@ class Clock:
 
     def _has_to_pause(self, ticks: int, tick_seconds: float) -> bool:
         """Return True if many groups are awake, and the host does not keep up with them."""
-        if len(self._awake) <= _CROWD or self._now + ticks - self._round_at >= _MOST_ROUND_TICKS:
+        if len(self._awake) <= _CROWD or self._now + ticks - self._round_at >= _MAX_ROUND_TICKS:
             return False
         return asyncio.get_running_loop().time() < self._pause_until or self._log.busy_seconds > tick_seconds / 2
 
@@ -213,7 +213,7 @@ class Clock:
     def _makes_way(self, number: int, group: Driver) -> bool:
         """Queue a leaderless group if it must yield to other groups, and return True if it was queued."""
         trial = self._trials.get(number)
-        has_room = len(self._awake) <= _MOST_AWAKE
+        has_room = len(self._awake) <= _MAX_AWAKE
         is_crowded = not has_room or len(self._queue) or self._has_backlog()
         if trial is None and (has_room if group.leadership.has_had_leader else not is_crowded):
             trial = _TRIAL_TIMEOUTS * group.options.election_ticks
@@ -239,14 +239,14 @@ class Clock:
                 self._ticked_at[number] -= SILENT_TICKS
 
     def _room(self) -> int:
-        return max(_LEAST_ROOM, _MOST_AWAKE - len(self._awake))
+        return max(_MIN_ROOM, _MAX_AWAKE - len(self._awake))
 
     def _room_for_elections(self) -> int:
-        """Return how many groups may leave the queue. Half of `_MOST_AWAKE` may be electing, besides those with a
+        """Return how many groups may leave the queue. Half of `_MAX_AWAKE` may be electing, besides those with a
         leader.
         """
         electing = sum(not self._awake[number].leader for number in self._trials)
-        return max(self._room(), min(_MOST_AWAKE // 2 - electing, _ELECTED_FACTOR * _MOST_AWAKE - len(self._awake)))
+        return max(self._room(), min(_MAX_AWAKE // 2 - electing, _ELECTED_FACTOR * _MAX_AWAKE - len(self._awake)))
 
     def _start_election(self, group: Driver) -> None:
         self._queue.remove(group.group)

@@ -35,7 +35,7 @@ logger = logging.getLogger("pyraft.host.repair")
 
 _LOADING: Final = "loading its state"
 _PAUSE_SECONDS: Final = 1.0
-_MOST_TERMS: Final = 2**32
+_MAX_TERMS: Final = 2**32
 """A term increase that no group can reach while a node is down. A snapshot with a larger one is rejected."""
 
 Fetch = Callable[[int, int], Coroutine[Any, Any, Snapshot]]
@@ -197,7 +197,7 @@ def _problem_of(snapshot: Snapshot, storage: WritableStorage) -> str:
     here = storage.term(min(index, state.commit))
     if term < here or (index <= state.commit and term != here):
         return f"its snapshot at index {index} has term {term}, which contradicts the log here"
-    if term - state.term > _MOST_TERMS:
+    if term - state.term > _MAX_TERMS:
         return f"its snapshot at index {index} has the impossible term {term}"
     if not Reference.decode(snapshot.data).has_machine:
         return f"its snapshot at index {index} has no state"

@@ -51,7 +51,7 @@ _GROUPS_A_BEAT: Final = 256
 """One more differing beat is tolerated per this many shared groups, since some are always changing state."""
 _CROWDED_SHARE: Final = 10
 """When many groups are awake, a group's `idle_ticks` is divided by this."""
-_LEAST_IDLE_TICKS: Final = 2
+_MIN_IDLE_TICKS: Final = 2
 """`_CROWDED_SHARE` does not reduce `idle_ticks` below this: between two quiesce requests, a follower may need a
 heartbeat to learn the commit index.
 """
@@ -133,7 +133,7 @@ class Rest:
             return False
         latest, needed = (group.applier.index, group.requests.reads.fresh_at), group.options.idle_ticks
         if is_crowded:
-            needed = min(needed, max(_LEAST_IDLE_TICKS, needed // _CROWDED_SHARE))
+            needed = min(needed, max(_MIN_IDLE_TICKS, needed // _CROWDED_SHARE))
         known, ticks = self._idle.get(number, (None, 0))
         is_time = 0 < needed <= ticks and latest == known
         self._idle[number] = (latest, 0 if is_time or latest != known else ticks + 1)

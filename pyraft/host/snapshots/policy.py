@@ -21,8 +21,8 @@ REPLAY_SECONDS: Final = 5.0
 _READ_SECONDS_PER_ENTRY: Final = 25e-6
 _READ_BYTES_PER_SECOND: Final = 200e6
 
-_LEAST_PAGE: Final = 16
-_MOST_PAGE: Final = 2048
+_MIN_PAGE: Final = 16
+_MAX_PAGE: Final = 2048
 _PAGE_BYTES: Final = 256 << 10
 """Target size of one log read, which may hit the disk. The entry count is estimated from the previous page."""
 
@@ -84,7 +84,7 @@ class SnapshotPolicy:
         """
         first, last = storage.first_index(), index
         count = size = 0
-        page = _LEAST_PAGE
+        page = _MIN_PAGE
         while last >= first:
             entries = storage.entries(max(first, last + 1 - page), last + 1, NO_LIMIT)
             begin = size
@@ -95,7 +95,7 @@ class SnapshotPolicy:
                     yield entry.index
                     return
             last -= len(entries)
-            page = max(1, min(_MOST_PAGE, _PAGE_BYTES * len(entries) // (size - begin)))
+            page = max(1, min(_MAX_PAGE, _PAGE_BYTES * len(entries) // (size - begin)))
             yield 0
 
 

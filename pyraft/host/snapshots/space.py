@@ -15,7 +15,7 @@ from pyraft.host.snapshots.files import PLENTY, Files
 
 BASE_BYTES: Final = 64 << 20
 """Minimum free space for any state size: covers the first snapshot and the log before it."""
-LEAST_FREED_BYTES: Final = 1 << 20
+MIN_FREED_BYTES: Final = 1 << 20
 """An early snapshot must free at least this much, because logs release space in chunks of about this size."""
 _FRESH_SECONDS: Final = 0.05
 """How long the groups of a node reuse one measurement of free space."""
@@ -45,7 +45,7 @@ class DiskSpace:
 
 def is_worth_making(size: int, freed: int) -> bool:
     """Return True if a snapshot of `size` bytes uses less than the `freed` log bytes, even if it grows by half."""
-    return freed >= LEAST_FREED_BYTES and 2 * freed > 3 * size
+    return freed >= MIN_FREED_BYTES and 2 * freed > 3 * size
 
 
 class Space:

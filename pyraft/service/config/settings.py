@@ -32,7 +32,7 @@ LOCAL_CLIENTS: Final = "127.0.0.1:8021"
 """The default client address of a node that was given no addresses."""
 
 _PREFIX: Final = "PYRAFT_"
-_MOST_EPOCH: Final = 2**40
+_MAX_EPOCH: Final = 2**40
 _NO_IDS: Final = "PYRAFT_FOUNDERS has no ids, so replicas generate ids and join automatically: unset {}"
 
 
@@ -254,7 +254,7 @@ class Settings:
         Raises:
             SettingsError: A setting is invalid, or two settings conflict.
         """
-        if not (type(self.epoch) is int and 0 <= self.epoch <= _MOST_EPOCH):
+        if not (type(self.epoch) is int and 0 <= self.epoch <= _MAX_EPOCH):
             raise SettingsError(f"PYRAFT_EPOCH: expected a number from 0 to 2^40, got {self.epoch!r}")
         founders = self.founders if isinstance(self.founders, Mapping) else {}
         join = self._others_listed() if self.listed else self.join

@@ -15,7 +15,7 @@ _RECORDS: Final = (info.StructType, info.DataclassType)
 _OF_ANY_DEPTH: Final = (info.AnyType, info.RawType, info.TypedDictType, info.NamedTupleType, *_RECORDS)
 """Types whose data can nest to any depth. Records count: they can be recursive, or have unknown fields."""
 
-_MOST_DEPTH: Final = 100
+_MAX_DEPTH: Final = 100
 _NO_CONTAINER: Final = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
 """All byte values that cannot start a MessagePack array or map."""
 
@@ -64,19 +64,19 @@ def check_depth(data: bytes) -> None:
 
     Decoding deep data depends on the available stack, so it could succeed in the caller and fail on every node.
     """
-    if len(data) <= _MOST_DEPTH or len(data.translate(None, _NO_CONTAINER)) <= _MOST_DEPTH:
+    if len(data) <= _MAX_DEPTH or len(data.translate(None, _NO_CONTAINER)) <= _MAX_DEPTH:
         return
     try:
         level = [msgspec.msgpack.decode(data)]
     except (TypeError, msgspec.DecodeError):  # a record may be a dict key; test with extra nesting as a margin
-        msgspec.msgpack.decode(b"\x91" * 5 * _MOST_DEPTH + data, type=msgspec.Raw)
+        msgspec.msgpack.decode(b"\x91" * 5 * _MAX_DEPTH + data, type=msgspec.Raw)
         return
-    for _ in range(_MOST_DEPTH + 1):
+    for _ in range(_MAX_DEPTH + 1):
         containers = [value for value in level if type(value) in (list, tuple, dict)]
         if not containers:
             return
         level = [inner for one in containers for inner in ((*one, *one.values()) if type(one) is dict else one)]
-    raise ValueError(f"a value is nested more than {_MOST_DEPTH} levels deep")
+    raise ValueError(f"a value is nested more than {_MAX_DEPTH} levels deep")
 
 
 def types_in(annotation: object) -> list[info.Type]:

@@ -13,7 +13,7 @@ from pyraft.service.kv.keys import Change, Item, Items, Keys, Position
 
 T = TypeVar("T")
 
-_LEAST_WATCH_SECONDS: Final = 0.1
+_MIN_WATCH_SECONDS: Final = 0.1
 
 
 class BlockingKeys:
@@ -191,7 +191,7 @@ class BlockingWatch(NeedsFor, Generic[T]):
         """Use `watch`."""
         if timeout is not None:
             milliseconds("timeout", timeout, 0)
-            timeout = max(timeout, _LEAST_WATCH_SECONDS)
+            timeout = max(timeout, _MIN_WATCH_SECONDS)
         self._run = run
         self._position = position
         self._timeout = timeout

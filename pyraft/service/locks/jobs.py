@@ -22,7 +22,7 @@ from pyraft.service.calls.long_poll import wait_for
 from pyraft.service.encoding.value_types import checked_text
 from pyraft.service.locks.commands import Outcome
 from pyraft.service.locks.holders import Holder
-from pyraft.service.locks.lock import LEAST_TTL, MAY_BE_APPLIED, Locks
+from pyraft.service.locks.lock import MAY_BE_APPLIED, MIN_TTL, Locks
 from pyraft.service.store.state import PartsState
 from pyraft.util.signatures import signature_of
 
@@ -92,7 +92,7 @@ async def take_turn(
         raise TypeError(f"expected the name of a job as str, got {type(name).__name__}")
     caller, name = locks.caller, f"job:{name}"
     pause = 0 if every is None else milliseconds("every", every)
-    milliseconds("ttl", ttl, LEAST_TTL)
+    milliseconds("ttl", ttl, MIN_TTL)
     outcome = outcome or Outcome()
     while True:
         await wait_for(caller, bool, PartsState.is_due, name, pause)

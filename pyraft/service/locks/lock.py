@@ -31,7 +31,7 @@ logger = logging.getLogger("pyraft.service.parts.locks")
 
 RELIED_ON: Final = 0.8
 """The share of `ttl` that a holder relies on. The rest allows each clock to run 10 % too fast or too slow."""
-LEAST_TTL: Final = 0.1
+MIN_TTL: Final = 0.1
 MAY_BE_APPLIED: Final = "what its block has sent may have been applied"
 _RELEASE_SECONDS: Final = 1.0
 """How long a finished block or a cancelled waiter waits for the release, which then continues in the background."""
@@ -129,7 +129,7 @@ class Locks:
 
         `owner` is the application's task or thread, if any. `outcome` is a job run's result, sent with the release.
         """
-        milliseconds("ttl", ttl, LEAST_TTL)
+        milliseconds("ttl", ttl, MIN_TTL)
         if timeout is not None:
             milliseconds("timeout", timeout, 0)
         if not isinstance(name, str):

@@ -17,7 +17,7 @@ from pyraft.service.records.value_trees import containers_in, objects_in
 from pyraft.service.store.errors import StoredValueError, UnknownFieldsError
 
 _FEW: Final = 64
-_MOST_LAYOUTS: Final = 1024
+_MAX_LAYOUTS: Final = 1024
 
 
 class Postponed(Struct, gc=False):
@@ -206,7 +206,7 @@ def read(codec: Codec, key: str, data: bytes) -> Read:
     # A seemingly unknown name may be an alias of a known field. Check this on the first record of each layout.
     result = _read_and_compare(codec, key, data)
     has_other_names = result.found is not None and any(stored.names for stored in result.found.parts)
-    if result.readable is data and not has_other_names and len(codec.plain_layouts) < _MOST_LAYOUTS:
+    if result.readable is data and not has_other_names and len(codec.plain_layouts) < _MAX_LAYOUTS:
         codec.plain_layouts |= layouts
     return result
 

@@ -15,7 +15,7 @@ from pyraft.service.store.lock_metadata import Ending
 from pyraft.service.store.state import MAX_BYTES, PartsState
 
 _PREFIX: Final = "pyraft_service_"
-_MOST_JOBS: Final = 100
+_MAX_JOBS: Final = 100
 """With more jobs than this, no per-job metrics are exported."""
 _LABEL_CHARACTERS: Final = 100
 
@@ -73,7 +73,7 @@ class PartsMetrics(Collector):
         """Yield the totals, and per-job metrics unless there are too many jobs or the job's name is too long."""
         state = self._state()
         yield from metric_families(_PREFIX, _SUMS, (), {(): state})
-        if len(state.turns) <= _MOST_JOBS:
+        if len(state.turns) <= _MAX_JOBS:
             rows = [job_row(state, name, has_errors=False) for name in state.turns]
             jobs: dict[tuple[str, ...], JobRow] = {
                 (job.name,): job for job in rows if len(job.name) <= _LABEL_CHARACTERS

@@ -52,8 +52,8 @@ SKIPPED: Final = b"\3has raised an exception that it does not declare, and has n
 """The reply to a command that has failed on every member. Release 0.3 shows its text in a ResultError."""
 _ARRAY: Final = 0x90
 """The first byte of an empty MessagePack array. Adding the item count (up to 15) gives a short array's header."""
-_MOST_ARGUMENTS: Final = 15
-_MOST_NAME_BYTES: Final = 255
+_MAX_ARGUMENTS: Final = 15
+_MAX_NAME_BYTES: Final = 255
 _encode: Final = Encoder().encode
 _IMMUTABLE: Final = (type(None), type, int, float, str, bytes, Enum)
 """Types of defaults that need no copy. `type` covers `Parameter.empty`, the marker for no default."""
@@ -74,8 +74,8 @@ class Method:
         self.is_query = mark.kind == "query"
         self.is_internal = mark.internal
         self.gives_token = self.name in ("parts.enqueue", "parts.enqueue_as")
-        if len(encoded := self.name.encode()) > _MOST_NAME_BYTES:
-            raise TypeError(f"the name of {title} has more than {_MOST_NAME_BYTES} bytes")
+        if len(encoded := self.name.encode()) > _MAX_NAME_BYTES:
+            raise TypeError(f"the name of {title} has more than {_MAX_NAME_BYTES} bytes")
         self.head = bytes((FORMAT, len(encoded))) + encoded
         """The prefix of all requests for this method."""
         self._start = len(self.head)
@@ -328,8 +328,8 @@ def _annotations(
         hints = typing.get_type_hints(function, localns={owner.__name__: owner}, include_extras=True)
     except NameError as error:
         raise TypeError(f"an annotation of {title} must be defined at the top of its module: {error}") from None
-    if len(parameters) > _MOST_ARGUMENTS:
-        raise TypeError(f"{title} has more than {_MOST_ARGUMENTS} parameters; put some into a dataclass")
+    if len(parameters) > _MAX_ARGUMENTS:
+        raise TypeError(f"{title} has more than {_MAX_ARGUMENTS} parameters; put some into a dataclass")
     for one in parameters:
         if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
             raise TypeError(f"{title} cannot have {str(one).partition(':')[0]}; take a list or a dict")

@@ -26,8 +26,8 @@ HOT: Final = "tx:"
 """Name prefix of the lock for which transactions queue at a contended ("hot") key or key prefix."""
 _ITEM_BYTES: Final = 32
 """Overhead in bytes that each read, write and fence adds to a transaction's size."""
-_MOST_PARTS: Final = 3
-_MOST_CHANGED: Final = 1000
+_MAX_PARTS: Final = 3
+_MAX_CHANGED: Final = 1000
 _LONGEST_TTL: Final = 1000 * 100 * 365 * 86_400
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -149,10 +149,10 @@ def page_of(keys: Keyspace, prefix: str, after: str | None, limit: int) -> Page:
 
 def changed_since(keys: Keyspace, revision: int) -> list[str] | None:
     """Return the keys changed after `revision`; None if there are too many, or the history is gone."""
-    if not 0 <= keys.revision - revision <= _MOST_CHANGED:
+    if not 0 <= keys.revision - revision <= _MAX_CHANGED:
         return None
     try:
-        names = dict.fromkeys(event[1] for event in keys.history.since(revision + 1, _MOST_CHANGED))
+        names = dict.fromkeys(event[1] for event in keys.history.since(revision + 1, _MAX_CHANGED))
     except HistoryLostError:
         return None
     return [name.decode() for name in names] if sum(map(len, names)) <= PAGE_BYTES else None
@@ -161,7 +161,7 @@ def changed_since(keys: Keyspace, revision: int) -> list[str] | None:
 def scopes(key: str, table: int) -> list[str]:
     """Return the prefixes of `key` that can be locked under contention: its table's, and the next few ending in "/"."""
     found = [key[:table]]
-    while len(found) <= _MOST_PARTS and (table := key.find("/", table) + 1):
+    while len(found) <= _MAX_PARTS and (table := key.find("/", table) + 1):
         found.append(key[:table])
     return found
 

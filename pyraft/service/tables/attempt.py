@@ -26,7 +26,7 @@ _FEW: Final = 16
 """Up to this size, sending the read set for validation is cheaper than requesting the changed keys."""
 _SURELY_SMALL: Final = commits.MAX_COMMIT_BYTES // 8
 """A commit of up to this many characters and bytes fits the size limit, even with UTF-8 and MessagePack overhead."""
-_MOST_INNER_NAMES: Final = 8
+_MAX_INNER_NAMES: Final = 8
 _NO_RANGES: Final = ReadRanges()
 """Shared empty placeholder, which is never modified."""
 
@@ -329,7 +329,7 @@ class Attempt:
         """
         keys = [key for key in self._values if key.startswith(name.text)]
         inner = {scope for key in keys for scope in commits.scopes(key, len(name.text))[1:]}
-        widest = sorted(inner, key=lambda scope: (scope.count("/"), scope))[:_MOST_INNER_NAMES]
+        widest = sorted(inner, key=lambda scope: (scope.count("/"), scope))[:_MAX_INNER_NAMES]
         return [HotName(False, scope, name.table) for scope in widest]
 
     def has_read(self, key: str) -> bool:

@@ -28,14 +28,14 @@ T = TypeVar("T")
 CONFLICTS_BEFORE_LOCK: Final = 3
 SLOW_RUN_SECONDS: Final = 0.1
 """If an attempt ran at least this long and then conflicted, the transaction takes locks at once."""
-_MOST_WAITS: Final = 3
+_MAX_WAITS: Final = 3
 """Maximum number of times that a commit waits for other transactions' locks.
 
 A commit that is still blocked is meeting one holder after another, so its transaction takes the locks itself.
 """
-_MOST_KEYS: Final = 4
+_MAX_KEYS: Final = 4
 """A transaction that conflicts on more keys than this queues on their tables instead."""
-_MOST_NAMES: Final = 32
+_MAX_NAMES: Final = 32
 
 
 class Queues:
@@ -97,7 +97,7 @@ class HotKeyWait:
     async def _commit_after_others(self, attempt: Attempt, name: HotName, held: list[str]) -> None:
         """Wait for the holders of the lock `name`, and send the same commit again. Raises Rerun."""
         queues = self._queues
-        for _ in range(_MOST_WAITS):
+        for _ in range(_MAX_WAITS):
             if self._must_lock(attempt, name):
                 break
             async with AsyncExitStack() as stack:
@@ -168,11 +168,11 @@ class HotKeyWait:
             if name.whole_table() in names:
                 name = name.whole_table()  # noqa: PLW2901
             names[name] = names.get(name, False) or name.is_key or needs_it_alone
-        if sum(name.is_key for name in names) > _MOST_KEYS:
+        if sum(name.is_key for name in names) > _MAX_KEYS:
             names = _with_tables(names, [name for name in names if name.is_key])
-        if len(names) > _MOST_NAMES:
+        if len(names) > _MAX_NAMES:
             names = _with_tables(names, list(names))
-        names = dict(list(names.items())[:_MOST_NAMES])
+        names = dict(list(names.items())[:_MAX_NAMES])
         has_changed = names != self._names
         self._names = names
         return has_changed
@@ -187,7 +187,7 @@ class HotKeyWait:
         self._failed_locks += 1
         if self._failed_locks == 1:
             names = [*self._names, *attempt.inner_names(conflict)]
-            self._names = dict.fromkeys(names[:_MOST_NAMES], True)
+            self._names = dict.fromkeys(names[:_MAX_NAMES], True)
 
     async def _take_places(self, with_locks: bool) -> None:
         queues = self._queues

@@ -32,7 +32,7 @@ _WAITING: Final = "(waiting)"
 """Name prefix of the second lock, in which waiting writers announce themselves."""
 _FIRST_POLL_SECONDS: Final = 0.001
 _LAST_POLL_SECONDS: Final = 0.02
-_MOST_POLLS: Final = 50
+_MAX_POLLS: Final = 50
 
 
 class _Batch:
@@ -117,7 +117,7 @@ class HotLocks:
     async def _poll_until_free(self, *names: str) -> list[str]:
         """Poll for up to about a second, until at least one of the locks is free. Return the names still locked."""
         pause = _FIRST_POLL_SECONDS
-        for _ in range(_MOST_POLLS):
+        for _ in range(_MAX_POLLS):
             locked = await self._find_locked(*names)
             if len(locked) < len(names):
                 break

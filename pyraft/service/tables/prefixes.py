@@ -11,7 +11,7 @@ from typing import Final
 
 logger = logging.getLogger("pyraft.service.parts.prefixes")
 
-_MOST_KEPT: Final = 10_000
+_MAX_KEPT: Final = 10_000
 """Limit on remembered prefixes, since a program may create a table per user. Later prefixes are checked, but not
 kept.
 """
@@ -41,7 +41,7 @@ class Prefixes:
         place = bisect(self._sorted, prefix)
         if place < len(self._sorted) and self._sorted[place].startswith(prefix):
             logger.warning(_OVERLAP, prefix, self._sorted[place])
-        if len(self._known) < _MOST_KEPT:
+        if len(self._known) < _MAX_KEPT:
             self._known.add(prefix)
             insort(self._sorted, prefix)
 

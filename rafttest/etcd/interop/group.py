@@ -25,7 +25,7 @@ from rafttest.sim.core.checker import oracle
 FEWEST_VOTERS: Final = 3
 """Minimum number of voters, because a sole etcd/raft voter answers reads at once, even right after a restart."""
 _MAX_IN_FLIGHT: Final = 300
-_MOST_PIECES: Final = 2000
+_MAX_PIECES: Final = 2000
 """Maximum number of passes in one call of `tick_all`. A pass runs one step on each busy node, and delivers one
 message.
 """
@@ -369,13 +369,13 @@ class Group:
         self.stopped = {*self.peers} - {*oracle.members_of(self.laws.conf)}
 
     def tick_all(self) -> None:
-        """Tick all running nodes, then process work and messages until none remain or `_MOST_PIECES` passes have
+        """Tick all running nodes, then process work and messages until none remain or `_MAX_PIECES` passes have
         run.
         """
         for id, peer in self.peers.items():
             if id not in self.stopped:
                 self._take(id, "tick", peer.tick)
-        for _ in range(_MOST_PIECES):
+        for _ in range(_MAX_PIECES):
             busy = self._busy()
             for id in busy:
                 self.work_once(id)

@@ -43,13 +43,13 @@ LAWS: Final = {
 
 _WAIT_SECONDS: Final = 300.0
 """Timeout of each call."""
-_MOST_TERMS: Final = 5
+_MAX_TERMS: Final = 5
 """Maximum number of new terms in a group after its first reply.
 
 One is expected if only the leader has a slow disk. The rest allow for split votes, and for a first burst that hits a
 slow state machine before its speed has been measured.
 """
-_MOST_COPIES: Final = 3
+_MAX_COPIES: Final = 3
 """Maximum average number of copies of a request in the log, plus one per new term. The retry back-off may expire once
 or twice.
 """
@@ -252,9 +252,9 @@ class _Run:
         for (id, name), machine in self._machines.items():
             if twice := [int.from_bytes(one) for one, count in Counter(machine.names).items() if count > 1]:
                 raise Violation("H2", f"node {id} has applied requests {twice[:5]} of {name} more than once")
-        if outcome.terms > _MOST_TERMS:
+        if outcome.terms > _MAX_TERMS:
             raise Violation("H20", f"{outcome.terms} new terms, though nothing was lost")
-        if outcome.logged > (_MOST_COPIES + outcome.terms) * outcome.requests:
+        if outcome.logged > (_MAX_COPIES + outcome.terms) * outcome.requests:
             raise Violation("H21", f"the log has got {outcome.logged} copies of {outcome.requests} requests")
         failures = [host.failure.result() for host in self._hosts.values() if host.failure.done()]
         for failure in (*failures, *self.loop.find_failures()):

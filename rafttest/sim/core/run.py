@@ -18,7 +18,7 @@ from rafttest.sim.core.options import FEWEST_EVENTS, FEWEST_TICKS, Options, laws
 from rafttest.sim.core.schedule import TICK
 from rafttest.sim.core.simulation import Simulation
 
-_MOST_ROUNDS: Final = 20
+_MAX_ROUNDS: Final = 20
 """The maximum number of rounds of the fault phase. If all nodes are lost, more rounds would produce no events."""
 
 
@@ -116,7 +116,7 @@ def _play(sim: Simulation, disk_loss: DiskLoss) -> None:
     sim.count("knobs of safety switched off", int(bool(options.knob_off)))
     sim.count("ways of reading that differ", int(options.lease_reads and bool(options.ask_quorum)))
     sim.count("heartbeats at every second tick", int(options.heartbeat_tick > 1))
-    for _ in range(_MOST_ROUNDS):
+    for _ in range(_MAX_ROUNDS):
         end = sim.schedule.now + options.ticks * TICK
         while sim.step(end):
             pass

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from rafttest.seeds.reduce import LEAST_TICKS, Reducer
+from rafttest.seeds.reduce import MIN_TICKS, Reducer
 from rafttest.sim.core.draw import draw
 from rafttest.sim.core.options import Options, faults_of, without
 
@@ -72,4 +72,4 @@ class Shrinker:
                 run = fewer
                 break
         run = reducer.drop(run, [name for name in _CLIENTS if name in run.options().intervals])
-        return reducer.shorten(run, LEAST_TICKS, run.options().ticks)
+        return reducer.shorten(run, MIN_TICKS, run.options().ticks)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from rafttest.sim.deployment.operator import Site
-from rafttest.sim.deployment.options import MOST_REPLICAS
+from rafttest.sim.deployment.options import MAX_REPLICAS
 from rafttest.virtual.disk import VirtualDisk
 
 
@@ -60,7 +60,7 @@ class Mistakes:
     async def _give_other_list(self) -> None:
         """Restart some replicas with a different list of initial members, as in a stalled rollout."""
         cluster, random = self._cluster, self._random
-        numbers = range(1, min(MOST_REPLICAS, len(cluster) + 1) + 1)
+        numbers = range(1, min(MAX_REPLICAS, len(cluster) + 1) + 1)
         listed = sorted(random.sample(numbers, random.randint(1, len(numbers))))
         replicas = random.sample(cluster.all, random.randint(1, len(cluster)))
         async with self._site.stopped(replicas):

@@ -9,7 +9,7 @@ from typing import Final
 from rafttest.virtual.fault_loop import COMMON_SHARES
 
 TICK_SECONDS: Final = 0.1
-MOST_REPLICAS: Final = 6
+MAX_REPLICAS: Final = 6
 
 _NAMES: Final = {
     "name-late": 0.4,  # a name has no record while its replica is down, and for a while after the start

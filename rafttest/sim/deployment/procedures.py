@@ -14,7 +14,7 @@ from rafttest.sim.deployment import recovery as directories
 from rafttest.sim.deployment.checker import has_quorum
 from rafttest.sim.deployment.cluster import Replica
 from rafttest.sim.deployment.operator import Site
-from rafttest.sim.deployment.options import MOST_REPLICAS, TICK_SECONDS
+from rafttest.sim.deployment.options import MAX_REPLICAS, TICK_SECONDS
 
 _TRIES: Final = 20
 
@@ -132,7 +132,7 @@ class Procedures:
         """Add a learner, or shut one down and remove it."""
         if len(self._cluster) > self._cluster.listed and self._random.random() < 0.5:
             await self._drop_learner()
-        elif len(self._cluster) < MOST_REPLICAS:
+        elif len(self._cluster) < MAX_REPLICAS:
             await self._site.scale_up()
 
     async def _drop_learner(self) -> None:
@@ -155,9 +155,9 @@ class Procedures:
             return
         if cluster.listed > 1 and self._random.random() < 0.6:
             await self._shorten_list()
-        elif cluster.listed < MOST_REPLICAS:
+        elif cluster.listed < MAX_REPLICAS:
             self._checker.note("lengthen the list", "lists lengthened")
-            await self._roll_out_list(min(MOST_REPLICAS, cluster.listed + self._random.randint(1, 2)))
+            await self._roll_out_list(min(MAX_REPLICAS, cluster.listed + self._random.randint(1, 2)))
             while len(cluster) < cluster.listed:
                 await self._site.scale_up()
             await self._wait(self._site.until_ready(cluster.all))

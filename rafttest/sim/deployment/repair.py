@@ -25,7 +25,7 @@ A node without a log learns of its removal only after 30 s.
 """
 _GRACE_SECONDS: Final = 3.0
 """How long the operator waits before taking a step that the replicas have not asked for."""
-_MOST_STEPS: Final = 30
+_MAX_STEPS: Final = 30
 
 
 class Repair:
@@ -43,7 +43,7 @@ class Repair:
         """Repair the cluster, and return True once it is healthy. If that fails, report a T5 violation."""
         if self._is_careless:
             await self._correct_lists()
-        for _ in range(_MOST_STEPS):
+        for _ in range(_MAX_STEPS):
             clock = asyncio.get_running_loop().time
             start, seconds = clock(), _READY_SECONDS
             while clock() < start + seconds:

@@ -50,9 +50,9 @@ _DIGEST_ENTRIES: Final = 16
 
 A run is too short for the real interval.
 """
-_EARLY_SNAPSHOTS: Final = {"pyraft.host.snapshots.space.LEAST_FREED_BYTES": 100}
+_EARLY_SNAPSHOTS: Final = {"pyraft.host.snapshots.space.MIN_FREED_BYTES": 100}
 """With small disks, lower this threshold so that a run's short log can trigger an early snapshot."""
-_MOST_RUNS: Final = 30
+_MAX_RUNS: Final = 30
 
 _Trial = Callable[[], Awaitable[None]]
 """An experiment on a healthy, fault-free cluster that also checks its own outcome."""
@@ -144,7 +144,7 @@ async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial
 
 
 def shrink(one: ReplicasRun, law: str) -> ReplicasRun:
-    """Return the smallest variant of `one` that still violates the invariant `law`, within `_MOST_RUNS` attempts."""
+    """Return the smallest variant of `one` that still violates the invariant `law`, within `_MAX_RUNS` attempts."""
     options = one.options()
     ticks = round(options.seconds / TICK_SECONDS)
-    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)
+    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)

@@ -53,7 +53,7 @@ from rafttest.sim.directed.manual_node import Knobs, ManualNode
 FIRST: Final = 3
 """The index of the first entry. Every initial member starts from a snapshot at index 2, term 1."""
 
-_MOST_ROUNDS: Final = 1000
+_MAX_ROUNDS: Final = 1000
 _ROOM: Final = 1 << 20
 _SHOWN: Final = 40
 
@@ -356,7 +356,7 @@ class DirectedSchedule(Mailbox):
         """Let all running nodes do their work, and deliver all messages that are not held, until there is nothing left
         to do.
         """
-        for _ in range(_MOST_ROUNDS):
+        for _ in range(_MAX_ROUNDS):
             moved = False
             for n, node in self._nodes.items():
                 if node.is_up and n not in self._paused and not node.is_idle():
@@ -368,7 +368,7 @@ class DirectedSchedule(Mailbox):
                 self.arrive(m)
             if not moved and not arriving:
                 return
-        raise ScheduleError(f"no rest within {_MOST_ROUNDS} rounds; on its way: {self.mailbox[:10]}")
+        raise ScheduleError(f"no rest within {_MAX_ROUNDS} rounds; on its way: {self.mailbox[:10]}")
 
     # -- inspection
 

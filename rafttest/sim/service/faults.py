@@ -24,12 +24,12 @@ from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.process import Process
 
 _FIRST_CLIENT: Final = 1001
-_MOST_MEMBERS: Final = 4
+_MAX_MEMBERS: Final = 4
 _HIGHEST_LATENCY: Final = 1.0
 _AWAY_SECONDS: Final = 4.0
 """How long the `away` fault keeps a member down: longer than most leases plus their allowed lateness."""
 _INSTALL_TICKS: Final = 20
-_LEAST_DOWNTIME: Final = 2.0
+_MIN_DOWNTIME: Final = 2.0
 """The minimum downtime of a restore in seconds, because epochs are whole seconds of wall-clock time."""
 
 
@@ -250,7 +250,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             return
         cluster.is_changing = True
         size, old = len(cluster.members), self._random.choice(cluster.members)
-        what = self._random.choice(["replaced"] + ["added"] * (size < _MOST_MEMBERS) + ["removed"] * (size > 1))
+        what = self._random.choice(["replaced"] + ["added"] * (size < _MAX_MEMBERS) + ["removed"] * (size > 1))
         if what != "removed":
             await self._add()
         if what != "added":
@@ -300,7 +300,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             self.check(node)
             node.kill()
         # let old leases expire: locks do not exclude holders in another cluster
-        await asyncio.sleep(max(self._options.ttl, _LEAST_DOWNTIME))
+        await asyncio.sleep(max(self._options.ttl, _MIN_DOWNTIME))
         self._judge.end_cluster()
         saved = cluster.restore(archive)
         values = {key.decode(): msgspec.msgpack.decode(pair[0]) for key, pair in saved.keys.pairs.items()}

@@ -129,7 +129,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
 TABLES: Final = "t/"
 """The prefix of the keys that transactions write. `serializability` checks their values."""
 
-MOST_DRIFT: Final = 0.09
+MAX_DRIFT: Final = 0.09
 """The maximum fraction by which a clock may run fast or slow."""
 
 

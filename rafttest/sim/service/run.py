@@ -21,7 +21,7 @@ from rafttest.sim.service.cluster import SimulatedCluster
 from rafttest.sim.service.deadlines import Deadlines
 from rafttest.sim.service.failing_commands import play_failing
 from rafttest.sim.service.faults import Nemesis
-from rafttest.sim.service.invariants import MOST_DRIFT, TABLES, Judge
+from rafttest.sim.service.invariants import MAX_DRIFT, TABLES, Judge
 from rafttest.sim.service.long_transactions import play_reports
 from rafttest.sim.service.options import FAULTS, Options, draw_options
 from rafttest.sim.service.thresholds import draw_short_history, draw_thresholds
@@ -32,7 +32,7 @@ from rafttest.virtual.thresholds import lowered
 
 _HEALING_SECONDS: Final = 60.0
 _LOOK_SECONDS: Final = 0.1
-_MOST_RUNS: Final = 30
+_MAX_RUNS: Final = 30
 
 
 class PartsRun(Seed):
@@ -69,7 +69,7 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
 def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's main cluster, which tests keys, locks and jobs."""
     options = one.options()
-    judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
+    judge = Judge(MAX_DRIFT if "clocks" in options.faults else 0.0)
     thresholds = draw_thresholds(Random(f"{one.seed} thresholds")) if "thresholds" in options.faults else {}
     with lowered(thresholds):
         return _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
@@ -205,4 +205,4 @@ def shrink(one: PartsRun, law: str) -> PartsRun:
     """Return the smallest run found, within a few attempts, that still violates the invariant `law`."""
     options = one.options()
     ticks = round(options.seconds / options.tick)
-    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)
+    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)

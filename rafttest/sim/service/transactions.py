@@ -44,7 +44,7 @@ _RACE_SHARE: Final = 0.4
 _RACE_LATENCY: Final = 0.05
 """The maximum network latency at which the race runs."""
 _RACE_MACHINES: Final = (2001, 2002)
-_MOST_ATTEMPTS: Final = 12
+_MAX_ATTEMPTS: Final = 12
 """The slow transaction of a race counts as starved if it needs more attempts than this."""
 
 
@@ -250,8 +250,8 @@ class Transactions:
             tx.set(_HOT)
 
         async def slow(tx: _Recorder) -> None:
-            if next(attempts) > _MOST_ATTEMPTS:
-                raise _DeclinedError(f"it has run {_MOST_ATTEMPTS} times")
+            if next(attempts) > _MAX_ATTEMPTS:
+                raise _DeclinedError(f"it has run {_MAX_ATTEMPTS} times")
             await tx.get(_HOT)
             has_written.clear()
             has_read.set()

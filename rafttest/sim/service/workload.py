@@ -33,7 +33,7 @@ from rafttest.sim.service.invariants import Judge, Watched, running_process
 from rafttest.sim.service.options import Options
 
 _LOOK_SECONDS: Final = 0.05
-_MOST_LOOKS: Final = 3
+_MAX_LOOKS: Final = 3
 """A holder that sees this many times that it lost its lock was not interrupted: an interrupt takes no virtual time."""
 _KEYS: Final = ("a/1", "a/2", "b/1", "b/2")
 _HEAVY_PER_SECOND: Final = 25
@@ -159,7 +159,7 @@ class Workload:
             looks -= 1
             await asyncio.sleep(self._look)
             late += not (held.is_held and may_run())
-            if late == _MOST_LOOKS:
+            if late == _MAX_LOOKS:
                 self._checker.report("P7", f"the holder of {held} goes on; is held: {held.is_held}, leads: {may_run()}")
 
     async def _write(self, caller: AsyncParts) -> None:

@@ -38,7 +38,7 @@ POINTS: Final = {crash_point(role, step.name): meaning for step, meaning in _STE
 """The table, row by row."""
 _LAST: Final = 100
 """Events that are shown of a seed that fails."""
-_MOST_RUNS: Final = 30
+_MAX_RUNS: Final = 30
 _ENOUGH: Final = 1000
 
 
@@ -101,7 +101,7 @@ def shrink(one: SeededShards, law: str) -> SeededShards:
         violation = simulate(other).violation
         return violation.law if violation is not None else ""
 
-    reducer = Reducer(law, law_of, _MOST_RUNS)
+    reducer = Reducer(law, law_of, _MAX_RUNS)
     one = reducer.drop(one, [name for name in FAULTS if name not in one.without])
     return reducer.shorten(one, 1, one.until)
 

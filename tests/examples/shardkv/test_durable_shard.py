@@ -144,7 +144,7 @@ def test_the_limit_holds_until_the_log_raises_the_level(monkeypatch):
 
 
 def test_a_page_of_few_buckets_does_not_read_a_whole_slot(monkeypatch):
-    monkeypatch.setattr(records, "_MOST_PASSED_BYTES", 10_000)
+    monkeypatch.setattr(records, "_MAX_PASSED_BYTES", 10_000)
     source, copy = records.Records(), records.Records()
     for number in range(500):
         source.put(b"%d" % number, bytes(100))

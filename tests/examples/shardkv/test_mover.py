@@ -10,7 +10,7 @@ from virtual_time import run
 from examples.shardkv.meta import Meta
 from examples.shardkv.meta.cluster_map import ClusterMap, Move, ShardGroup
 from examples.shardkv.meta.machine import end_command
-from examples.shardkv.moves.mover import MOST_AT_ONCE, Mover
+from examples.shardkv.moves.mover import MAX_AT_ONCE, Mover
 from examples.shardkv.moves.plan import Next, next_step
 from examples.shardkv.routes import Routes
 from examples.shardkv.shard import Shard
@@ -20,7 +20,7 @@ from examples.shardkv.shard.slot import SlotStatus, View
 from examples.shardkv.slots import META
 from pyraft.host import NotServedError, Request
 
-SLOTS = 3 * MOST_AT_ONCE
+SLOTS = 3 * MAX_AT_ONCE
 
 
 class TwoGroups(Routes):
@@ -48,7 +48,7 @@ class TwoGroups(Routes):
 def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others(timeout) -> None:
     async def scenario() -> None:
         meta = Meta(SLOTS)
-        moves = {slot: Move(1, 1 if slot < 2 * MOST_AT_ONCE else 2) for slot in range(SLOTS)}
+        moves = {slot: Move(1, 1 if slot < 2 * MAX_AT_ONCE else 2) for slot in range(SLOTS)}
         groups = {1: ShardGroup((1,)), 2: ShardGroup((1,))}
         meta.map = ClusterMap(1, 2, {1: "127.0.0.1:1"}, groups, (META,) * SLOTS, moves)
         errors: list[BaseException] = []
@@ -56,7 +56,7 @@ def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others(timeout) ->
         mover.routes.timeout = timeout
         mover.leader_started(1)
         await asyncio.sleep(10)
-        assert meta.map.owners.count(2) == mover.done == MOST_AT_ONCE
+        assert meta.map.owners.count(2) == mover.done == MAX_AT_ONCE
         assert set(mover.problems) == {1}
         assert not errors
         mover.close()

@@ -303,7 +303,7 @@ LOSSES: dict[str, Callable[[Path, str], object]] = {
 def test_nothing_is_committed_to_a_log_that_a_start_would_not_find(
     tmp_path: Path, log: str, lose, is_settled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(segments, "LEAST_SEGMENT_BYTES", 64)
+    monkeypatch.setattr(segments, "MIN_SEGMENT_BYTES", 64)
     node = tmp_path / "parent" / "node"
     with closing(filled(log, node)) as store:
         killed(node, node.parent / "copy")

@@ -45,8 +45,8 @@ def tmp_path() -> Iterator[Path]:
 @pytest.fixture
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Segments that are full after a few commits."""
-    monkeypatch.setattr(store, "LEAST_SEGMENT_BYTES", 600)
-    monkeypatch.setattr(store, "_LEAST_COPIED", 150)
+    monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 600)
+    monkeypatch.setattr(store, "_MIN_COPIED", 150)
     monkeypatch.setattr(files, "ZEROED_BYTES", 100)
     monkeypatch.setattr(frames, "ITEM_BYTES", 200)
 
@@ -128,7 +128,7 @@ def test_nothing_is_lost_when_segments_go(tmp_path: Path, seed: int) -> None:
 
 @pytest.mark.long
 def test_space_is_bounded_while_a_group_rests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store, "LEAST_SEGMENT_BYTES", 16 << 10)
+    monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 16 << 10)
     monkeypatch.setattr(files, "ZEROED_BYTES", 4 << 10)
     sizes = []
     with closing(SegmentsPlace(tmp_path).open()) as log:
@@ -175,7 +175,7 @@ class Cycles:
 
 @pytest.fixture
 def cycles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cycles]:
-    monkeypatch.setattr(store, "LEAST_SEGMENT_BYTES", 16 << 10)
+    monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 16 << 10)
     monkeypatch.setattr(files, "ZEROED_BYTES", 4 << 10)
     with closing(SegmentsPlace(tmp_path).open()) as log:
         yield Cycles(log, tmp_path)

@@ -20,7 +20,7 @@ NAMES = [f"g{number}" for number in range(40)]
 
 @pytest.fixture
 def small_limits(monkeypatch):
-    for name, value in {"_SLICE": 2, "_CROWD": 3, "_MOST_AWAKE": 4, "_LEAST_ROOM": 1}.items():
+    for name, value in {"_SLICE": 2, "_CROWD": 3, "_MAX_AWAKE": 4, "_MIN_ROOM": 1}.items():
         monkeypatch.setattr(clock, name, value)
 
 

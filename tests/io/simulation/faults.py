@@ -12,7 +12,7 @@ from rafttest.virtual.machine import VirtualMachine
 from rafttest.virtual.network import directions_between
 
 from .cluster import Cluster
-from .options import KIB, MOST_NODES
+from .options import KIB, MAX_NODES
 from .state import members_of
 from .tutorial import STEPS, Tutorial
 from .world import World
@@ -147,7 +147,7 @@ class Faults(FaultLoop):
         if leader is None:
             return
         self.note(f"node {leader.id} is cut off with a burst of writes")
-        directions = directions_between([leader.id], range(1, MOST_NODES + 1))
+        directions = directions_between([leader.id], range(1, MAX_NODES + 1))
         self._network.cut |= directions
         for _ in range(self._random.choice((5, 100, 100))):
             self._cluster.write(leader)
@@ -198,7 +198,7 @@ class Faults(FaultLoop):
 
     def _draw_step(self, conf_state: ConfState) -> tuple[int, ConfChangeType]:
         random, members = self._random, members_of(conf_state)
-        if len(members) < random.randint(3, 6) and len(self._cluster.machines) < MOST_NODES - 1:  # one joins last
+        if len(members) < random.randint(3, 6) and len(self._cluster.machines) < MAX_NODES - 1:  # one joins last
             return self._cluster.add_machine(), random.choice((_VOTER, _LEARNER))
         if conf_state.learners and random.random() < 0.6:
             return random.choice(sorted(conf_state.learners)), _VOTER

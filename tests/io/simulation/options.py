@@ -9,7 +9,7 @@ from typing import Final
 from rafttest.virtual.fault_loop import COMMON_SHARES
 
 KIB: Final = 1024
-MOST_NODES: Final = 9
+MAX_NODES: Final = 9
 TICK_SECONDS: Final = 0.1
 PROGRAMS: Final = ("tutorial", "durable", "aio", "ready-loop")
 FAULT_SHARES: Final = {

@@ -15,10 +15,10 @@ from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.process import PROCESS
 
 from .checker import Checker
-from .options import MOST_NODES, Options
+from .options import MAX_NODES, Options
 from .traffic import CountingNetwork, Traffic
 
-_MOST_STEPS: Final = 1_000_000
+_MAX_STEPS: Final = 1_000_000
 """Of the event loop. Several times what the busiest seeds need."""
 
 
@@ -31,7 +31,7 @@ class World:
         self.checker = Checker(options.founders)
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []
-        self.addresses = {id: f"127.0.0.1:{7100 + id}" for id in range(1, MOST_NODES + 1)}
+        self.addresses = {id: f"127.0.0.1:{7100 + id}" for id in range(1, MAX_NODES + 1)}
         """In the virtual network. A process reads them when it starts."""
         self.fatal_step = ""
         """The next process that has done the step of this name dies."""
@@ -54,8 +54,8 @@ class World:
 
     def _latency(self, sender: int, to: int) -> float:
         # This is checked here, and not by a timer: a node that sends without end may let no time pass.
-        if self.loop.steps > _MOST_STEPS:
-            self.end(Violation("catch-up", f"node {sender} still sends to {to} after {_MOST_STEPS} steps"))
+        if self.loop.steps > _MAX_STEPS:
+            self.end(Violation("catch-up", f"node {sender} still sends to {to} after {_MAX_STEPS} steps"))
         return self.options.latency * (1.0 + self.random.random())
 
     def note(self, text: str) -> None:

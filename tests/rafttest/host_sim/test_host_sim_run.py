@@ -145,7 +145,7 @@ def test_a_planted_bug_is_found_shrunk_and_shown(
         return await propose(self, data)
 
     monkeypatch.setattr(Group, "propose", propose_twice)
-    monkeypatch.setattr("rafttest.host_sim.seeded_run._MOST_RUNS", 5)
+    monkeypatch.setattr("rafttest.host_sim.seeded_run._MAX_RUNS", 5)
     seed = next(seed for seed in range(1, 50) if simulate(SeededRun(seed, until=30)).violation is not None)
     assert main(["sim-host", "--seed", f"{seed}", "--until", "30"]) == 1
     said = capsys.readouterr().out

@@ -15,7 +15,7 @@ from pyraft.host.log.segments import files, store
 from rafttest.storage.promises import asks_for_sync
 
 NODE = {"cluster": "cluster", "cluster_id": "id", "node": 1}
-SHORT_SEGMENTS = [(store, "LEAST_SEGMENT_BYTES", 800), (store, "_LEAST_COPIED", 200), (files, "ZEROED_BYTES", 300)]
+SHORT_SEGMENTS = [(store, "MIN_SEGMENT_BYTES", 800), (store, "_MIN_COPIED", 200), (files, "ZEROED_BYTES", 300)]
 """Segments that are full after a few commits, so that some are copied, deleted and used again."""
 
 

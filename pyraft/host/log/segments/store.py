@@ -46,15 +46,15 @@ from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
 """The size at which a segment of a large log is full. A smaller log uses an eighth of its live bytes, or of their last
-peak if that is more. A full segment always has at least LEAST_SEGMENT_BYTES, and eight times the size of its head.
+peak if that is more. A full segment always has at least MIN_SEGMENT_BYTES, and eight times the size of its head.
 """
-LEAST_SEGMENT_BYTES: int = 1 << 20
+MIN_SEGMENT_BYTES: int = 1 << 20
 COPY_AT: Final = 2
 """Start copying live data out of old segments once they hold this many times the live bytes."""
 KEPT_AT: Final = 2.5
 """Delete free segments once all segments exceed this many times the live bytes, or their last peak if that is more."""
 
-_LEAST_COPIED: int = 64 << 10
+_MIN_COPIED: int = 64 << 10
 """The minimum number of bytes scanned per commit in the segment whose live data is being copied out."""
 
 
@@ -138,7 +138,7 @@ class SegmentLog(CheckedStore, HasFiles):
         self._copier: Copier | None = None
         self._written = 0
         """Bytes that were written since the last `maintain`."""
-        self._full_at = LEAST_SEGMENT_BYTES
+        self._full_at = MIN_SEGMENT_BYTES
         self._head_bytes = 0
         self._cycles = _Cycles()
         self._tidy_through = 0
@@ -239,12 +239,12 @@ class SegmentLog(CheckedStore, HasFiles):
     def _choose_length(self) -> None:
         """Choose the size at which the last segment is full."""
         needed = max(sum(self._locations.live.values()), self._cycles.last)
-        self._full_at = max(LEAST_SEGMENT_BYTES, 8 * self._head_bytes, min(SEGMENT_BYTES, needed // 8))
+        self._full_at = max(MIN_SEGMENT_BYTES, 8 * self._head_bytes, min(SEGMENT_BYTES, needed // 8))
 
     def _make_space(self) -> bool:
         """Delete surplus free segments, and copy live data out of a sparse one. Return True to be called again."""
         chain, live = self._chain, self._locations.live
-        budget = _LEAST_COPIED + 2 * self._written
+        budget = _MIN_COPIED + 2 * self._written
         needed, cycle = sum(live.values()), self._cycles.last
         self._cycles.note(needed, self._written)
         self._written = 0

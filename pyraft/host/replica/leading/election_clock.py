@@ -14,7 +14,7 @@ from typing import Final
 
 from pyraft import NodeLike
 
-_MOST_STRETCH: Final = 8
+_MAX_STRETCH: Final = 8
 """Maximum factor by which the election timeout is stretched."""
 _LONGEST_PRE_VOTE: Final = 8
 """Maximum duration of a pre-vote, in unstretched election timeouts. A term without a winner lasts up to two stretched
@@ -50,7 +50,7 @@ class ElectionClock:
     def stop(self) -> None:
         """Stop scaling, because a leader is known. After a slow election, start a grace period."""
         is_slow = self._term == self._node.basic_status().term and self._term_ticks > self._timeout // 2
-        self._grace = min(2 * self._term_ticks, _MOST_STRETCH * self._timeout) if is_slow else 0
+        self._grace = min(2 * self._term_ticks, _MAX_STRETCH * self._timeout) if is_slow else 0
         self._term = None
 
     def expects_answers(self, ticks: int) -> bool:
@@ -71,8 +71,8 @@ class ElectionClock:
         if write_ticks:
             self._write_ticks = max(self._write_ticks, write_ticks)
             return 0
-        by_writes = min(1 + 2 * self._write_ticks // self._timeout, _MOST_STRETCH)
-        by_terms = min(1 << max(0, self._terms - 1), _MOST_STRETCH)
+        by_writes = min(1 + 2 * self._write_ticks // self._timeout, _MAX_STRETCH)
+        by_terms = min(1 << max(0, self._terms - 1), _MAX_STRETCH)
         self._stretch = max(by_writes, by_terms)
         given, self._kept = divmod(self._kept + ticks, self._stretch)
         self._given += given

@@ -16,7 +16,7 @@ from typing import Final
 from raftpb import Message
 from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PRE_VOTE
 
-_MOST_TIMEOUTS: Final = 60
+_MAX_TIMEOUTS: Final = 60
 """Election timeouts for which heartbeats are synthesized: enough for the largest request at 64 KiB a second."""
 _REAL: Final = (MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP)
 
@@ -32,7 +32,7 @@ class SignsOfLife:
         """
         self._id = id
         self._first = max(1, timeout // 5)
-        self._last = _MOST_TIMEOUTS * timeout
+        self._last = _MAX_TIMEOUTS * timeout
 
     def note(self, message: Message) -> None:
         """Record a message that was really received."""

@@ -31,8 +31,8 @@ from pyraft.host.replica.replica import Replica
 
 logger = logging.getLogger("pyraft.host.handover")
 
-_MOST_DOUBLINGS: Final = 6
-_FORGET_TIMEOUTS: Final = 12 << _MOST_DOUBLINGS
+_MAX_DOUBLINGS: Final = 6
+_FORGET_TIMEOUTS: Final = 12 << _MAX_DOUBLINGS
 """Election timeouts after which earlier attempts are forgotten."""
 _WANTED_TICKS: Final = 1.5
 _SLOW_DISK_WAITS: Final = 10
@@ -64,7 +64,7 @@ class BackOff:
 
     def doubled(self, time: float) -> float:
         """Return `time`, doubled for each attempt."""
-        return time * (1 << min(self.count, _MOST_DOUBLINGS))
+        return time * (1 << min(self.count, _MAX_DOUBLINGS))
 
     def is_over(self, now: float, timeout: float) -> bool:
         """Return True if another attempt may be made."""

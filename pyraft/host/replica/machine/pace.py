@@ -19,7 +19,7 @@ from pyraft.host.base.apply_queue import CALL_SECONDS
 
 logger = logging.getLogger("pyraft.host.pace")
 
-MOST_REQUESTS: Final = 128
+MAX_REQUESTS: Final = 128
 
 _FIRST_REQUESTS: Final = 16
 """Requests per call until larger calls have proved to be fast."""
@@ -59,7 +59,7 @@ class Pace:
     def note_call(self, requests: int, seconds: float) -> None:
         """Record that a call with `requests` requests took `seconds`, and adjust the batch size."""
         if seconds < _MEASURABLE_SECONDS:
-            self.requests = min(max(self.requests, _FIRST_REQUESTS, 4 * requests), MOST_REQUESTS)
+            self.requests = min(max(self.requests, _FIRST_REQUESTS, 4 * requests), MAX_REQUESTS)
             self._last = self._cost = self._shortest = 0.0
             return
         before, self._last = self._last, seconds / requests
@@ -67,7 +67,7 @@ class Pace:
         self._cost = min(before, self._last)
         if self._cost:
             allowed = max(CALL_SECONDS, min(2 * self._shortest, self._tick_seconds))
-            self.requests = max(1, min(int(allowed / self._cost), MOST_REQUESTS))
+            self.requests = max(1, min(int(allowed / self._cost), MAX_REQUESTS))
         if seconds >= max(self._timeout_seconds / 2, 2 * self._logged, _LOGGED_SECONDS):
             self._logged = seconds
             logger.warning(
@@ -79,4 +79,4 @@ class Pace:
     def level(self) -> int:
         """Return the limit on requests per entry to announce to the other members: a power of two, or 0 for none."""
         most = _ENTRY_TIMEOUTS * self._timeout_seconds / self._cost if self._cost else math.inf
-        return 1 << int(math.log2(max(1.0, most))) if most < MOST_REQUESTS else 0
+        return 1 << int(math.log2(max(1.0, most))) if most < MAX_REQUESTS else 0

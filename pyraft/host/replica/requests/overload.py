@@ -21,8 +21,8 @@ from pyraft.host.replica.requests.outbox import Outbox
 
 logger = logging.getLogger("pyraft.host.admission")
 
-_LEAST_TICKS: Final = 5
-_MOST_TICKS: Final = 20
+_MIN_TICKS: Final = 5
+_MAX_TICKS: Final = 20
 """The apply rate is measured over this range of ticks, during all of which applying must have been behind."""
 _SHARE: Final = 0.6
 """The fraction of the request timeout that a request may spend queued behind others."""
@@ -98,8 +98,8 @@ class OverloadControl:
             return None
         if has_moved:  # pauses for a save or an install must not distort the rate
             samples.append(_Applied(self._clock, state.index, state.requests_applied))
-            del samples[:-_MOST_TICKS]
-        if len(samples) < _LEAST_TICKS:
+            del samples[:-_MAX_TICKS]
+        if len(samples) < _MIN_TICKS:
             return None
         ticks, entries, requests = (last - first for first, last in zip(samples[0], samples[-1], strict=True))
         ahead = (status.last_index - state.index) * ticks / entries

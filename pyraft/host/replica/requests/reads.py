@@ -29,9 +29,9 @@ _QUORUM_MARK: Final = b"Q"
 
 Waiters = list[asyncio.Future[None]]
 
-_MOST_TIMEOUTS: Final = 16
+_MAX_TIMEOUTS: Final = 16
 """The longest back-off, in election timeouts."""
-_MOST_ROUNDS: int = 64
+_MAX_ROUNDS: int = 64
 """With this many ReadIndex requests unanswered, new readers also wait for the back-off."""
 
 
@@ -155,7 +155,7 @@ class Reads:
 
     @property
     def _is_full(self) -> bool:
-        return len(self._asked) >= _MOST_ROUNDS
+        return len(self._asked) >= _MAX_ROUNDS
 
     def answer(self, context: bytes) -> None:
         """Release all readers that arrived before the ReadIndex request with `context`, whose index is applied."""
@@ -194,7 +194,7 @@ class Reads:
             self._timeouts = 1
         elif self._asked and not self._asks_again and self._age >= self._timeouts * timeout:
             self.why_waiting = "the leader does not answer"
-            self._timeouts = min(2 * self._timeouts, _MOST_TIMEOUTS)
+            self._timeouts = min(2 * self._timeouts, _MAX_TIMEOUTS)
             self._asks_again = True
         while len(self._asked) > 1 and all(reader.done() for reader in self._asked[0].readers):
             del self._asked[0]

@@ -16,7 +16,7 @@ from pyraft.host.base.announcements import ENTRY_REQUESTS, QUORUM_READS, REQUEST
 from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.requests import Kind
-from pyraft.host.replica.machine.pace import MOST_REQUESTS
+from pyraft.host.replica.machine.pace import MAX_REQUESTS
 from pyraft.host.replica.replica import Replica, end_lease
 from pyraft.host.replica.requests.outbox import Outbox, Pending, Series, W
 from pyraft.host.replica.requests.overload import OverloadControl
@@ -41,7 +41,7 @@ class Requests:
         self._replica = replica
         self._wake = replica.wake
         self._overload = OverloadControl(replica.name, replica.node, replica.state, self.outbox, timeout_ticks)
-        self._others_requests = MOST_REQUESTS
+        self._others_requests = MAX_REQUESTS
         """Maximum number of requests per entry that the slowest other member has announced."""
         self._loop = asyncio.get_running_loop()
         self._batch_until = float("-inf")
@@ -181,8 +181,8 @@ class Requests:
         """Update the entry and request size limits from the members' announcements."""
         replica = self._replica
         ids, own = replica.state.members.ids, replica.options.max_request_bytes
-        levels = (replica.announced(id).get(ENTRY_REQUESTS, MOST_REQUESTS) for id in ids - {replica.id})
-        self._others_requests = min(levels, default=MOST_REQUESTS)
+        levels = (replica.announced(id).get(ENTRY_REQUESTS, MAX_REQUESTS) for id in ids - {replica.id})
+        self._others_requests = min(levels, default=MAX_REQUESTS)
         self.max_bytes = min([own, *(replica.announced(id).get(REQUEST_BYTES, own) for id in ids)])
 
     def fail_all(self, reason: str, cause: BaseException | None) -> None:

@@ -27,7 +27,7 @@ _LAST_TIMEOUTS: Final = 60
 """The initial and the maximum back-off after silence, in election timeouts."""
 _LOSS_TIMEOUTS: Final = 2
 """Maximum delay between a reported loss and the retry, in election timeouts."""
-_LEAST_BYTES_PER_SECOND: Final = 64 << 10
+_MIN_BYTES_PER_SECOND: Final = 64 << 10
 """Assumed minimum link speed. The back-off is extended by the time to send the pending requests at this rate."""
 
 
@@ -40,7 +40,7 @@ class Retries:
         self._outbox = outbox
         self._reads = reads
         self._timeout = timeout
-        self._bytes_a_tick = _LEAST_BYTES_PER_SECOND * tick_seconds
+        self._bytes_a_tick = _MIN_BYTES_PER_SECOND * tick_seconds
         self._answers = 0
         self._silence = 0
         """Ticks for which requests have been in flight since the last answer or retry."""

@@ -52,7 +52,7 @@ next turn, so after this many ticks without a blocking job, the core has ignored
 """
 _PAUSE_TICKS: Final = 50
 """Ticks before a retry after a snapshot could not be written."""
-_MOST_PAUSE_TICKS: Final = 6000
+_MAX_PAUSE_TICKS: Final = 6000
 """Maximum back-off in ticks when the state machine refuses to make a snapshot. Each attempt delays its requests."""
 
 
@@ -298,7 +298,7 @@ class Snapshots:
         self.wanted = True
         if str(error) == self._state.snapshot_problem:  # the state machine has already reported it
             self.refusals += 1
-            self._pause_ticks = self._back_off_ticks = min(2 * self._back_off_ticks or _PAUSE_TICKS, _MOST_PAUSE_TICKS)
+            self._pause_ticks = self._back_off_ticks = min(2 * self._back_off_ticks or _PAUSE_TICKS, _MAX_PAUSE_TICKS)
             return
         logger.warning("group %s: no snapshot was made at index %d: %s", self._store.name_of(self._group), index, error)
         self._failure, self._pause_ticks = str(error), _PAUSE_TICKS

@@ -22,7 +22,7 @@ from rafttest.sim.core.cluster.frame import DamagedError, decode_frame, encode_f
 from rafttest.sim.core.schedule import TICK, Schedule
 
 _RESEND_TIMEOUT: Final = 2 * TICK
-_MOST_REPEATS: Final = 12
+_MAX_REPEATS: Final = 12
 
 
 class Piece:
@@ -128,7 +128,7 @@ class Streams:
         if one is None or one.offset != offset:
             return
         one.repeats += 1
-        if one.repeats > _MOST_REPEATS:
+        if one.repeats > _MAX_REPEATS:
             del self._outgoing[number]
             self._count("snapshots given up on the way")
             self._failed(one.message)

@@ -27,7 +27,7 @@ NOTICED: Final = "nodes that lost their disk and were noticed"
 HARMLESS: Final = "nodes that lost their disk without harm"
 UNNOTICED: Final = "nodes that lost their disk and broke a law unnoticed"
 
-_LEAST_TICKS: Final = 80
+_MIN_TICKS: Final = 80
 """A run with fewer ticks is too short for a disk loss."""
 
 
@@ -44,7 +44,7 @@ class DiskLoss:
     def begin(self) -> None:
         """Schedule the backup and the loss, if this seed has a disk loss."""
         options, random = self.sim.options, self.random
-        if options.disk_loss and options.ticks >= _LEAST_TICKS:
+        if options.disk_loss and options.ticks >= _MIN_TICKS:
             early = random.randrange(20, options.ticks // 2)
             late = random.randrange(early + 20, options.ticks - 20)
             self.sim.schedule.after(early * TICK, self._back_up)

@@ -24,7 +24,7 @@ from rafttest.sim.core.options import MAX_PROPOSAL_BYTES
 from rafttest.sim.core.schedule import TICK
 from rafttest.sim.core.simulation import Simulation
 
-_MOST_NEW: Final = 2
+_MAX_NEW: Final = 2
 """Largest number of nodes that join under a new id in one run."""
 
 
@@ -209,7 +209,7 @@ class Nemesis:
         sim, leader = self.sim, self._leader()
         voters = [id for id in sim.checker.conf.voters if not sim.nodes[id].is_lost and sim.may_lose(id)]
         voters = [id for id in voters if leader is not None and id != leader.id]
-        if leader is None or leader.is_paused() or not voters or len(sim.nodes) >= self.founded + _MOST_NEW:
+        if leader is None or leader.is_paused() or not voters or len(sim.nodes) >= self.founded + _MAX_NEW:
             return
         old = self.random.choice(voters)
         sim.nodes[old].lose("given up")

@@ -142,7 +142,7 @@ def test_a_disk_that_does_not_sync_is_found(
     result = run(2)
     assert isinstance(result.violation, Violation)
     assert result.violation.law == "S3"
-    monkeypatch.setattr(sim, "_MOST_RUNS", 20)
+    monkeypatch.setattr(sim, "_MAX_RUNS", 20)
     assert main(["sim", "--seed", "2"]) == 1
     said = capsys.readouterr().out
     assert "seed 2 violates S3" in said
