@@ -58,10 +58,10 @@ class Result:
 class Run:
     """Three hosts with so many groups, on their way through the steps."""
 
-    def __init__(self, cluster: Cluster, groups: int, patience: float) -> None:
+    def __init__(self, cluster: Cluster, groups: int, timeout: float) -> None:
         self._cluster = cluster
         self._groups = groups
-        self._patience = patience
+        self._timeout = timeout
         self._question = 0
         self._resident_bytes = 0
         self._answer_seconds = 0.0
@@ -127,8 +127,8 @@ class Run:
             self._cluster.check()
             self._ask_admin_ports()
             now = time.monotonic()
-            if now - began > self._patience:
-                raise ClusterError(f"{name}: not done after {self._patience:.0f} s\n{self._cluster.tail(1)}")
+            if now - began > self._timeout:
+                raise ClusterError(f"{name}: not done after {self._timeout:.0f} s\n{self._cluster.tail(1)}")
             if now - said > _PROGRESS_SECONDS:
                 said, hosts = now, self._cluster.running()
                 leads, awake = ([self._figure(id, figure) for id in hosts] for figure in ("leads", "awake"))
@@ -140,7 +140,7 @@ class Run:
             has_started = self._figure(id, "served") >= 0
             began = time.monotonic()
             try:
-                ask(self._cluster.places[id].client, "/-/health", seconds=self._patience)
+                ask(self._cluster.places[id].client, "/-/health", seconds=self._timeout)
             except ConnectionRefusedError:
                 if has_started:
                     raise
@@ -164,7 +164,7 @@ class Run:
         print(f"{self._groups:>6,} groups  {text}", flush=True)
 
 
-def measure(build: Build, groups: int, patience: float) -> Result:
+def measure(build: Build, groups: int, timeout: float) -> Result:
     """Start three hosts, and go through the steps. Raises ClusterError, OSError."""
 
     def command(place: Place) -> Command:
@@ -176,7 +176,7 @@ def measure(build: Build, groups: int, patience: float) -> Result:
         tempfile.TemporaryDirectory(prefix="many_groups-") as folder,
         Cluster(f"{groups:,} groups", command, Path(folder)) as cluster,
     ):
-        return Run(cluster, groups, patience).measure()
+        return Run(cluster, groups, timeout).measure()
 
 
 def judge(few: Result, many: Result, more_groups: int, before: Result | None = None) -> bool:

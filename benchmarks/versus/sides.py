@@ -15,7 +15,7 @@ from benchmarks.versus.cluster import ClusterError, Command, Nodes, Place
 from benchmarks.versus.etcd import Etcd
 from benchmarks.versus.ours import Build, Raftexample
 
-_PATIENCE_SECONDS: Final = 90.0
+_TIMEOUT_SECONDS: Final = 90.0
 _HOST: Final = "pyraft.host, built as raftexample, with the default garbage collector"
 _OWN_LOOP: Final = "the node of examples/own_loop, built as raftexample, with a request id for each write"
 _COUNTING: Final = "own_loop with a store that only counts"
@@ -105,11 +105,11 @@ def _counter(path: str, name: str) -> Callable[[Place], int]:
 
 
 def _make_snapshot(place: Place) -> object:
-    return ask(place.client, "/-/snapshot", {}, seconds=_PATIENCE_SECONDS)
+    return ask(place.client, "/-/snapshot", {}, seconds=_TIMEOUT_SECONDS)
 
 
 def _within(place: Place, job: Job) -> Answer:
-    return cast(Answer, ask(place.client, "/load", asdict(job), seconds=job.seconds + _PATIENCE_SECONDS))
+    return cast(Answer, ask(place.client, "/load", asdict(job), seconds=job.seconds + _TIMEOUT_SECONDS))
 
 
 def _metrics(place: Place) -> Mapping[str, int]:
@@ -120,7 +120,7 @@ def _by_go_client(module: str) -> Callable[[Place, Job], Answer]:
     def load(place: Place, job: Job) -> Answer:
         command = [str(builds.go_peer(module)), client_address(place), json.dumps(asdict(job))]
         try:
-            done = subprocess.run(command, capture_output=True, timeout=job.seconds + _PATIENCE_SECONDS, check=True)
+            done = subprocess.run(command, capture_output=True, timeout=job.seconds + _TIMEOUT_SECONDS, check=True)
         except subprocess.SubprocessError as error:
             raise ClusterError(f"the client has failed: {getattr(error, 'stderr', error)!r:.500}") from None
         return cast(Answer, json.loads(done.stdout))
@@ -133,7 +133,7 @@ def _library(title: str, program: Callable[[], Command]) -> Side:
         Library(title, program),
         _within,
         snapshots=lambda place: cast(int, ask(place.client, "/snapshots")),
-        make_snapshot=lambda place: ask(place.client, "/snapshots", {}, seconds=_PATIENCE_SECONDS),
+        make_snapshot=lambda place: ask(place.client, "/snapshots", {}, seconds=_TIMEOUT_SECONDS),
         flags_for_keys=lambda _: ("--keep-keys",),
     )
 

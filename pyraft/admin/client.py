@@ -179,20 +179,20 @@ class AdminClient:
             raise RefusedError(f"no node that answers has a group {quoted(min(missing))}", "no_group")
         return status
 
-    async def _state(self, url: str, groups: Sequence[str], patience: float) -> NodeState | AdminError:
+    async def _state(self, url: str, groups: Sequence[str], health_timeout: float) -> NodeState | AdminError:
         """Fetch a node's state, or return the error.
 
-        Only the initial health check has the short timeout `patience`, since describing thousands of groups is slow.
+        Only the initial health check has the short `health_timeout`, since describing thousands of groups is slow.
         """
-        patience = min(patience, max(self._seconds, _LEARNED_SECONDS))
+        health_timeout = min(health_timeout, max(self._seconds, _LEARNED_SECONDS))
         try:
             try:
-                await self._channel.ask(url, "GET /-/health", Any, patience, {})
+                await self._channel.ask(url, "GET /-/health", Any, health_timeout, {})
             except AdminError as error:
                 if error.code != "protocol":  # a failed host answers 503 here, and its status says why
                     raise
             query = {"group": groups[0]} if len(groups) == 1 else {}
-            state = await self._channel.ask(url, "GET /-/status", NodeState, max(self._seconds, patience), query)
+            state = await self._channel.ask(url, "GET /-/status", NodeState, max(self._seconds, health_timeout), query)
         except AdminError as error:
             return error
         return replace(state, groups=[one for one in state.groups if not groups or one.name in groups])

@@ -9,7 +9,7 @@ from typing import Final, final
 
 from pyraft.core.types import u64
 
-PATIENCE: Final = 10
+LONG_WAIT_TIMEOUTS: Final = 10
 """The number of election timeouts for which a snapshot may be unavailable before a warning is logged."""
 _NEVER: Final = -1
 
@@ -28,13 +28,13 @@ class SnapshotWait:
         self._last: u64 = 0
 
     def becomes_long(self, now: u64, election_timeout: u64) -> bool:
-        """Record that the snapshot is unavailable at `now`. Return True once per wait, after `PATIENCE` timeouts."""
+        """Record that the snapshot is unavailable at `now`. Return True once per wait, after `LONG_WAIT_TIMEOUTS`."""
         if self._since == _NEVER or now - self._last > election_timeout:
             self._since = now
             self._last = now
         before: u64 = (self._last - self._since) // election_timeout
         self._last = now
-        return before < PATIENCE <= (now - self._since) // election_timeout
+        return before < LONG_WAIT_TIMEOUTS <= (now - self._since) // election_timeout
 
     def end(self) -> None:
         """Note that the storage has returned a snapshot."""

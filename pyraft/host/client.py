@@ -421,9 +421,9 @@ class Client:
             self._back_off()
             self._tried.add(self._nodes[self._window.node])
             self._leave(f"no sign of life for {silence:.0f} s")
-        elif waited > (patience := self._attempt_seconds + sending) and not is_answering:
+        elif waited > (timeout := self._attempt_seconds + sending) and not is_answering:
             self._back_off()
-            self._leave(f"no answer within {patience:.0f} s")
+            self._leave(f"no answer within {timeout:.0f} s")
 
     def _back_off(self) -> None:
         self._attempt_seconds = min(2 * self._attempt_seconds, _LAST_ATTEMPT_SECONDS)
@@ -718,9 +718,9 @@ class Client:
         # a different node may have this address now
         self._nodes = {id: known for id, known in self._nodes.items() if known != address}
         connection = Connection(self._limits, LONGEST_ANSWERS, self._open_ones)
-        patience = min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)
+        timeout = min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(timeout):
                 await connection.open(self._connect(connection, *split_address(address)))
                 connection.write(encode_client_hello(self._group))
                 kind, body = await connection.read()
@@ -739,8 +739,8 @@ class Client:
         except (OSError, FrameError, UnicodeError) as error:  # UnicodeError comes from a malformed host name
             if isinstance(error, TimeoutError):
                 self._back_off()
-                if patience == self._limits.handshake_seconds:
-                    return TimeoutError(f"no answer in time ({patience:g} s, Limits.handshake_seconds)")
+                if timeout == self._limits.handshake_seconds:
+                    return TimeoutError(f"no answer in time ({timeout:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
                 guess = "not trust the certificate of this client" if self._context else _EXPECTS_TLS
                 return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")

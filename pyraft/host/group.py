@@ -627,10 +627,10 @@ class Group:
         check_ids("remove", remove)
         check_type("version", version or 0, Integral, "an int")
         wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
-        patience = 0 if catch_up_seconds == math.inf else int(catch_up_seconds / self._tick_seconds + 0.999)
+        catch_up_ticks = 0 if catch_up_seconds == math.inf else int(catch_up_seconds / self._tick_seconds + 0.999)
         leaving = wish.remove if version in (None, self.members.version) else frozenset()
         with self.driver.applier.removing(leaving, bool(force)):
-            number = await self._set_goal(wish, version, patience, force)
+            number = await self._set_goal(wish, version, catch_up_ticks, force)
         if not wait:
             return self.members
         await self._reach(wish, number, seconds)
@@ -673,14 +673,14 @@ class Group:
 
         await self.driver.membership.wait_for(is_done, seconds)
 
-    async def _set_goal(self, wish: Wish, version: int | None, patience: int, force: bool) -> int:
+    async def _set_goal(self, wish: Wish, version: int | None, catch_up_ticks: int, force: bool) -> int:
         """Propose the target membership (the goal) that results from `wish`; return the goal's number."""
         while True:
             await self.read()
             members = self.members
             if version not in (None, members.version):
                 raise MembersChangedError(f"expected version {members.version} of the members, got {version}")
-            goal = replace(wish.goal_after(members), patience=patience)
+            goal = replace(wish.goal_after(members), patience=catch_up_ticks)
             if members.goal is not None and wish.priorities and not (wish.add or wish.learners or wish.remove):
                 goal = replace(goal, patience=members.goal.patience)  # keep the pending change's catch-up timeout
             members.check(goal)

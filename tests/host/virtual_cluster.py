@@ -220,12 +220,12 @@ class Cluster:
         """See what a node sends, and drop some of it."""
         send, send_note = transport.send, transport.send_note
 
-        def send_or_drop(group, founding, message, patience=0.0):
+        def send_or_drop(group, founding, message, delay=0.0):
             is_lost, is_cut = self.lose(message), id in self._cut or message.to in self._cut
             if not is_lost:
                 self.sent.append(message)
             if not (is_lost or is_cut):
-                send(group, founding, message, patience)
+                send(group, founding, message, delay)
             elif message.type is MessageType.MsgSnap:  # what became of a snapshot is always told
                 transport._reports.snapshot_done(group, message.to, False)
                 transport._reports.unreachable(group, message.to)

@@ -25,7 +25,7 @@ _CORE: Final = (
 )
 _FALLBACK_TESTS: Final = ("raftpb/test_message.py", *(f"core/test_{name}.py" for name in _CORE))
 _FALLBACK_RUNS: Final = 40
-_FALLBACK_PATIENCE: Final = 5
+_FALLBACK_TIME_FACTOR: Final = 5
 """How much longer than anything that is named the fallback may take: it is many tests at once."""
 
 _FAILED = re.compile(r"^(?:FAILED|ERROR) tests/(.*?)(?: - .*)?$", re.MULTILINE)
@@ -140,7 +140,7 @@ def kill(row: Row, copy: Path, limit_seconds: float, with_fallback: bool = True)
     began = time.monotonic()
     killers = [*named_killers([row]), *(fallback_killers([row]) if with_fallback else ())]
     for killer in killers:
-        shot = shoot(killer, copy, limit_seconds * (_FALLBACK_PATIENCE if killer.is_fallback else 1))
+        shot = shoot(killer, copy, limit_seconds * (_FALLBACK_TIME_FACTOR if killer.is_fallback else 1))
         if shot.code != _PASSED:
             verdict = Verdict.TIMED_OUT if shot.timed_out else Verdict.KILLED
             return Outcome(row, verdict, shot.failed, time.monotonic() - began, killer.is_fallback)

@@ -9,7 +9,7 @@ from pyraft.core.errors import StorageError
 from pyraft.core.log_reader import UNKNOWN
 from pyraft.core.read_queue import context_of
 from pyraft.core.rules.raft import Raft
-from pyraft.core.snapshot_wait import PATIENCE
+from pyraft.core.snapshot_wait import LONG_WAIT_TIMEOUTS
 from pyraft.core.tracker.progress import REPLICATE, Progress
 from pyraft.core.types import MAX_ENTRY_OVERHEAD, payload_size, u64
 from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP
@@ -119,7 +119,7 @@ def _maybe_send_snapshot(r: Raft, progress: Progress) -> bool:
                 "%x: %x cannot catch up: snapshot() has raised SnapshotUnavailableError for %d election timeouts",
                 r.id,
                 progress.id,
-                PATIENCE,
+                LONG_WAIT_TIMEOUTS,
             )
         else:
             r.logger.debug("%x: no snapshot for %x yet, it is being made", r.id, progress.id)

@@ -59,10 +59,10 @@ class MessageLane:
         """The current connection; None while disconnected."""
         return self._connection
 
-    def offer(self, group: int, packed: bytes, patience: float = 0.0, is_urgent: bool = False) -> None:
+    def offer(self, group: int, packed: bytes, delay: float = 0.0, is_urgent: bool = False) -> None:
         """Queue a `pack_message` result, or drop it and report the loss.
 
-        The message may wait `patience` seconds to share a write with others. All callers pass 0 or the same value.
+        The message may wait `delay` seconds to share a write with others. All callers pass 0 or the same value.
         """
         limits = self._limits
         if is_urgent and self._connection is not None and not self._connection.is_writable:
@@ -76,7 +76,7 @@ class MessageLane:
         ):
             if self._connection is not None and self._connection.is_writable:
                 self._flush()
-                self.offer(group, packed, patience, is_urgent)
+                self.offer(group, packed, delay, is_urgent)
             else:
                 self._overflow(group)
             return
@@ -84,11 +84,11 @@ class MessageLane:
         self.queued_bytes += len(packed)
         if self._connection is None or self._is_scheduled:
             return
-        if not patience:
+        if not delay:
             self._is_scheduled = True
             self._loop.call_soon(self._flush)
         elif self._timer is None:
-            self._timer = self._loop.call_later(patience, self._flush)
+            self._timer = self._loop.call_later(delay, self._flush)
 
     def offer_note(self, frame: bytes) -> None:
         """Send a NOTE frame over the current connection, in the next loop iteration at the latest."""

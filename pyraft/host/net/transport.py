@@ -316,9 +316,9 @@ class Transport:
 
     # -- sending
 
-    def send(self, group: int, founding: int, message: Message, patience: float = 0.0) -> None:
+    def send(self, group: int, founding: int, message: Message, delay: float = 0.0) -> None:
         """Queue `message` for the node in its `to`, or drop it and report that. Never blocks. The message may be
-        delayed by `patience` seconds to batch it with others.
+        delayed by `delay` seconds to batch it with others.
 
         Raises ValueError unless 0 <= group < 2^63 and 0 <= founding < 2^32.
         """
@@ -344,7 +344,7 @@ class Transport:
             return
         if len(data) > self._append_bytes and (halves := split_append(message)):
             for half in halves:
-                self.send(group, founding, half, patience)
+                self.send(group, founding, half, delay)
             return
         if len(data) > self._limits.message_bytes:
             most = self._limits.message_bytes
@@ -353,7 +353,7 @@ class Transport:
             )
             link.messages.drop(group)
             return
-        link.messages.offer(group, pack_message(group, founding, data), patience, message.type not in _DATA)
+        link.messages.offer(group, pack_message(group, founding, data), delay, message.type not in _DATA)
 
     def send_note(self, id: int, kind: int, data: bytes) -> None:
         """Send a note to node `id`. It is dropped without a report if the link is down or congested.

@@ -56,7 +56,7 @@ class Process:
     """An outbox and what it has sent."""
 
     def __init__(self, options: GroupOptions | None = None, *, is_registered: bool = True) -> None:
-        self.outbox = Outbox(1, 77, options or GroupOptions(), patience=50, latencies=Latencies())
+        self.outbox = Outbox(1, 77, options or GroupOptions(), timeout_ticks=50, latencies=Latencies())
         if is_registered:
             self.outbox.take_registration(77, 5)
 

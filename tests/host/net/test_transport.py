@@ -365,13 +365,13 @@ def test_messages_with_patience_leave_with_the_next_one_or_by_themselves() -> No
     async def scenario() -> None:
         async with hosts(1, 2) as (one, two):
             for number in range(3):
-                one.transport.send(number, 0, heartbeat(1, 2), patience=60.0)
+                one.transport.send(number, 0, heartbeat(1, 2), delay=60.0)
             await asyncio.sleep(0.01)
             assert one.transport.peers()[2].queued_messages == 3
             one.send(3, heartbeat(1, 2))
             await until(lambda: len(two.received) == 4)
             assert [group for group, _ in two.received] == [0, 1, 2, 3]
-            one.transport.send(4, 0, heartbeat(1, 2), patience=0.001)
+            one.transport.send(4, 0, heartbeat(1, 2), delay=0.001)
             await until(lambda: len(two.received) == 5)
 
     run(scenario())

@@ -44,7 +44,7 @@ class Process:
 
     def __init__(self, nonce: int = 7) -> None:
         self.node = Node()
-        self.reads = Reads(1, nonce, 100, patience=50, latencies=Latencies())
+        self.reads = Reads(1, nonce, 100, timeout_ticks=50, latencies=Latencies())
 
     def ask(self) -> bytes:
         """Begin a round; return its context."""

@@ -104,8 +104,8 @@ class _Place:
 class Outbox:
     """The requests of this process that are not answered yet."""
 
-    def __init__(self, node: int, nonce: int, options: GroupOptions, patience: int, latencies: Latencies) -> None:
-        """Set up the outbox. Requests time out after `patience` ticks, and their latency is recorded in `latencies`."""
+    def __init__(self, node: int, nonce: int, options: GroupOptions, timeout_ticks: int, latencies: Latencies) -> None:
+        """Set up the outbox. Requests time out after `timeout_ticks`, and their latency is recorded in `latencies`."""
         self.nonce = nonce
         """A number that uniquely identifies this process."""
         self.session = 0
@@ -129,7 +129,7 @@ class Outbox:
         """All pending requests by number, in ascending order of both number and deadline."""
         self._unsent: list[Pending[Any]] = []
         self._create_future: Callable[[], asyncio.Future[bytes]] | None = None
-        self._timeout_ticks = patience
+        self._timeout_ticks = timeout_ticks
         self._latencies = latencies
         self._clock = 0
         self._bytes = 0

@@ -49,13 +49,13 @@ class _Applied(NamedTuple):
 class OverloadControl:
     """Adjusts an outbox's limit on pending requests at each tick."""
 
-    def __init__(self, name: str, node: NodeLike, state: ReplicaState, outbox: Outbox, patience: int) -> None:
-        """Set up the control. `patience` is the request timeout in ticks."""
+    def __init__(self, name: str, node: NodeLike, state: ReplicaState, outbox: Outbox, timeout_ticks: int) -> None:
+        """Set up the control. `timeout_ticks` is the request timeout in ticks."""
         self._name = name
         self._node = node
         self._state = state
         self._outbox = outbox
-        self._timeout_ticks = patience
+        self._timeout_ticks = timeout_ticks
         self._quiet_until = 0
         self._clock = 0
         self._committed = 0

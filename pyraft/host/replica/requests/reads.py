@@ -51,8 +51,8 @@ class _Round(NamedTuple):
 class Reads:
     """The pending reads of one group on this node."""
 
-    def __init__(self, node: int, nonce: int, max_count: int, patience: int, latencies: Latencies) -> None:
-        """Set up the queue. Reads time out after `patience` ticks, and their latency is recorded in `latencies`."""
+    def __init__(self, node: int, nonce: int, max_count: int, timeout_ticks: int, latencies: Latencies) -> None:
+        """Set up the queue. Reads time out after `timeout_ticks`, and their latency is recorded in `latencies`."""
         self.why_waiting = "no quorum answers"
         """A readable reason why the last ReadIndex request failed."""
         self.fresh_at = float("-inf")
@@ -67,7 +67,7 @@ class Reads:
         self._node = node
         self._nonce = nonce
         self._max_count = max_count
-        self._timeout_ticks = patience
+        self._timeout_ticks = timeout_ticks
         self._latencies = latencies
         self._clock = 0
         self._deadlines: deque[tuple[int, asyncio.Future[None]]] = deque()
