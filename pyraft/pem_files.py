@@ -133,8 +133,8 @@ def why_not_trusted(certificate: Mapping[str, Any] | None, host: str, node_name:
         fitting = {host, f"*.{host.partition('.')[2]}"}
     if names & fitting or names_a_node(names, node_name):
         return ""
-    said = printable(", ".join(sorted(names))[:200]) or "no name"
-    return f"expected a certificate for {host} or for a node, got one for {said}"
+    shown_names = printable(", ".join(sorted(names))[:200]) or "no name"
+    return f"expected a certificate for {host} or for a node, got one for {shown_names}"
 
 
 def read_pem(path: StrPath, kind: str) -> bytes:

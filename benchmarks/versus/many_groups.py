@@ -122,15 +122,15 @@ class Run:
         return Step(seconds, cpu_seconds)
 
     def _until(self, name: str, began: float, holds: Callable[[int], bool]) -> None:
-        said = time.monotonic()
+        reported_at = time.monotonic()
         while not all(map(holds, self._cluster.running())):
             self._cluster.check()
             self._ask_admin_ports()
             now = time.monotonic()
             if now - began > self._timeout:
                 raise ClusterError(f"{name}: not done after {self._timeout:.0f} s\n{self._cluster.tail(1)}")
-            if now - said > _PROGRESS_SECONDS:
-                said, hosts = now, self._cluster.running()
+            if now - reported_at > _PROGRESS_SECONDS:
+                reported_at, hosts = now, self._cluster.running()
                 leads, awake = ([self._figure(id, figure) for id in hosts] for figure in ("leads", "awake"))
                 self._say(f"  {name}, {now - began:.0f} s: they lead {leads}, and {awake} do not rest")
             time.sleep(0.1)

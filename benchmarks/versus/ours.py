@@ -39,9 +39,9 @@ class Build:
             return
         environment = {"PYTHONPATH": os.pathsep.join(map(str, (*self._find(), _PROGRAMS)))}  # for `key_loads`
         command = [sys.executable, "-P", "-c", _IS_COMPILED]
-        said = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-        if said.stdout.strip() != str(self._is_compiled):
-            raise NotBuiltError(f"expected compiled: {self._is_compiled}, got {said.stdout}{said.stderr[-500:]}")
+        probe = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        if probe.stdout.strip() != str(self._is_compiled):
+            raise NotBuiltError(f"expected compiled: {self._is_compiled}, got {probe.stdout}{probe.stderr[-500:]}")
         self._environment = environment
 
     def command(self, program: str, *arguments: str) -> Command:

@@ -218,9 +218,9 @@ class Client:
     ) -> Page:
         """Return a page of up to `limit` keys that begin with `prefix`, starting after the key `after`."""
         query = {"prefix": prefix, "limit": limit, "max_age": max_age} | ({} if after is None else {"after": after})
-        said = (await self._ask("GET", node, f"/-/keys?{urlencode(query)}")).json
-        found = [Found(to_bytes(one["key"]), to_bytes(one["value"]), one["revision"]) for one in said["keys"]]
-        return Page(said["revision"], found, to_bytes(said["after"]) if said["after"] is not None else None)
+        document = (await self._ask("GET", node, f"/-/keys?{urlencode(query)}")).json
+        found = [Found(to_bytes(one["key"]), to_bytes(one["value"]), one["revision"]) for one in document["keys"]]
+        return Page(document["revision"], found, to_bytes(document["after"]) if document["after"] is not None else None)
 
     async def transact(self, node: int, transaction: Mapping[str, object], *, once: Once | None = None) -> int:
         """Apply several writes atomically, and return the store's revision. Raises ConditionFailedError.
@@ -283,8 +283,8 @@ class Client:
                 revision, count = int(head["revision"]), int(head["keys"])
                 async for line in response.content:
                     if line.endswith(b"\n"):
-                        said = json.loads(line)
-                        values[to_bytes(said["key"])] = to_bytes(said["value"])
+                        document = json.loads(line)
+                        values[to_bytes(document["key"])] = to_bytes(document["value"])
         except (aiohttp.ClientError, OSError, TimeoutError, _CutOffError) as error:
             raise UnavailableError(f"{_node(url)} did not send its keys: {_reason(error)}") from error
         except (ValueError, KeyError, TypeError, RecursionError) as error:
@@ -466,12 +466,12 @@ class _Answer(NamedTuple):
     @property
     def json(self) -> dict[str, Any]:
         try:
-            said = json.loads(self.body)
+            document = json.loads(self.body)
         except (ValueError, RecursionError):
-            said = None
-        if not isinstance(said, dict):
+            document = None
+        if not isinstance(document, dict):
             raise ProtocolError(f"expected the answer of a node, got {self.body[:60]!a}")
-        return said
+        return document
 
     @property
     def revision(self) -> int:
@@ -506,10 +506,10 @@ def _headers(once: Once | None) -> dict[str, str]:
 
 def _changes(url: str, line: bytes) -> Changes:
     """Parse one line of a watch stream. If the line reports an error, raise it."""
-    said = json.loads(line)
-    if "error" in said:
+    document = json.loads(line)
+    if "error" in document:
         raise _error(url, HTTPStatus.SERVICE_UNAVAILABLE, line)
-    return Changes(said["revision"], {to_bytes(one["key"]): _value(one) for one in said["changes"]})
+    return Changes(document["revision"], {to_bytes(one["key"]): _value(one) for one in document["changes"]})
 
 
 def _value(change: Mapping[str, object]) -> bytes | None:
@@ -519,17 +519,17 @@ def _value(change: Mapping[str, object]) -> bytes | None:
 def _error(request: str, status: int, body: bytes) -> Exception:
     """Return the exception that corresponds to an error response."""
     try:
-        said = json.loads(body)
-        reason, code = str(said["error"]), said["code"]
+        document = json.loads(body)
+        reason, code = str(document["error"]), document["code"]
         match code:
             case "unknown_outcome":
                 return UnknownOutcomeError(reason)
             case "session_expired":
                 return SessionExpiredError(reason)
             case "condition_failed":
-                return ConditionFailedError(reason, said["failed"], said["revision"])
+                return ConditionFailedError(reason, document["failed"], document["revision"])
             case "history_lost":
-                return HistoryLostError(reason, said["oldest"])
+                return HistoryLostError(reason, document["oldest"])
             case "not_served" | "too_many_requests" | "removed":
                 return UnavailableError(reason)
             case "unauthorized":

@@ -17,12 +17,12 @@ def from_bytes(data: bytes) -> str | dict[str, str]:
         return {"base64": base64.b64encode(data).decode()}
 
 
-def to_bytes(said: object) -> bytes:
-    """Decode the JSON value `said` to bytes. Raises JsonBytesError if it is not a valid encoding."""
+def to_bytes(json_value: object) -> bytes:
+    """Decode the JSON value `json_value` to bytes. Raises JsonBytesError if it is not a valid encoding."""
     try:
-        match said:
+        match json_value:
             case str():
-                return said.encode()
+                return json_value.encode()
             case {"base64": str(text), **rest} if not rest:
                 return base64.b64decode(text, validate=True)
     except ValueError:

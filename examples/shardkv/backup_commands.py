@@ -117,12 +117,12 @@ def _restore(given: Namespace) -> str:
 
 def _progress(verb: str) -> Progress:
     """Return a callback that periodically prints the percentage done."""
-    said_at = time.monotonic()
+    reported_at = time.monotonic()
 
     def say(done: int, total: int) -> None:
-        nonlocal said_at
-        if done < total and time.monotonic() - said_at >= _PROGRESS_SECONDS:
-            said_at = time.monotonic()
+        nonlocal reported_at
+        if done < total and time.monotonic() - reported_at >= _PROGRESS_SECONDS:
+            reported_at = time.monotonic()
             print(f"{100 * done // total} % {verb}", file=sys.stderr, flush=True)
 
     return say

@@ -122,13 +122,13 @@ async def _run(given: Namespace) -> int:
 
 async def _wait(routes: Routes, timeout: float) -> None:
     now = asyncio.get_running_loop().time
-    began = said = now()
+    began = reported_at = now()
     while (found := await routes.refresh()).moves or found.is_changing():
         if now() - began >= timeout:
             raise NotServedError(f"not done in {timeout:g} s: {await _pending(routes)}", may_still_happen=False)
-        if now() - said >= _PROGRESS_SECONDS and sys.stderr.isatty():
+        if now() - reported_at >= _PROGRESS_SECONDS and sys.stderr.isatty():
             print(await _pending(routes), file=sys.stderr)
-            said = now()
+            reported_at = now()
         await asyncio.sleep(_LOOK_SECONDS)
 
 
@@ -195,13 +195,13 @@ async def _wait_for_node(routes: Routes, node: int, seconds: float) -> None:
 
 async def _wait_until_replaced(routes: Routes, node: int) -> None:
     now = asyncio.get_running_loop().time
-    said = now()
+    reported_at = now()
     while node in routes.map.nodes or (routes.map.meta is not None and node in routes.map.meta.parting):
         await asyncio.sleep(_LOOK_SECONDS)
         with suppress(NotServedError):  # the meta group may be electing a new leader
             await routes.refresh()
-        if now() - said >= _PROGRESS_SECONDS:
-            said = now()
+        if now() - reported_at >= _PROGRESS_SECONDS:
+            reported_at = now()
             print(f"{await _pending(routes)}; the replacement continues after Ctrl-C", flush=True)
     print(f"version {routes.map.version}; node {node} is in no group any more, and can be switched off")
     print(f"export SHARDKV_SERVERS={printable(','.join(address for _, address in sorted(routes.map.nodes.items())))}")

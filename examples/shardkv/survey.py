@@ -75,25 +75,27 @@ class Report:
     def decode(data: bytes) -> Report:
         """Decode a report, even one from a later release. Raises ValueError."""
         try:
-            said = json.loads(data)
-            groups = {int(number): _decode_replica(one) for number, one in said["groups"].items()}
-            refusals = {int(id): str(why) for id, why in said["refusals"].items()}
-            ports = None if said.get("open_ports") is None else [str(port) for port in said["open_ports"]]
-            return Report(said["node"], said["problem"], said["note"], groups, refusals, ports)
+            document = json.loads(data)
+            groups = {int(number): _decode_replica(one) for number, one in document["groups"].items()}
+            refusals = {int(id): str(why) for id, why in document["refusals"].items()}
+            ports = None if document.get("open_ports") is None else [str(port) for port in document["open_ports"]]
+            return Report(document["node"], document["problem"], document["note"], groups, refusals, ports)
         except (KeyError, TypeError, AttributeError) as error:
             raise ValueError(f"expected the report of a node, got {data[:60]!a}") from error
 
 
-def _decode_replica(said: dict[str, Any]) -> Replica:
+def _decode_replica(document: dict[str, Any]) -> Replica:
     """Decode one replica of a report. Earlier releases may omit the fields after `size`."""
-    unfit = {int(id): str(why) for id, why in said.get("unfit", {}).items()}
-    first = (said["leader"], said["term"], said["level"], said["kind"], said["size"])
-    problems = None if said.get("problems") is None else [_decode_problem(one) for one in said["problems"]]
-    return Replica(*first, said.get("running"), said.get("snapshot_problem", ""), unfit, problems)
+    unfit = {int(id): str(why) for id, why in document.get("unfit", {}).items()}
+    first = (document["leader"], document["term"], document["level"], document["kind"], document["size"])
+    problems = None if document.get("problems") is None else [_decode_problem(one) for one in document["problems"]]
+    return Replica(*first, document.get("running"), document.get("snapshot_problem", ""), unfit, problems)
 
 
-def _decode_problem(said: dict[str, Any]) -> Problem:
-    return Problem(said["code"], said["text"], said["group"], said["bars_serving"], said["bars_stopping"])
+def _decode_problem(document: dict[str, Any]) -> Problem:
+    return Problem(
+        document["code"], document["text"], document["group"], document["bars_serving"], document["bars_stopping"]
+    )
 
 
 @dataclass(frozen=True, slots=True)

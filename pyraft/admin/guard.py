@@ -74,7 +74,7 @@ class PortGuard:
         if names_a_node(names, self._node_name):
             raise AccessRefusedError(HTTPStatus.FORBIDDEN, "the certificate of a node is no administrator's")
         if not names & self._administrators:
-            said = ", ".join(sorted(names))[:200] or "no name"
-            reason = f"the certificate is for {said}: it needs an administrator's name among its subjectAltNames"
+            shown_names = ", ".join(sorted(names))[:200] or "no name"
+            reason = f"the certificate is for {shown_names}: it needs an administrator's name among its subjectAltNames"
             raise AccessRefusedError(HTTPStatus.FORBIDDEN, reason)
         return Caller(min(names & self._administrators), Role.ADMIN)

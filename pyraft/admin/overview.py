@@ -127,8 +127,8 @@ class Overview:
         headers = {"Authorization": token} if token else {}
         scheme = "https://" if token and is_secret else "http"
         others = [member for member in members if member["id"] != self._host.node]
-        said = await asyncio.gather(*(self._ask(member, headers, scheme, group.name) for member in others))
-        nodes = {member["id"]: node for member, node in zip(others, said, strict=True)}
+        reply = await asyncio.gather(*(self._ask(member, headers, scheme, group.name) for member in others))
+        nodes = {member["id"]: node for member, node in zip(others, reply, strict=True)}
         nodes[self._host.node] = self._own(group)
         return {
             "cluster": self._host.options.cluster,
@@ -154,10 +154,10 @@ class Overview:
             async with self._session.get(
                 url, params={"group": group}, headers=headers, allow_redirects=False
             ) as answer:
-                said = json.loads(await answer.read()) if answer.status == 200 else None
+                reply = json.loads(await answer.read()) if answer.status == 200 else None
         except Exception:  # a peer's bad response or address must not crash this node
             return None
-        return said if isinstance(said, dict) and said.get("id") == member["id"] else None
+        return reply if isinstance(reply, dict) and reply.get("id") == member["id"] else None
 
 
 class AdminOverview(Overview):

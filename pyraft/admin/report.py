@@ -46,13 +46,13 @@ class GroupProgress:
     def __init__(self, total: int) -> None:
         self._total = total
         self._done = 0
-        self._said_at = time.monotonic()
+        self._reported_at = time.monotonic()
 
     def step(self) -> None:
         """Count one finished group, and print the progress if a report is due."""
         self._done += 1
-        if self._done < self._total and time.monotonic() - self._said_at >= _PROGRESS_SECONDS:
-            self._said_at = time.monotonic()
+        if self._done < self._total and time.monotonic() - self._reported_at >= _PROGRESS_SECONDS:
+            self._reported_at = time.monotonic()
             complain(f"{self._done} of {self._total} groups")
 
 

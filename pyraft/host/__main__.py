@@ -254,12 +254,12 @@ def _restore(options: Namespace) -> int:
 
 def _progress() -> Callable[[int, int], None]:
     """Return a callback that periodically prints the percentage done to standard error."""
-    said_at = time.monotonic()
+    reported_at = time.monotonic()
 
     def say(done: int, total: int) -> None:
-        nonlocal said_at
-        if done < total and time.monotonic() - said_at >= _PROGRESS_SECONDS:
-            said_at = time.monotonic()
+        nonlocal reported_at
+        if done < total and time.monotonic() - reported_at >= _PROGRESS_SECONDS:
+            reported_at = time.monotonic()
             print(f"pyraft: {100 * done // total} % done", file=sys.stderr, flush=True)
 
     return say

@@ -708,13 +708,13 @@ class Group:
 
     def _check_addresses(self, wish: Wish, members: Members) -> None:
         """Raise ChangeRefusedError if a new member has the address of another current or joining member."""
-        said = {
+        messages = {
             id: address for id, address in {**wish.add, **wish.learners}.items() if id not in members.ids and address
         }
         goal = members.goal or Goal(frozenset())
         coming = {id: address for id, address in goal.addresses.items() if id in goal.voters | goal.learners}
-        taken = {id: self._addresses(id).address for id in members.ids} | {**coming, **said}
-        for id, address in said.items():
+        taken = {id: self._addresses(id).address for id in members.ids} | {**coming, **messages}
+        for id, address in messages.items():
             for other in sorted(taken.keys() - wish.remove - {id}):
                 if taken[other] == address:
                     raise ChangeRefusedError(f"member {other} is at {address} already")

@@ -82,17 +82,17 @@ def normalize_address(text: str) -> str:
     node could reach it.
     """
     check_type("an address", text, str, "text of the form host:port")
-    said = text.strip()
-    url = said if "://" in said else f"raft://{said}"
-    if not said.isascii() or len(said) > MAX_ADDRESS_BYTES:
-        raise ValueError(f"expected an address host:port, got {said[:60]!a}")
+    stripped = text.strip()
+    url = stripped if "://" in stripped else f"raft://{stripped}"
+    if not stripped.isascii() or len(stripped) > MAX_ADDRESS_BYTES:
+        raise ValueError(f"expected an address host:port, got {stripped[:60]!a}")
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError:
         host = port = None
     if not host or port is None or parts.username is not None or parts.path not in ("", "/") or parts.query:
-        raise ValueError(f"expected an address host:port, got {said[:60]!a}")
+        raise ValueError(f"expected an address host:port, got {stripped[:60]!a}")
     if host == "localhost":
         host = "127.0.0.1"
     try:
@@ -101,6 +101,6 @@ def normalize_address(text: str) -> str:
         return f"{host.rstrip('.')}:{port}"
     if number.is_unspecified:
         raise ValueError(
-            f"expected an address that other nodes can reach, got {said}: it means any address of a machine"
+            f"expected an address that other nodes can reach, got {stripped}: it means any address of a machine"
         )
     return f"[{number}]:{port}" if isinstance(number, IPv6Address) else f"{number}:{port}"

@@ -157,6 +157,6 @@ def _take_screenshot(address: str, target: Path, size: str, dark: bool) -> None:
             f"--screenshot={target}",
             address,
         ]
-        said = subprocess.run([program, *arguments], capture_output=True, timeout=_TIMEOUT_SECONDS, check=False)
-    if said.returncode != 0 or not target.is_file():
-        raise _UsageError(f"{program} took no picture: {said.stderr.decode(errors='replace')[-400:]}")
+        probe = subprocess.run([program, *arguments], capture_output=True, timeout=_TIMEOUT_SECONDS, check=False)
+    if probe.returncode != 0 or not target.is_file():
+        raise _UsageError(f"{program} took no picture: {probe.stderr.decode(errors='replace')[-400:]}")

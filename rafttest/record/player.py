@@ -333,7 +333,7 @@ class Player:
 
 def _distinct_lines(expected: bytes, actual: bytes) -> tuple[list[str], list[str]]:
     """Format both outputs as text. If the texts are equal, also show the raw bytes."""
-    said = output.describe(expected), output.describe(actual)
-    if said[0] != said[1]:
-        return said
-    return [*said[0], f"bytes {expected.hex()}"], [*said[1], f"bytes {actual.hex()}"]
+    outputs = output.describe(expected), output.describe(actual)
+    if outputs[0] != outputs[1]:
+        return outputs
+    return [*outputs[0], f"bytes {expected.hex()}"], [*outputs[1], f"bytes {actual.hex()}"]

@@ -83,11 +83,11 @@ class _RecordingWatcher(Player):
 
     def taking(self, one: Input) -> None:
         kind = _KINDS.get(one.call.name, Kind.REQUEST)
-        said = describe(one.output) if one.output[0] == Form.ERROR else []
+        printed = describe(one.output) if one.output[0] == Form.ERROR else []
         if kind is Kind.RECEIVE:
-            self._refusal = said
+            self._refusal = printed
             return
-        self.recorder.add(kind, one.number, self.id, "\n".join([str(one), *said]))
+        self.recorder.add(kind, one.number, self.id, "\n".join([str(one), *printed]))
 
     def stepping(self, m: Message) -> None:
         self._know(m.from_)

@@ -90,13 +90,13 @@ class _Run:
                 text = f"{directive.text} {command.input}".strip()
                 event = cluster.recorder.add(Kind.REQUEST, cluster.moment, int(asked), text)
         try:
-            said = self.environment.execute(command)
+            printed = self.environment.execute(command)
         except CommandError as error:
             raise MalformedTraceError(self.trace.path, directive.line, str(error)) from None
         except (RaftError, RestlessError) as error:
             cluster.note(Kind.VIOLATION, f"{type(error).__name__}: {error}")
             return
-        lines = significant_lines(said)
+        lines = significant_lines(printed)
         if event is not None and lines != ["ok"] and lines:
             event.text = "\n".join([event.text, *map(visible, lines)])
         if lines != significant_lines(directive.expected):

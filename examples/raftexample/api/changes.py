@@ -33,8 +33,8 @@ class Change:
 
 def member_in(body: bytes) -> Change:
     """Parse a request to add one member; with `"learner": true` it stays a learner. Raises ChangeError."""
-    said = _object(body, MEMBER)
-    id, url, is_learner = said.get("id"), said.get("url"), said.get("learner", False)
+    document = _object(body, MEMBER)
+    id, url, is_learner = document.get("id"), document.get("url"), document.get("learner", False)
     if type(id) is not int or not isinstance(url, str) or not isinstance(is_learner, bool):
         raise ChangeError(f"expected a member, {MEMBER}")
     return Change(learners={id: url}) if is_learner else Change(add={id: url})
@@ -42,28 +42,28 @@ def member_in(body: bytes) -> Change:
 
 def change_in(body: bytes) -> Change:
     """Parse a request to change several members at once. Raises ChangeError."""
-    said = _object(body, CHANGE)
-    remove, version = said.get("remove", []), said.get("version")
-    if said.keys() - {"add", "learners", "remove", "version"} or not isinstance(remove, list):
+    document = _object(body, CHANGE)
+    remove, version = document.get("remove", []), document.get("version")
+    if document.keys() - {"add", "learners", "remove", "version"} or not isinstance(remove, list):
         raise ChangeError(f"expected a change, {CHANGE}")
     if any(type(id) is not int for id in remove) or not (version is None or isinstance(version, int)):
         raise ChangeError(f"expected a change, {CHANGE}")
-    return Change(_members(said.get("add", {})), _members(said.get("learners", {})), remove, version)
+    return Change(_members(document.get("add", {})), _members(document.get("learners", {})), remove, version)
 
 
-def _members(said: object) -> dict[int, str]:
-    if not isinstance(said, dict) or not all(isinstance(url, str) for url in said.values()):
+def _members(document: object) -> dict[int, str]:
+    if not isinstance(document, dict) or not all(isinstance(url, str) for url in document.values()):
         raise ChangeError(f"expected a change, {CHANGE}")
-    if not all(id.isascii() and id.isdigit() and len(id) < 20 for id in said):
-        raise ChangeError(f"expected ids of members, got {', '.join(said)[:60]!a}")
-    return {int(id): url for id, url in said.items()}
+    if not all(id.isascii() and id.isdigit() and len(id) < 20 for id in document):
+        raise ChangeError(f"expected ids of members, got {', '.join(document)[:60]!a}")
+    return {int(id): url for id, url in document.items()}
 
 
 def _object(body: bytes, example: str) -> dict[str, object]:
     try:
-        said = json.loads(body)
+        document = json.loads(body)
     except (ValueError, RecursionError):
-        said = None
-    if not isinstance(said, dict):
+        document = None
+    if not isinstance(document, dict):
         raise ChangeError(f"expected JSON, {example}")
-    return said
+    return document

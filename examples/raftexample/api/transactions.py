@@ -18,12 +18,12 @@ _TRANSACTION: Final = '{"if": [{"key": "a", "revision": 7}], "do": [{"put": "a",
 def transaction_in(body: bytes) -> bytes:
     """Return the command of the store that a body describes. Raises ProblemError, JsonBytesError."""
     try:
-        said = json.loads(body)
+        document = json.loads(body)
     except (ValueError, RecursionError):
-        said = None
-    if not isinstance(said, dict) or said.keys() - {"if", "do"}:
+        document = None
+    if not isinstance(document, dict) or document.keys() - {"if", "do"}:
         raise bad_request(f"expected a transaction in JSON, {_TRANSACTION}")
-    conditions, writes = _objects(said.get("if", [])), _objects(said.get("do", []))
+    conditions, writes = _objects(document.get("if", [])), _objects(document.get("do", []))
     command = kv.command(*map(_condition, conditions), *map(_change, writes))
     try:
         decode_command(command)
@@ -41,36 +41,36 @@ def check_key(key: bytes) -> None:
         raise ProblemError(HTTPStatus.REQUEST_URI_TOO_LONG, reason, "key_too_long")
 
 
-def _condition(said: dict[str, object]) -> bytes:
-    key = _key(said.get("key"))
-    match {name: value for name, value in said.items() if name != "key"}:
-        case {"revision": int(revision)} if len(said) == 2 and type(revision) is int and 0 <= revision < 1 << 63:
+def _condition(document: dict[str, object]) -> bytes:
+    key = _key(document.get("key"))
+    match {name: value for name, value in document.items() if name != "key"}:
+        case {"revision": int(revision)} if len(document) == 2 and type(revision) is int and 0 <= revision < 1 << 63:
             return kv.if_revision(key, revision) if revision else kv.if_absent(key)
-        case {"value": value} if len(said) == 2:
+        case {"value": value} if len(document) == 2:
             return kv.if_value(key, to_bytes(value))
-        case {"exists": bool(exists)} if len(said) == 2:
+        case {"exists": bool(exists)} if len(document) == 2:
             return kv.if_present(key) if exists else kv.if_absent(key)
     raise bad_request('expected a condition, {"key": "a"} with one of "revision", "value" and "exists"')
 
 
-def _change(said: dict[str, object]) -> bytes:
-    if said.keys() == {"put", "value"}:
-        return kv.put(_key(said["put"]), to_bytes(said["value"]))
-    if said.keys() == {"delete"}:
-        return kv.delete(_key(said["delete"]))
+def _change(document: dict[str, object]) -> bytes:
+    if document.keys() == {"put", "value"}:
+        return kv.put(_key(document["put"]), to_bytes(document["value"]))
+    if document.keys() == {"delete"}:
+        return kv.delete(_key(document["delete"]))
     raise bad_request('expected a write, {"put": "a", "value": "1"} or {"delete": "a"}')
 
 
-def _key(said: object) -> bytes:
-    key = to_bytes(said)
+def _key(document: object) -> bytes:
+    key = to_bytes(document)
     check_key(key)
     return key
 
 
-def _objects(said: object) -> list[dict[str, object]]:
-    if not isinstance(said, list) or not all(isinstance(one, dict) for one in said):
+def _objects(document: object) -> list[dict[str, object]]:
+    if not isinstance(document, list) or not all(isinstance(one, dict) for one in document):
         raise bad_request(f"expected a transaction, {_TRANSACTION}")
-    return said
+    return document
 
 
 def check_command(data: bytes) -> None:

@@ -92,19 +92,19 @@ class Judge:
         asked = {id: asyncio.create_task(scene.client.describe(id)) for id in running}
         if asked:
             await asyncio.wait(asked.values(), timeout=_ANSWER_SECONDS)
-        said: dict[int, dict[str, Any]] = {}
+        statuses: dict[int, dict[str, Any]] = {}
         for id, task in asked.items():
             if task.done() and task.exception() is None:
-                said[id] = task.result()
+                statuses[id] = task.result()
                 self._up[id] = numbers[id]
             task.cancel()
-        scene.seen = said
-        leaders = [(one["term"], id) for id, one in said.items() if one["leader"] == id]
+        scene.seen = statuses
+        leaders = [(one["term"], id) for id, one in statuses.items() if one["leader"] == id]
         scene.leader = max(leaders, default=(0, 0))[1]
         marks, scene.marks[:] = scene.marks[:], []
-        self._timeline.add(self._counts.writes, {id: self._state(id, said) for id in scene.cluster.nodes}, marks)
+        self._timeline.add(self._counts.writes, {id: self._state(id, statuses) for id in scene.cluster.nodes}, marks)
 
-    def _state(self, id: int, said: dict[int, dict[str, Any]]) -> str:
+    def _state(self, id: int, statuses: dict[int, dict[str, Any]]) -> str:
         """Return a node's state as the timeline labels it."""
         scene = self._scene
         node = scene.cluster.nodes[id]
@@ -116,5 +116,5 @@ class Judge:
             return "starting"
         ways = [way for way in scene.links.closed_ways if id in way]
         is_cut = len(ways) >= len(scene.cluster.nodes) - 1
-        leads = id in said and said[id]["leader"] == id
+        leads = id in statuses and statuses[id]["leader"] == id
         return ("cut off, " if is_cut else "") + ("leads" if leads else "follows")

@@ -110,7 +110,7 @@ class Template:
         """Read the fork server's output and record exit codes; return each line split into words."""
         assert self._process.stdout is not None
         fd = self._process.stdout.fileno()
-        said: list[list[str]] = []
+        outputs: list[list[str]] = []
         while select.select([fd], [], [], seconds)[0]:
             data = os.read(fd, 1 << 16)
             if not data:
@@ -118,13 +118,13 @@ class Template:
             *lines, self._unread = (self._unread + data).split(b"\n")
             for line in lines:
                 words = line.decode().split()
-                said.append(words)
+                outputs.append(words)
                 if words[0] == _STARTED:
                     self._codes.pop(int(words[1]), None)
                 else:
                     self._codes[int(words[1])] = int(words[2])
             seconds = 0.0
-        return said
+        return outputs
 
 
 def main() -> None:

@@ -86,15 +86,15 @@ def read(path: Path) -> Backup:
     for number, line in enumerate(read_lines(path), 1):
         if not line.strip():
             continue
-        said = parse_json(line, str(path), number)
+        document = parse_json(line, str(path), number)
         try:
-            if said.keys() != {"backup"}:
-                pairs.append((to_bytes(said["key"]), to_bytes(said["value"])))
+            if document.keys() != {"backup"}:
+                pairs.append((to_bytes(document["key"]), to_bytes(document["value"])))
         except (ValueError, KeyError, AttributeError):
             raise InputError('expected a backup, {"key": "a", "value": "1"}', str(path), number) from None
-        has_places |= "place" in said
-        if "backup" in said:
-            abouts.append(said["backup"])
+        has_places |= "place" in document
+        if "backup" in document:
+            abouts.append(document["backup"])
     if not abouts and not has_places:
         return Backup(pairs, None)
     return Backup(pairs, _checked_revision(abouts, pairs, str(path)))

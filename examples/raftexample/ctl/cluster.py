@@ -110,9 +110,9 @@ class Cluster:
 
     async def ask_all(self, ask: Callable[[int], Awaitable[T]]) -> dict[int, T | None]:
         """Call `ask` for every member; return the answers by member id, with None for no answer."""
-        said = (await self.ask(self.client.describe))["members"]
+        listed = (await self.ask(self.client.describe))["members"]
         first = -1 - len(self.urls)  # members get negative keys, since endpoints are numbered from 0
-        urls = {one["id"]: one["client_url"] for one in said}
+        urls = {one["id"]: one["client_url"] for one in listed}
         self.urls.update({first - id: url for id, url in urls.items() if url})
 
         async def one(id: int) -> T | None:

@@ -161,16 +161,16 @@ async def members(cluster: Cluster, _: Namespace, output: Output) -> bool:
             task.cancel()
         await asyncio.gather(*attempts, return_exceptions=True)
     print("ctl: warning: no quorum has confirmed this list, so it may be out of date", file=sys.stderr)
-    _show_members(max(lists, key=lambda said: said["version"]), output)
+    _show_members(max(lists, key=lambda document: document["version"]), output)
     return True
 
 
-def _show_members(said: Mapping[str, Any], output: Output) -> None:
+def _show_members(document: Mapping[str, Any], output: Output) -> None:
     rows = [
-        (one["id"], "leader" if one["id"] == said["leader"] else one["role"], one["url"], one["client_url"])
-        for one in said["members"]
+        (one["id"], "leader" if one["id"] == document["leader"] else one["role"], one["url"], one["client_url"])
+        for one in document["members"]
     ]
-    output.show(said, f"{table(('ID', 'ROLE', 'URL', 'CLIENTS'), rows)}\nversion {said['version']}")
+    output.show(document, f"{table(('ID', 'ROLE', 'URL', 'CLIENTS'), rows)}\nversion {document['version']}")
 
 
 async def add(cluster: Cluster, options: Namespace, output: Output) -> bool:

@@ -19,28 +19,28 @@ class Output:
     def __init__(self, *, is_json: bool) -> None:
         self.is_json = is_json
 
-    def show(self, said: object, text: str = "") -> None:
-        """Print `said` as one line in JSON mode; otherwise print `text`, if any."""
+    def show(self, document: object, text: str = "") -> None:
+        """Print `document` as one line in JSON mode; otherwise print `text`, if any."""
         if self.is_json:
-            print(json.dumps(said), flush=True)
+            print(json.dumps(document), flush=True)
         elif text:
             print(printable_lines(text), flush=True)
 
     def rows(
-        self, names: Sequence[str], rows: Sequence[Sequence[object]], said: Iterable[object], *, is_first: bool
+        self, names: Sequence[str], rows: Sequence[Sequence[object]], document: Iterable[object], *, is_first: bool
     ) -> None:
-        """Print one page of a table, with the header if `is_first`. In JSON mode, print one line per item of `said`."""
+        """Print one page of a table, with the header if `is_first`. In JSON mode, print each item of `document`."""
         if self.is_json:
-            for one in said:
+            for one in document:
                 self.show(one)
             return
         lines = table(names, rows).splitlines()
         print("\n".join(lines if is_first else lines[1:]))
 
-    def value(self, said: object, value: bytes) -> None:
-        """Print `said` in JSON mode, otherwise `value` and a newline. `value` is escaped only for a terminal."""
+    def value(self, document: object, value: bytes) -> None:
+        """Print `document` in JSON mode, otherwise `value` and a newline. `value` is escaped only for a terminal."""
         if self.is_json:
-            self.show(said)
+            self.show(document)
         else:
             sys.stdout.buffer.write(for_terminal(value, sys.stdout) + b"\n")
             sys.stdout.flush()

@@ -106,15 +106,15 @@ def _from_environment(environment: Mapping[str, str]) -> Given:
 def _from_file(path: Path) -> Given:
     """Read options from a TOML file. Raises ValueError if it is unreadable or has an unknown key."""
     try:
-        said = parse_toml(read_text(path), str(path))
+        document = parse_toml(read_text(path), str(path))
     except InputError as error:
         raise ValueError(f"--config {error}") from None
-    for key, value in said.items():
+    for key, value in document.items():
         if key not in _FIELDS:
             raise ValueError(f"{path}: there is no setting {printable(key, 80)}{_nearest(key, _FIELDS)}")
         if any(isinstance(one, dict | list) for one in (value if isinstance(value, list) else [value])):
             raise ValueError(f"{path}: {key}: expected a value as on the command line, or a list of such values")
-    return {key: (f"{path}: {key}", _text(value)) for key, value in said.items()}
+    return {key: (f"{path}: {key}", _text(value)) for key, value in document.items()}
 
 
 def _text(value: object) -> str:

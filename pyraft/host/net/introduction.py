@@ -70,8 +70,8 @@ async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]
     for address, failure in zip(addresses, failures, strict=True):
         if not (isinstance(failure, RefusedByPeerError) and failure.code is Refusal.WAITING):
             answers[address] = "it is a member" if failure is None else describe(failure)
-        elif (said := failure.text.partition(" ")[0]) != address:
-            answers[address] = f"the node there advertises {said}: correct that address, or this one"
+        elif (announced := failure.text.partition(" ")[0]) != address:
+            answers[address] = f"the node there advertises {announced}: correct that address, or this one"
     if not answers:
         own = shared.nodes.me.address
         failure = await _ask(own, shared)

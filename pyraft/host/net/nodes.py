@@ -229,12 +229,12 @@ class NodeTable:
         if id == self._me.id or (known is not None and known.incarnation):
             return
         try:
-            said = normalize_address(address)
+            announced = normalize_address(address)
         except ValueError as error:
             if known is None:
                 logger.warning("node %d has no address that can be used: %s", id, error)
-            said = ""
-        self._put(Node(id=id, address=said or (known.address if known is not None else "")))
+            announced = ""
+        self._put(Node(id=id, address=announced or (known.address if known is not None else "")))
 
     def relocate(self, id: int, address: str) -> None:
         """Set the address of node `id` on the operator's request, until the node itself reports another.
@@ -242,9 +242,9 @@ class NodeTable:
         This helps when all nodes moved at once, so that none can tell the others. Raises ValueError for an invalid
         address.
         """
-        said = normalize_address(address)
+        announced = normalize_address(address)
         if id != self._me.id:
-            self._put(replace(self._nodes.get(id, Node(id=id)), address=said))
+            self._put(replace(self._nodes.get(id, Node(id=id)), address=announced))
 
     def add(self, id: int) -> None:
         """Record that `id` is a member, even if it was removed before."""

@@ -58,9 +58,9 @@ def note_port_without_tls(
         return None
     port = OpenPort(kind, address, owners)
     with _lock:
-        is_said = kind == CLIENT and any(one.kind == NODE for one in _ports)
+        is_reported = kind == CLIENT and any(one.kind == NODE for one in _ports)
         _ports.add(port)
-    if not is_said:
+    if not is_reported:
         logger.warning(
             "the %s port %s is open: it has no TLS, so whoever reaches it can %s. %s",
             kind,

@@ -81,8 +81,10 @@ class TlsFiles:
         """Raise PeerRefusedError unless the certificate's DNS `names` include the name of node `id`."""
         expected = self.node_name.replace("{id}", str(id))
         if expected and expected not in names:
-            said = ", ".join(sorted(names)[:4])[:200] or "no name"
-            text = f"expected a certificate for {expected} from node {id}, got one for {said!a}: give each node its own"
+            found = ", ".join(sorted(names)[:4])[:200] or "no name"
+            text = (
+                f"expected a certificate for {expected} from node {id}, got one for {found!a}: give each node its own"
+            )
             raise PeerRefusedError(Refusal.OTHER_CERTIFICATE, text)
 
 

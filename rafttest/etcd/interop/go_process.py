@@ -62,7 +62,7 @@ class GoProcess:
     def __init__(self, program: str, release: str) -> None:
         self.release = release
         self._has_ended = False
-        self._said = ""
+        self._stderr = ""
         self._process = subprocess.Popen(
             [program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
         )
@@ -88,7 +88,7 @@ class GoProcess:
         if sent is None or received is None:
             raise GoProcessError("the program has no pipes")
         if self._has_ended:
-            raise GoProcessError(f"the Go program has ended: {self._said}")
+            raise GoProcessError(f"the Go program has ended: {self._stderr}")
         data = json.dumps(request).encode()
         try:
             sent.write(_HEAD.pack(len(data)) + data)
@@ -108,8 +108,8 @@ class GoProcess:
         if not self._has_ended:
             self._has_ended = True
             self._process.kill()
-            self._said = self._process.communicate()[1].decode(errors="replace")[-500:]
-        return self._said
+            self._stderr = self._process.communicate()[1].decode(errors="replace")[-500:]
+        return self._stderr
 
 
 class GoNode:

@@ -212,9 +212,9 @@ async def inspect(turn: Turn) -> None:
 
     def ask() -> None:
         status = group.status()
-        said = (group.name, group.leader, group.term, group.members, group.is_removed)
-        if said != (status.name, status.leader, status.term, status.members, status.is_removed):
-            turn.report("H9", f"the group says {said}, and its status {status}")
+        reported = (group.name, group.leader, group.term, group.members, group.is_removed)
+        if reported != (status.name, status.leader, status.term, status.members, status.is_removed):
+            turn.report("H9", f"the group says {reported}, and its status {status}")
         if group.closed and group.leader:
             turn.report("H9", f"the group is closed, and names node {group.leader} as its leader")
         for id in (0, *sorted(group.members.ids)):

@@ -36,24 +36,24 @@ async def inspect(site: Site, load: Load) -> bool:
 
 async def _find_violation(site: Site, asked: Replica, green: list[Replica]) -> tuple[str, str] | None:
     """Return the invariant that the passing check at `asked` violates and a description, or None if there is none."""
-    said = f"the check is green at {asked}, and"
+    prefix = f"the check is green at {asked}, and"
     for other in green:
         if other.cluster_id != asked.cluster_id and other.settings.advertise in asked.node.settings.listed:
-            return "T7", f"{said} at the listed {other}, which is of another cluster"
+            return "T7", f"{prefix} at the listed {other}, which is of another cluster"
     members = site.cluster.members(asked.cluster_id)
     running = _members_of(site, asked)
     if absent := members.ids - {one.id for one in running}:
-        return "T9", f"{said} the member {min(absent)} has no replica"
+        return "T9", f"{prefix} the member {min(absent)} has no replica"
     for member in running:
         if reason := await admin.probe(member):
-            return "T9", f"{said} {member} is not ready: {reason}"
+            return "T9", f"{prefix} {member} is not ready: {reason}"
         for one in site.cluster.all:
             is_listed = one.settings.advertise in member.node.settings.listed
             votes = one in running and one.id in members.voters
             if is_listed and not votes:
-                return "T9", f"{said} {member} lists {one}, which is no voter of its cluster"
+                return "T9", f"{prefix} {member} lists {one}, which is no voter of its cluster"
             if votes and not is_listed:
-                return "T9", f"{said} {member} does not list the voter {one}"
+                return "T9", f"{prefix} {member} does not list the voter {one}"
     return None
 
 
