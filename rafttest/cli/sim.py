@@ -50,7 +50,7 @@ def run_command(options: argparse.Namespace) -> int:
         shrink=_shrink,
         coverage_points=COVERAGE_POINTS,
         shown=_SHOWN,
-        corpus=[Known(case.run, case.law, case.scenario) for case in CORPUS],
+        corpus=[Known(case.run, case.invariant, case.scenario) for case in CORPUS],
         enough=_ENOUGH,
     )
     pattern = Run(0, options.without, options.spares, options.until)
@@ -62,10 +62,10 @@ def simulate(one: Run, keeps_all: bool = False) -> SimResult:
     return run(one.seed, keeps_all=keeps_all, options=one.options())
 
 
-def _shrink(one: Run, law: str) -> Run:
-    return Shrinker(_invariant_of, _MAX_RUNS).shrink(one, law)
+def _shrink(one: Run, invariant: str) -> Run:
+    return Shrinker(_invariant_of, _MAX_RUNS).shrink(one, invariant)
 
 
 def _invariant_of(one: Run) -> str:
     violation = simulate(one).violation
-    return violation.law if violation is not None else ""
+    return violation.invariant if violation is not None else ""

@@ -82,7 +82,7 @@ def run_command(options: argparse.Namespace) -> int:
         shrink=shrink,
         coverage_points=COVERAGE_POINTS,
         shown=_SHOWN,
-        corpus=[Known(case.run, case.law, case.scenario) for case in HOST_CORPUS if not options.slow],
+        corpus=[Known(case.run, case.invariant, case.scenario) for case in HOST_CORPUS if not options.slow],
         enough=_ENOUGH,
         target=options.machine,
     )

@@ -18,7 +18,7 @@ class HostCase:
     """A run, the invariant that it violated, and the bug behind it."""
 
     run: SeededRun
-    law: str
+    invariant: str
     scenario: str
 
 

@@ -72,10 +72,10 @@ def load_application(name: str) -> Application:
     return application
 
 
-def shrink(one: SeededRun, law: str) -> SeededRun:
-    """Return the smallest run, found within `_MAX_RUNS` attempts, that still violates the invariant `law`."""
+def shrink(one: SeededRun, invariant: str) -> SeededRun:
+    """Return the smallest run, found within `_MAX_RUNS` attempts, that still violates `invariant`."""
     if one.is_only_slow:
         return one
     options = one.options()
     ticks = round(options.seconds / TICK_SECONDS)
-    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)
+    return shrink_faults(one, invariant, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)

@@ -154,11 +154,11 @@ class Simulation:
         """Record that a feature or fault from `feature_pairs.KINDS` is active in `group` now."""
         self.meetings.note(kind, group, self.loop.now)
 
-    def report(self, law: str, detail: str) -> None:
-        """End the run with a violation of the invariant `law`."""
+    def report(self, invariant: str, detail: str) -> None:
+        """End the run with a violation of `invariant`."""
         if self.violation is None:
-            self.violation = Violation(law, detail)
-            self.note(f"violation {law}")
+            self.violation = Violation(invariant, detail)
+            self.note(f"violation {invariant}")
             if not self.ended.done():
                 self.ended.set_result(None)
 

@@ -85,7 +85,7 @@ class Known(Generic[R]):
     """A regression case: a run that once failed, the invariant it violated, and a description."""
 
     run: R
-    law: str
+    invariant: str
     scenario: str
 
 
@@ -278,7 +278,7 @@ class Campaign(Generic[R]):
                 left.remove(case)
                 if result.violation is not None:
                     self.violations += 1
-                    print(f"this has failed before, with {case.law}: {case.scenario}")
+                    print(f"this has failed before, with {case.invariant}: {case.scenario}")
                     self._show(one, result)
         if left:
             print(f"the time was too short to repeat {len(left)} of {len(self.simulator.corpus)} runs that once failed")
@@ -364,11 +364,11 @@ class Campaign(Generic[R]):
         print(f"  again: {simulator.command} {one.arguments()}")
         if self.shrunk < _MAX_SHRUNK:
             self.shrunk += 1
-            self._show_shrunk(one, violation.law, result.events)
+            self._show_shrunk(one, violation.invariant, result.events)
 
-    def _show_shrunk(self, one: R, law: str, events: int) -> None:
+    def _show_shrunk(self, one: R, invariant: str, events: int) -> None:
         simulator = self.simulator
-        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, law)
+        shrink = partial(_shrink, simulator.shrink, simulator.simulate, simulator.explain, invariant)
         self.bar.show(f"shrinking seed {one.seed}")
         found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
         self.bar.clear()
@@ -444,9 +444,9 @@ def _shrink(
     shrink: Callable[[R, str], R],
     simulate: Callable[[R, bool], Result],
     explain: Callable[[R, Any], str] | None,
-    law: str,
+    invariant: str,
     one: R,
 ) -> tuple[R, Result, str]:
-    smaller = shrink(one, law)
+    smaller = shrink(one, invariant)
     result = simulate(smaller, False)
     return smaller, result, "" if explain is None else explain(smaller, result)

@@ -40,14 +40,14 @@ MIN_TICKS: Final = 5
 
 
 class Reducer(Generic[R]):
-    """Searches for a smaller run that violates the invariant `law`, trying at most `most_runs` runs.
+    """Searches for a smaller run that violates `invariant`, trying at most `most_runs` runs.
 
-    `law_of` returns the name of the invariant that a run violates, or "".
+    `invariant_of` returns the name of the invariant that a run violates, or "".
     """
 
-    def __init__(self, law: str, law_of: Callable[[R], str], most_runs: int) -> None:
-        self._invariant = law
-        self._invariant_of = law_of
+    def __init__(self, invariant: str, invariant_of: Callable[[R], str], most_runs: int) -> None:
+        self._invariant = invariant
+        self._invariant_of = invariant_of
         self._left = most_runs
 
     def try_(self, run: R) -> R | None:
@@ -99,7 +99,7 @@ def shrink_faults(
 
     def violated_by(other: R) -> str:
         violation = simulate(other).violation
-        return violation.law if violation is not None else ""
+        return violation.invariant if violation is not None else ""
 
     reducer = Reducer(invariant, violated_by, most_runs)
     return reducer.shorten(reducer.drop(run, faults), MIN_TICKS, ticks)

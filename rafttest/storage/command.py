@@ -103,11 +103,12 @@ def _note(broken: dict[str, str], check: Callable[[], None]) -> None:
         broken[error.law] = "\n".join([error.problem, *getattr(error, "__notes__", ())])
 
 
-def _report(laws: Mapping[str, str], broken: Mapping[str, str], untried: Set[str]) -> int:
-    for law, meaning in laws.items():
-        print(f"{'BROKEN' if law in broken else 'untried' if law in untried else 'holds':8}{law:15}{meaning}")
-    for law, problem in broken.items():
-        print(f"\n{law}: {problem}")
+def _report(invariants: Mapping[str, str], broken: Mapping[str, str], untried: Set[str]) -> int:
+    for invariant, meaning in invariants.items():
+        verdict = "BROKEN" if invariant in broken else "untried" if invariant in untried else "holds"
+        print(f"{verdict:8}{invariant:15}{meaning}")
+    for invariant, problem in broken.items():
+        print(f"\n{invariant}: {problem}")
     if broken:
         print("\neach search stops at its first violation, so other invariants may be broken too")
     return 1 if broken else 0

@@ -81,8 +81,8 @@ class Promises:
         """Raise BrokenLawError unless a store's identity and contents after a crash meet the guarantees."""
         self._check_identity(identity)
         if self.identity is None:
-            law, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
-            demand(law, not state.groups, f"a store whose first open never completed has {found}")
+            invariant, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
+            demand(invariant, not state.groups, f"a store whose first open never completed has {found}")
             return
         self.judge_state(state)
 
@@ -126,13 +126,13 @@ class Promises:
         found = value(state, part)
         possible = [owed + position for position, one in enumerate(allowed) if one == found]
         if not possible:
-            law = "whole batches" if self._is_half(part, found) else _invariant_of(part, found, allowed)
-            if law == "groups" and self.identity == NO_IDENTITY:
-                law = "hard state"  # A Storage has no groups: it is wrongly empty or wrongly non-empty.
+            invariant = "whole batches" if self._is_half(part, found) else _invariant_of(part, found, allowed)
+            if invariant == "groups" and self.identity == NO_IDENTITY:
+                invariant = "hard state"  # A Storage has no groups: it is wrongly empty or wrongly non-empty.
             expected = " or ".join(_brief(one) for one in allowed)
             name = "the storage" if self.identity == NO_IDENTITY else _name(part)
             problem = f"{name}: expected {expected}, got {_brief(found)}{_hidden_difference(found, allowed)}"
-            raise BrokenLawError(law, problem)
+            raise BrokenLawError(invariant, problem)
         return possible
 
     def _is_half(self, part: Part, found: object) -> bool:

@@ -140,9 +140,9 @@ def _range(state: GroupState) -> tuple[int, int]:
     return state.offset + 1, state.last
 
 
-def _demand_equal(law: str, what: str, got: object, expected: object) -> None:
+def _demand_equal(invariant: str, what: str, got: object, expected: object) -> None:
     if got != expected:
-        raise BrokenLawError(law, f"{what}: got {_shortened(got)}, expected {_shortened(expected)}")
+        raise BrokenLawError(invariant, f"{what}: got {_shortened(got)}, expected {_shortened(expected)}")
 
 
 def _shortened(value: object) -> str:

@@ -17,7 +17,7 @@ from raftpb.enums import ADD_LEARNER_NODE, ADD_NODE, MSG_SNAP, REMOVE_NODE, TRAN
 from raftpb.message import Snapshot, SnapshotMetadata
 from rafttest.etcd.interop.coverage import crossing
 from rafttest.etcd.interop.go_process import GoProcessError
-from rafttest.etcd.interop.invariants import GroupHistory, LawError, Laws
+from rafttest.etcd.interop.invariants import Checker, GroupHistory, InvariantError
 from rafttest.etcd.interop.peer import LEADER, Answer, MixedNode, MixedSettings
 from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.sim.core.checker import oracle
@@ -42,7 +42,7 @@ class Group:
         self.peers = peers
         self.settings = settings
         self.start = start
-        self.laws = Laws(start)
+        self.checker = Checker(start)
         self.shown: dict[int, Answer] = {}
         self.wire: list[tuple[int, int, bytes]] = []
         self.cut: set[tuple[int, int]] = set()
@@ -69,13 +69,13 @@ class Group:
         self._read = 0
 
     def found(self) -> None:
-        """Start all nodes. Raises LawError."""
+        """Start all nodes. Raises InvariantError."""
         for id in self.peers:
             self._start(id)
 
     def _start(self, id: int) -> None:
         peer, snapshot = self.peers[id], self.start if id in self.start.metadata.conf_state.voters else None
-        self.laws.join(id, snapshot, isinstance(peer, PythonNode))
+        self.checker.join(id, snapshot, isinstance(peer, PythonNode))
         self._take(id, "start", lambda: peer.start(id, self.settings[id], snapshot))
 
     # -- bookkeeping
@@ -90,7 +90,7 @@ class Group:
         return self._hash.hexdigest()
 
     def _take(self, id: int, event: str, call: Callable[[], Answer], is_delivery: bool = False) -> None:
-        """Run one event on node `id`, check the invariants on its answer, and queue its messages. Raises LawError."""
+        """Run one event on node `id`, check its answer, and queue its messages. Raises InvariantError."""
         self.events += 1
         try:
             answer = call()
@@ -107,10 +107,10 @@ class Group:
         del self.recent[:-_KEPT_EVENTS]
         before = self.shown.get(id)
         self.shown[id] = answer
-        self.laws.judge(id, answer, is_delivery)
+        self.checker.judge(id, answer, is_delivery)
         peer = self.peers[id]
         if isinstance(peer, PythonNode) and peer.suspects():
-            raise LawError("health", f"node {id} suspects: {peer.suspects()}")
+            raise InvariantError("health", f"node {id} suspects: {peer.suspects()}")
         self._count_answer(peer.library, answer, before)
         if answer.reads:
             self.answered.add(id)
@@ -128,7 +128,7 @@ class Group:
             self.count("refused: " + answer.error.partition(": Msg")[0])
         if answer.role == LEADER and (before is None or before.role != LEADER or before.term != answer.term):
             self.count(f"elections won by {library}")
-            self.count("elections in a joint configuration", int(bool(self.laws.conf.voters_outgoing)))
+            self.count("elections in a joint configuration", int(bool(self.checker.conf.voters_outgoing)))
         self.count(f"snapshots installed by {library}", int(answer.snapshot is not None))
         self.count(f"membership changes applied by {library}", len(answer.confs))
         self.count("joint configurations", sum(bool(conf.voters_outgoing) for conf in answer.confs))
@@ -259,12 +259,12 @@ class Group:
         number = self._read.to_bytes(1 + self._read.bit_length() // 8)
         length = self.random.choice((1, 2, 7, 8, 9, 16, 64, 255, 256))
         context = number + bytes(max(0, length - len(number)))
-        self.laws.asks(id, context)
+        self.checker.asks(id, context)
         self._take(id, "read", lambda: self.peers[id].read(context))
 
     def change(self) -> None:
         """Propose a membership change that leaves enough voters."""
-        conf = self.laws.conf
+        conf = self.checker.conf
         transition = self.random.choice(list(ConfChangeTransition))
         if conf.voters_outgoing:
             asked = ConfChangeV2()
@@ -287,7 +287,7 @@ class Group:
         self._take(id, "change", lambda: self.peers[id].change(encode_conf_change_v2(asked)))
 
     def transfer(self) -> None:
-        id, to = self.leader(), self.random.choice(self.laws.conf.voters)
+        id, to = self.leader(), self.random.choice(self.checker.conf.voters)
         self.count("transfers asked for")
         self._take(id, f"transfer to {to}", lambda: self.peers[id].transfer(to))
 
@@ -307,7 +307,7 @@ class Group:
         if self.shown[id].has_ready and self.random.random() < 0.5:
             self._take(id, "ready, and crash", lambda: self._interrupted(id))
             self.count("crashes in a Ready")
-        self.laws.crashed(id)
+        self.checker.crashed(id)
         self.count("crashes")
         self._take(id, "restart", self.peers[id].restart)
 
@@ -325,7 +325,7 @@ class Group:
 
         Also take none if that entry or its commit index is not stored yet, or if pending work moves the applied index.
         """
-        record = self.laws.records[id]
+        record = self.checker.records[id]
         applied = min(self.shown[id].applied, record.applied)
         if record.applied != applied or applied <= record.base.metadata.index or record.state.commit < applied:
             return
@@ -366,7 +366,7 @@ class Group:
 
     def stop_strangers(self) -> None:
         """Stop the nodes that are not members."""
-        self.stopped = {*self.peers} - {*oracle.members_of(self.laws.conf)}
+        self.stopped = {*self.peers} - {*oracle.members_of(self.checker.conf)}
 
     def tick_all(self) -> None:
         """Tick all running nodes, then process work and messages until none remain or `_MAX_PIECES` passes have

@@ -10,7 +10,7 @@ from raftpb.integers import MAX_INTEGER
 from raftpb.message import ConfState, Snapshot, SnapshotMetadata
 from rafttest.etcd.interop.go_process import GoNode, GoProcess, GoProcessError
 from rafttest.etcd.interop.group import Group
-from rafttest.etcd.interop.invariants import LawError
+from rafttest.etcd.interop.invariants import InvariantError
 from rafttest.etcd.interop.peer import MixedNode, MixedSettings
 from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.sim.core.checker import oracle
@@ -63,12 +63,12 @@ def run(process: GoProcess, seed: int) -> MixedResult:
         for _ in range(LEASE_EVENTS if group.has_leases else EVENTS):
             group.happen()
         come_to_rest(group)
-    except LawError as error:
+    except InvariantError as error:
         broken = str(error)
     except GoProcessError as error:
         raise GoProcessError(f"seed {seed}, after {group.recent[-1:]}: {error}") from error
     counts = dict(sorted(group.counts.items()))
-    counts["reads judged"] = group.laws.reads
+    counts["reads judged"] = group.checker.reads
     return MixedResult(seed, group.events, group.trace_hash(), counts, broken, tuple(group.recent))
 
 
@@ -118,7 +118,7 @@ def come_to_rest(group: Group) -> None:
     """End the faults, and check that the group has a leader, commits a write, answers reads on all members and
     converges.
 
-    Raises LawError.
+    Raises InvariantError.
     """
     group.calm_down()
     if _until_quiescent(group, are_strangers_stopped=False):
@@ -127,7 +127,9 @@ def come_to_rest(group: Group) -> None:
     # answer no forwarded reads.
     if not _until_quiescent(group, are_strangers_stopped=True):
         shown = {id: (one.role, one.term, one.commit, one.applied, one.last) for id, one in group.shown.items()}
-        raise LawError("liveness", f"no rest in {group.laws.conf}: {shown}, reads answered by {group.answered}")
+        raise InvariantError(
+            "liveness", f"no rest in {group.checker.conf}: {shown}, reads answered by {group.answered}"
+        )
     group.count("groups that come to rest once the removed are stopped")
 
 
@@ -138,10 +140,10 @@ def _until_quiescent(group: Group, are_strangers_stopped: bool) -> bool:
         if _is_quiescent(group):
             return True
         if leader := group.latest_leader():
-            if group.laws.conf.voters_outgoing and not group.laws.conf.auto_leave:
+            if group.checker.conf.voters_outgoing and not group.checker.conf.auto_leave:
                 group.change()
             group.write(leader, LAST_WRITE)
-        for id in oracle.members_of(group.laws.conf):
+        for id in oracle.members_of(group.checker.conf):
             if id not in group.answered:
                 group.read_at(id)
         group.tick_all()
@@ -155,13 +157,13 @@ def _is_quiescent(group: Group) -> bool:
     `LAST_WRITE`, all members have applied the same entries, and each has answered a read.
     """
     leader = group.latest_leader()
-    members = oracle.members_of(group.laws.conf)
-    if leader not in members or group.laws.conf.voters_outgoing or not group.answered >= {*members}:
+    members = oracle.members_of(group.checker.conf)
+    if leader not in members or group.checker.conf.voters_outgoing or not group.answered >= {*members}:
         return False
-    records = [group.laws.records[id] for id in members]
-    highest = group.laws.records[leader].applied
+    records = [group.checker.records[id] for id in members]
+    highest = group.checker.records[leader].applied
     return (
         group.shown[leader].commit == group.shown[leader].last == highest
         and all((record.applied, record.digest) == (highest, records[0].digest) for record in records)
-        and any(data == LAST_WRITE for _term, _type, data in group.laws.truth.values())
+        and any(data == LAST_WRITE for _term, _type, data in group.checker.truth.values())
     )

@@ -62,8 +62,8 @@ class Turn:
         """Return a copy of this turn that targets another site."""
         return Turn(self.world, self.choose, self.label, site, self.name)
 
-    def report(self, law: str, what: str) -> None:
-        self.world.report(law, f"{self.label} in group {self.name} on node {self.site.id}: {what}")
+    def report(self, invariant: str, what: str) -> None:
+        self.world.report(invariant, f"{self.label} in group {self.name} on node {self.site.id}: {what}")
 
     async def call(self, work: Callable[[], Awaitable[T]], raises: Errors = (), seconds: float | None = None) -> T:
         """Run `work` under `watch`, inside the site's process. Raises CallFailedError."""

@@ -83,8 +83,8 @@ class World(ABC):
         """Permanently shut down a node that no group needs."""
 
     @abstractmethod
-    def report(self, law: str, detail: str) -> None:
-        """Record a violation of the invariant `law`."""
+    def report(self, invariant: str, detail: str) -> None:
+        """Record a violation of `invariant`."""
 
     def count(self, what: str, many: int = 1) -> None:  # noqa: B027
         """Count a coverage point."""

@@ -193,10 +193,10 @@ class Cluster(World):
     def retire(self, id: int) -> None:
         self.nodes[id].retire()
 
-    def report(self, law: str, detail: str) -> None:
+    def report(self, invariant: str, detail: str) -> None:
         """Report a violation, unless the report comes from a process that has already been killed."""
         if (process := PROCESS.get()) is None or process.is_alive:
-            self.sim.report(law, detail)
+            self.sim.report(invariant, detail)
 
     def count(self, what: str, many: int = 1) -> None:
         self.sim.count(what, many)

@@ -255,8 +255,8 @@ class Program(Site):
             if not job.has_ended:
                 self._report("H17", f"a group is closed, and a thread is still in {call} of its state machine")
 
-    def _report(self, law: str, what: str) -> None:
-        self.world.report(law, f"node {self.id}: {what}")
+    def _report(self, invariant: str, what: str) -> None:
+        self.world.report(invariant, f"node {self.id}: {what}")
 
     # -- events
 

@@ -19,7 +19,7 @@ class Case:
     """A run that once failed, the invariant that it violated, and a description of the cause."""
 
     run: Run
-    law: str
+    invariant: str
     scenario: str
 
 

@@ -166,7 +166,7 @@ class Options:
     """With lease reads: True if a node's clock stops while it pauses, and it calls `end_lease` before resuming."""
 
 
-def laws_off(options: Options) -> tuple[str, ...]:
+def invariants_off(options: Options) -> tuple[str, ...]:
     """Return the invariants that may be violated because a safety option is turned off."""
     return {**KNOBS_OFF, **LEASE_KNOBS_OFF}.get(options.knob_off, ())
 

@@ -14,7 +14,7 @@ from rafttest.sim.core.load.nemesis import Nemesis, add_node
 from rafttest.sim.core.load.scenarios import play_scenario
 from rafttest.sim.core.load.workload import Workload
 from rafttest.sim.core.observer import Observer
-from rafttest.sim.core.options import FEWEST_EVENTS, FEWEST_TICKS, Options, laws_off
+from rafttest.sim.core.options import FEWEST_EVENTS, FEWEST_TICKS, Options, invariants_off
 from rafttest.sim.core.schedule import TICK
 from rafttest.sim.core.simulation import Simulation
 
@@ -68,8 +68,8 @@ def run(
     except Exception as error:
         violation = Violation("S24", f"{type(error).__name__} escaped: {error}")
         violation.__cause__ = error
-    if violation is not None and violation.law in laws_off(sim.options):
-        sim.count(f"{violation.law} broken with {sim.options.knob_off} off")
+    if violation is not None and violation.invariant in invariants_off(sim.options):
+        sim.count(f"{violation.invariant} broken with {sim.options.knob_off} off")
         violation = None
     if disk_loss.has_struck:
         violation = _judge(sim, disk_loss, violation)

@@ -57,15 +57,15 @@ class Run:
 
 
 class Shrinker:
-    """Shrinks a failing run in at most `most_runs` attempts. `law_of` returns a run's violated invariant, or ""."""
+    """Shrinks a failing run in at most `most_runs` attempts. `invariant_of` returns what a run violates, or ""."""
 
-    def __init__(self, law_of: Callable[[Run], str], most_runs: int) -> None:
-        self._invariant_of = law_of
+    def __init__(self, invariant_of: Callable[[Run], str], most_runs: int) -> None:
+        self._invariant_of = invariant_of
         self._most_runs = most_runs
 
-    def shrink(self, run: Run, law: str) -> Run:
-        """Return the smallest variant of `run` that still violates the invariant `law`."""
-        reducer = Reducer(law, self._invariant_of, self._most_runs)
+    def shrink(self, run: Run, invariant: str) -> Run:
+        """Return the smallest variant of `run` that still violates `invariant`."""
+        reducer = Reducer(invariant, self._invariant_of, self._most_runs)
         run = reducer.drop(run, [name for name in faults_of(run.options()) if name not in _CLIENTS])
         for spares in range(run.options().spares):
             if (fewer := reducer.try_(replace(run, spares=spares))) is not None:

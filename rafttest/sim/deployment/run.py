@@ -84,7 +84,13 @@ def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
         thresholds |= _EARLY_SNAPSHOTS
     with names.in_use(), lowered(thresholds):
         return run_judged(
-            play, judge, options, law_of=lambda _: "T6", keeps_all=keeps_all, seed=one.seed, latency=options.latency
+            play,
+            judge,
+            options,
+            invariant_of=lambda _: "T6",
+            keeps_all=keeps_all,
+            seed=one.seed,
+            latency=options.latency,
         )
 
 
@@ -143,8 +149,8 @@ async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial
     await inspect(site, load)
 
 
-def shrink(one: ReplicasRun, law: str) -> ReplicasRun:
-    """Return the smallest variant of `one` that still violates the invariant `law`, within `_MAX_RUNS` attempts."""
+def shrink(one: ReplicasRun, invariant: str) -> ReplicasRun:
+    """Return the smallest variant of `one` that still violates `invariant`, within `_MAX_RUNS` attempts."""
     options = one.options()
     ticks = round(options.seconds / TICK_SECONDS)
-    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)
+    return shrink_faults(one, invariant, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)

@@ -139,10 +139,10 @@ class DirectedSchedule(Mailbox):
 
     def forgive(self, error: Violation) -> bool:
         """Return True if `forgives` allows this violation. Otherwise attach the last events to `error`."""
-        if error.law not in self.forgives:
+        if error.invariant not in self.forgives:
             error.add_note("".join(f"  {line}\n" for line in self.scenario[-_SHOWN:]))
             return False
-        self.forgiven.append(error.law)
+        self.forgiven.append(error.invariant)
         self.note(f"forgiven: {error}")
         return True
 
@@ -410,14 +410,14 @@ class DirectedSchedule(Mailbox):
         self.propose(leader, b"converged")
         self._await("L2", ticks, self._agreed)
 
-    def _await(self, law: str, ticks: int, reached: Callable[[], int]) -> int:
+    def _await(self, invariant: str, ticks: int, reached: Callable[[], int]) -> int:
         for _ in range(ticks):
             self.run_until_idle()
             if found := reached():
                 return found
             self.pass_time(1, *oracle.members_of(self.checker.conf))
         with self._judge:
-            raise Violation(law, f"not within {ticks} ticks: {[self.status(n) for n in self._nodes]}")
+            raise Violation(invariant, f"not within {ticks} ticks: {[self.status(n) for n in self._nodes]}")
         return 0
 
     def _led(self) -> int:

@@ -47,11 +47,11 @@ class Trace:
         if point:
             self.counts[point] += 1
 
-    def report(self, law: str, detail: str) -> None:
-        """Record a violation of the invariant `law`, which ends the run. Only the first violation is kept."""
+    def report(self, invariant: str, detail: str) -> None:
+        """Record a violation of `invariant`, which ends the run. Only the first violation is kept."""
         if self.violation is None:
-            self.violation = Violation(law, detail)
-            self.note(f"violation {law}")
+            self.violation = Violation(invariant, detail)
+            self.note(f"violation {invariant}")
             self.is_broken.set()
 
     def result(self, options: object, keeps_all: bool) -> Result:
@@ -66,13 +66,13 @@ def run_judged(
     trace: Trace,
     options: object,
     *,
-    law_of: Callable[[BaseException], str],
+    invariant_of: Callable[[BaseException], str],
     keeps_all: bool,
     **settings: Any,
 ) -> Result:
     """Run `play` until it finishes or an invariant is violated.
 
-    `law_of` maps an exception to the invariant that it violates. `settings` are passed to `rafttest.service.run`.
+    `invariant_of` maps an exception to the invariant that it violates. `settings` are passed to `rafttest.service.run`.
     """
     result = None
 
@@ -83,7 +83,7 @@ def run_judged(
         if tasks[0].done() and (error := tasks[0].exception()) is not None:
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]
-            trace.report(law_of(error), f"{type(error).__name__}: {error}")
+            trace.report(invariant_of(error), f"{type(error).__name__}: {error}")
         result = trace.result(options, keeps_all)  # Events caused by the loop's shutdown are not part of the run.
 
     logger = logging.getLogger("pyraft")
@@ -93,7 +93,9 @@ def run_judged(
         service.run(main(), seconds=math.inf, **settings)
     except AssertionError as error:  # Raised by the cluster's own final checks.
         assert result is not None
-        return replace(result, violation=result.violation or Violation(law_of(error), f"{error}: {error.__cause__!r}"))
+        return replace(
+            result, violation=result.violation or Violation(invariant_of(error), f"{error}: {error.__cause__!r}")
+        )
     finally:
         logger.setLevel(level)
     assert result is not None

@@ -42,7 +42,7 @@ _RETRY_SECONDS: Final = 1.0
 class _Deadline:
     """An event that is due `length` seconds after the time `begin`."""
 
-    law: str
+    invariant: str
     what: str
     point: str
     """The coverage point to count if the event happens without any excused time."""
@@ -194,11 +194,11 @@ class Deadlines:
             if deadline.is_over(state):
                 self._leases.remove(deadline)
                 if deadline.point and not deadline.excused:
-                    judge.note(f"timed {deadline.law}", deadline.point)
+                    judge.note(f"timed {deadline.invariant}", deadline.point)
                 if is_member_away and not deadline.excused:
-                    judge.note(f"timed {deadline.law}", "leases timed while a member is away")
+                    judge.note(f"timed {deadline.invariant}", "leases timed while a member is away")
                 continue
             late = now - deadline.begin - deadline.length / (1 - judge.drift) - deadline.excused
             if late > (allowed := _SPARE_SECONDS + deadline.ways * deadline.way):
                 beyond = f"beyond {deadline.excused:.2f} s that are excused; {allowed:.2f} s are allowed"
-                judge.report(deadline.law, f"{deadline.what} is {late:.2f} s late, {beyond}")
+                judge.report(deadline.invariant, f"{deadline.what} is {late:.2f} s late, {beyond}")

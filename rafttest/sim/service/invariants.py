@@ -246,8 +246,8 @@ class Judge(Trace):
         if watch.prefix or change.revision <= timeline.revision:
             return
         if change.revision > timeline.revision + 1:
-            law = "P13" if timeline.has_ended else "P5"
-            self.report(law, f"a watch has skipped revision {timeline.revision + 1}, and brings {change}")
+            invariant = "P13" if timeline.has_ended else "P5"
+            self.report(invariant, f"a watch has skipped revision {timeline.revision + 1}, and brings {change}")
         timeline.revision = change.revision
         timeline.changes[change.revision] = change
         if change.key.startswith(TABLES):

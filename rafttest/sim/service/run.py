@@ -85,7 +85,7 @@ def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with slow transactions (reports). It has no faults."""
     judge, random = Judge(0.0), Random(f"{one.seed} reports")
     play = partial(play_reports, judge, random)
-    return run_judged(play, judge, one.options(), law_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
+    return run_judged(play, judge, one.options(), invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
@@ -94,14 +94,14 @@ def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
     thresholds = draw_thresholds(random) | draw_short_history(random)
     play = partial(play_rivals, judge, random)
     with lowered(thresholds if "thresholds" in options.faults else {}):
-        return run_judged(play, judge, options, law_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
+        return run_judged(play, judge, options, invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
     options = one.options()
     stays_at_level_1 = patch("pyraft.service.server.node.raise_at_founding", AsyncMock(return_value=True))
     with stays_at_level_1 if "level" in options.faults else nullcontext():
-        return run_judged(play, judge, options, law_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
+        return run_judged(play, judge, options, invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def _invariant_of(error: BaseException) -> str:
@@ -180,8 +180,10 @@ async def _check_the_end(
     await demand("P6", "the members differ", agree)
 
 
-async def _demand(judge: Judge, pace: float, law: str, failure: str, attempt: Callable[[], Awaitable[bool]]) -> None:
-    """Repeat `attempt` until it returns True; report `law` if that takes too long."""
+async def _demand(
+    judge: Judge, pace: float, invariant: str, failure: str, attempt: Callable[[], Awaitable[bool]]
+) -> None:
+    """Repeat `attempt` until it returns True; report `invariant` if that takes too long."""
     problem, seconds = "", _HEALING_SECONDS * pace
 
     async def succeeds() -> bool:
@@ -197,12 +199,12 @@ async def _demand(judge: Judge, pace: float, law: str, failure: str, attempt: Ca
             while not await succeeds():
                 await asyncio.sleep(_LOOK_SECONDS * pace)
     except TimeoutError:
-        judge.report(law, f"{seconds:g} s after the last fault, {failure}{problem}")
+        judge.report(invariant, f"{seconds:g} s after the last fault, {failure}{problem}")
         raise
 
 
-def shrink(one: PartsRun, law: str) -> PartsRun:
-    """Return the smallest run found, within a few attempts, that still violates the invariant `law`."""
+def shrink(one: PartsRun, invariant: str) -> PartsRun:
+    """Return the smallest run found, within a few attempts, that still violates `invariant`."""
     options = one.options()
     ticks = round(options.seconds / options.tick)
-    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)
+    return shrink_faults(one, invariant, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MAX_RUNS)

@@ -148,9 +148,9 @@ class Ledger:
             held = read.of(before)
             for key in sorted(key for key in held | read.got if held.get(key) != read.got.get(key)):
                 is_phantom = read.is_range and (key in held) != (key in read.got)
-                law = "P17" if is_phantom else "P15" if key in attempt.writes else "P16"
+                invariant = "P17" if is_phantom else "P15" if key in attempt.writes else "P16"
                 got = f"has read {read.got.get(key)} for {key}"
-                report(law, f"{attempt} {got}, which had {held.get(key)} before its commit at index {step.index}")
+                report(invariant, f"{attempt} {got}, which had {held.get(key)} before its commit at index {step.index}")
 
     def _check_writes(self, index: int, expected: Writes, after: dict[str, Cell]) -> None:
         """Check that a request made only one attempt's writes, apart from removing keys that were due to expire."""

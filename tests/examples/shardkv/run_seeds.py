@@ -97,11 +97,11 @@ def simulate(one: SeededShards, keeps_all: bool = False) -> Outcome:
 def shrink(one: SeededShards, law: str) -> SeededShards:
     """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
 
-    def law_of(other: SeededShards) -> str:
+    def invariant_of(other: SeededShards) -> str:
         violation = simulate(other).violation
         return violation.law if violation is not None else ""
 
-    reducer = Reducer(law, law_of, _MAX_RUNS)
+    reducer = Reducer(law, invariant_of, _MAX_RUNS)
     one = reducer.drop(one, [name for name in FAULTS if name not in one.without])
     return reducer.shorten(one, 1, one.until)
 

@@ -24,7 +24,7 @@ from rafttest.etcd.interop import go_process
 from rafttest.etcd.interop.coverage import ENOUGH, unseen
 from rafttest.etcd.interop.go_process import RELEASES, GoNode, GoProcess, GoProcessError, build
 from rafttest.etcd.interop.group import Group
-from rafttest.etcd.interop.invariants import LawError, Laws
+from rafttest.etcd.interop.invariants import Checker, InvariantError
 from rafttest.etcd.interop.peer import LEADER, Answer, MixedSettings
 from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.etcd.interop.run import come_to_rest, run
@@ -208,7 +208,7 @@ def three() -> Group:
 def test_a_group_without_faults_comes_to_rest() -> None:
     made = three()
     come_to_rest(made)
-    assert {record.applied for record in made.laws.records.values()} == {made.laws.highest}
+    assert {record.applied for record in made.checker.records.values()} == {made.checker.highest}
     assert made.answered == {1, 2, 3}
 
 
@@ -218,7 +218,7 @@ def test_a_group_that_does_not_write_read_or_hear_breaks_the_law_of_liveness(
 ) -> None:
     made = three()
     monkeypatch.setattr(made, what, lambda *_: made.wire.clear() if what == "deliver" else None)
-    with pytest.raises(LawError) as caught:
+    with pytest.raises(InvariantError) as caught:
         come_to_rest(made)
     assert caught.value.law == "liveness"
 
@@ -230,7 +230,7 @@ def test_an_error_of_this_library_breaks_the_law_of_health_and_names_the_event(m
         raise ZeroDivisionError("a leader that dies")
 
     monkeypatch.setattr(made.peers[2], "tick", dies)
-    with pytest.raises(LawError, match="node 2 died: ZeroDivisionError: a leader that dies") as caught:
+    with pytest.raises(InvariantError, match="node 2 died: ZeroDivisionError: a leader that dies") as caught:
         made.tick_all()
     assert caught.value.law == "health"
     assert made.recent[-1].startswith("tick 2: ZeroDivisionError")
@@ -239,8 +239,8 @@ def test_an_error_of_this_library_breaks_the_law_of_health_and_names_the_event(m
 # The laws, each with a history that breaks it
 
 
-def laws() -> Laws:
-    made = Laws(START)
+def checker() -> Checker:
+    made = Checker(START)
     for id in (1, 2, 3):
         made.join(id, START, id != 3)
     return made
@@ -250,47 +250,47 @@ def entry(index: int, term: int = 1, data: bytes = b"x") -> Entry:
     return Entry(term=term, index=index, data=data)
 
 
-def two_leaders(made: Laws) -> None:
+def two_leaders(made: Checker) -> None:
     made.judge(1, Answer(role=LEADER, term=2))
     made.judge(2, Answer(role=LEADER, term=2))
 
 
-def logs_that_part(made: Laws) -> None:
+def logs_that_part(made: Checker) -> None:
     made.judge(1, Answer(term=1, entries=[entry(3)]))
     made.judge(2, Answer(term=1, entries=[entry(3, data=b"y")]))
 
 
-def same_entry_after_another(made: Laws) -> None:
+def same_entry_after_another(made: Checker) -> None:
     made.judge(1, Answer(term=3, entries=[entry(3, 1), entry(4, 3)]))
     made.judge(2, Answer(term=3, entries=[entry(3, 2), entry(4, 3)]))
 
 
-def states_that_part(made: Laws) -> None:
+def states_that_part(made: Checker) -> None:
     made.judge(1, Answer(commit=3, committed=[entry(3)]))
     made.judge(2, Answer(commit=3, committed=[entry(3, 2)]))
 
 
-def an_entry_left_out(made: Laws) -> None:
+def an_entry_left_out(made: Checker) -> None:
     made.judge(1, Answer(commit=4, committed=[entry(4)]))
 
 
-def an_applied_entry_replaced(made: Laws) -> None:
+def an_applied_entry_replaced(made: Checker) -> None:
     made.judge(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
     made.judge(1, Answer(term=2, commit=3, entries=[entry(3, 2)]))
 
 
-def a_term_that_falls(made: Laws) -> None:
+def a_term_that_falls(made: Checker) -> None:
     made.judge(1, Answer(term=3))
     made.judge(1, Answer(term=2))
 
 
-def a_commit_that_falls_on_disk(made: Laws) -> None:
+def a_commit_that_falls_on_disk(made: Checker) -> None:
     made.judge(1, Answer(term=3, hard_state=HardState(3, 0, 5)))
     made.crashed(1)
     made.judge(1, Answer(term=3, hard_state=HardState(3, 0, 4)))
 
 
-def two_votes(made: Laws) -> None:
+def two_votes(made: Checker) -> None:
     made.judge(1, Answer(term=3, hard_state=HardState(3, 1, 2)))
     made.judge(1, Answer(term=3, hard_state=HardState(3, 2, 2)))
 
@@ -299,65 +299,65 @@ def changed(steps: str) -> Entry:
     return Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(ConfChangeV2(parse_changes(steps))))
 
 
-def another_configuration(made: Laws) -> None:
+def another_configuration(made: Checker) -> None:
     made.judge(1, Answer(commit=3, committed=[changed("v4")], confs=[ConfState((1, 2, 3))]))
 
 
-def an_impossible_change(made: Laws) -> None:
+def an_impossible_change(made: Checker) -> None:
     made.judge(1, Answer(commit=3, committed=[changed("r1 r2 r3")], confs=[ConfState()]))
 
 
-def an_old_read(made: Laws) -> None:
+def an_old_read(made: Checker) -> None:
     made.judge(2, Answer(commit=9))
     made.asks(1, b"r")
     made.judge(1, Answer(reads=[(8, b"r")]))
 
 
-def a_read_answered_twice(made: Laws) -> None:
+def a_read_answered_twice(made: Checker) -> None:
     made.asks(1, b"r")
     made.judge(1, Answer(reads=[(2, b"r"), (2, b"r")]))
 
 
-def an_answer_to_an_earlier_life(made: Laws) -> None:
+def an_answer_to_an_earlier_life(made: Checker) -> None:
     made.asks(1, b"r")
     made.crashed(1)
     made.judge(1, Answer(reads=[(2, b"r")]))
 
 
-def an_answer_to_somebody_else(made: Laws) -> None:
+def an_answer_to_somebody_else(made: Checker) -> None:
     made.asks(2, b"r")
     made.judge(3, Answer(reads=[(2, b"r")]))
 
 
-def a_leader_without_a_committed_entry(made: Laws) -> None:
+def a_leader_without_a_committed_entry(made: Checker) -> None:
     made.judge(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
     made.judge(2, Answer(term=2, role=LEADER))
     made.judge(2, Answer(term=2, role=LEADER, entries=[entry(4, 2)]))
 
 
-def a_snapshot_of_another_state(made: Laws) -> None:
+def a_snapshot_of_another_state(made: Checker) -> None:
     made.judge(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
     made.judge(2, Answer(term=1, commit=3, snapshot=Snapshot(b"other", SnapshotMetadata(ConfState((1, 2, 3)), 3, 1))))
 
 
-def a_snapshot_of_what_nobody_applied(made: Laws) -> None:
+def a_snapshot_of_what_nobody_applied(made: Checker) -> None:
     made.judge(2, Answer(term=1, commit=3, snapshot=Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))))
 
 
-def a_snapshot_of_another_configuration(made: Laws) -> None:
+def a_snapshot_of_another_configuration(made: Checker) -> None:
     state = made.states[2][1]
     made.judge(2, Answer(term=1, commit=2, snapshot=Snapshot(state, SnapshotMetadata(ConfState((1, 2)), 2, 1))))
 
 
-def a_refused_message(made: Laws) -> None:
+def a_refused_message(made: Checker) -> None:
     made.judge(1, Answer(error="refused: bad context: ..."))
 
 
-def a_message_refused_as_a_call_may_be(made: Laws) -> None:
+def a_message_refused_as_a_call_may_be(made: Checker) -> None:
     made.judge(1, Answer(error="CampaignRefusal.NOT_A_VOTER"), is_delivery=True)
 
 
-def a_panic(made: Laws) -> None:
+def a_panic(made: Checker) -> None:
     made.judge(1, Answer(panic="tocommit(9) is out of range"))
 
 
@@ -389,15 +389,15 @@ def a_panic(made: Laws) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else value,
 )
-def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Laws], None]) -> None:
-    with pytest.raises(LawError) as caught:
-        history(laws())
+def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Checker], None]) -> None:
+    with pytest.raises(InvariantError) as caught:
+        history(checker())
     assert caught.value.law == law
 
 
 def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:
     """It was elected before, and writes its first entry late."""
-    made = laws()
+    made = checker()
     made.judge(2, Answer(term=2, role=LEADER))
     made.judge(1, Answer(term=3, commit=3, entries=[entry(3)], committed=[entry(3)]))
     made.judge(2, Answer(term=2, role=LEADER, entries=[entry(3, 2)]))
@@ -405,7 +405,7 @@ def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:
 
 @pytest.mark.parametrize("error", ["", "dropped: NO_LEADER", "peer not found: ...", "raft proposal dropped"])
 def test_what_a_healthy_group_shows_breaks_none(error: str) -> None:
-    made = laws()
+    made = checker()
     made.judge(1, Answer(error=error, role=LEADER, term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
     made.asks(1, b"r")
     made.judge(1, Answer(role=LEADER, term=2, commit=3, reads=[(3, b"r")]))

@@ -95,7 +95,7 @@ class View:
         )
 
 
-def within(law: str, ticks: int, views: Iterable[View], missing: Question) -> View:
+def within(invariant: str, ticks: int, views: Iterable[View], missing: Question) -> View:
     """Return the first of `views` (one per tick) that passes the check `missing`.
 
     Raise Violation if none passes within `ticks` ticks.
@@ -107,7 +107,7 @@ def within(law: str, ticks: int, views: Iterable[View], missing: Question) -> Vi
             return view
         if tick >= ticks:
             break
-    raise Violation(law, f"not within {ticks} ticks: {what}; {view}")
+    raise Violation(invariant, f"not within {ticks} ticks: {what}; {view}")
 
 
 def no_leader(view: View) -> str:
@@ -192,8 +192,8 @@ class Watch:
     `changes` is the number of leader changes allowed. A leader that is no longer a voter may be replaced at any time.
     """
 
-    def __init__(self, law: str, first: View, changes: int = 0) -> None:
-        self.law = law
+    def __init__(self, invariant: str, first: View, changes: int = 0) -> None:
+        self.invariant = invariant
         self.changes = changes
         self.leader = first.leader()
 
@@ -204,11 +204,11 @@ class Watch:
             self.leader = leader
         elif leader is None:
             if self.changes == 0:
-                raise Violation(self.law, f"the leader is gone, it was {before}; {view}")
+                raise Violation(self.invariant, f"the leader is gone, it was {before}; {view}")
         elif (leader.id, leader.term) != (before.id, before.term):
             self.changes -= 1
             if self.changes < 0:
-                raise Violation(self.law, f"the leader changed again, it was {before}; {view}")
+                raise Violation(self.invariant, f"the leader changed again, it was {before}; {view}")
             self.leader = leader
 
 

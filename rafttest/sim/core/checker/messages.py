@@ -28,7 +28,7 @@ from rafttest.sim.core.cluster.disk import term_on
 _OF_LEADERS: Final = (MSG_APP, MSG_HEARTBEAT, MSG_SNAP, MSG_TIMEOUT_NOW)
 
 
-class MessageLaws:
+class MessageChecker:
     """Checks each outgoing message against the message invariants."""
 
     def __init__(self, history: History) -> None:

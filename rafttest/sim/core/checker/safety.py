@@ -24,7 +24,7 @@ from rafttest.seeds.violation import Violation, demand
 from rafttest.sim.core.checker import oracle
 from rafttest.sim.core.checker.clients import Once
 from rafttest.sim.core.checker.history import Content, History, Life, Limits, Mirror, Truth, digest_after
-from rafttest.sim.core.checker.messages import MessageLaws
+from rafttest.sim.core.checker.messages import MessageChecker
 from rafttest.sim.core.cluster.disk import term_on
 
 _ALL_EVERY: Final = 64
@@ -38,9 +38,9 @@ class Checker(History):
 
     def __init__(self, start: Snapshot, limits: Limits, reads_by_lease: bool = False) -> None:
         super().__init__(start, limits)
-        self.read_law = "S17" if reads_by_lease else "S16"
+        self.read_invariant = "S17" if reads_by_lease else "S16"
         self.once = Once()
-        self.messages = MessageLaws(self)
+        self.messages = MessageChecker(self)
         self._observations = 0
         self._commit_of_leader: dict[int, int] = {}
         """Highest index that the leader of each term has committed."""
@@ -360,7 +360,7 @@ class Checker(History):
             raise Violation("S16", f"node {n} answers read {context!r} of node {asked}, life {boot}, or does it again")
         if index < floor:
             raise Violation(
-                self.read_law, f"node {n} answers read {context!r} with {index}; {floor} was committed when asked"
+                self.read_invariant, f"node {n} answers read {context!r} with {index}; {floor} was committed when asked"
             )
         self.reads_checked += 1
 

@@ -99,8 +99,8 @@ class DiskLoss:
 
     def judge(self, violation: Violation | None) -> str:
         """Return the outcome of a run with disk loss, or "" if the loss does not excuse `violation`."""
-        if self.sim.has_suspicion and (violation is None or violation.law != "S24"):
+        if self.sim.has_suspicion and (violation is None or violation.invariant != "S24"):
             return NOTICED
         if violation is None:
             return HARMLESS
-        return UNNOTICED if self.has_lost_promises and violation.law != "S24" else ""
+        return UNNOTICED if self.has_lost_promises and violation.invariant != "S24" else ""

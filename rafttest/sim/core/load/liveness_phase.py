@@ -102,7 +102,7 @@ class LivenessPhase:
 
     def _demand_proof(self, error: Violation) -> None:
         """Check L11: a liveness `error` is acceptable only if no node can be elected any more. Raises Violation."""
-        if error.law not in _OWED:
+        if error.invariant not in _OWED:
             raise error
         sim, view = self.sim, self.view()
         everybody_runs = len(view.core()) == len(sim.members())
@@ -130,8 +130,8 @@ class LivenessPhase:
         is_lonely = len(liveness.electable(self.view())) == 1 and not self.sim.options.pre_vote
         return (_LONELY if is_lonely else 1) * 20 * self.timeout
 
-    def _within(self, law: str, ticks: int, missing: Question, act: Callable[[], None] | None = None) -> View:
-        return within(law, ticks, self._views(act, with_flow=law == "L5"), missing)
+    def _within(self, invariant: str, ticks: int, missing: Question, act: Callable[[], None] | None = None) -> View:
+        return within(invariant, ticks, self._views(act, with_flow=invariant == "L5"), missing)
 
     def _views(self, act: Callable[[], None] | None = None, with_flow: bool = False) -> Iterator[View]:
         while True:

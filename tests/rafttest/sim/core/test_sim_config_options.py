@@ -20,7 +20,7 @@ from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetada
 from rafttest.sim.core.checker.invariants import LAWS
 from rafttest.sim.core.cluster.disk import WRITE, SimDisk, SimDiskError
 from rafttest.sim.core.draw import draw
-from rafttest.sim.core.options import KNOBS_OFF, LEASE_KNOBS_OFF, Options, config_of, laws_off
+from rafttest.sim.core.options import KNOBS_OFF, LEASE_KNOBS_OFF, Options, config_of, invariants_off
 from rafttest.sim.core.run import run
 
 SIM = Path(rafttest.sim.core.__path__[0])
@@ -90,11 +90,11 @@ def test_a_lease_is_kept_by_all_or_its_law_is_off() -> None:
 
 @pytest.mark.parametrize("knob", [*KNOBS_OFF, *LEASE_KNOBS_OFF])
 def test_the_laws_that_may_fall_are_laws(knob: str) -> None:
-    assert set(laws_off(replace(DRAWN[0], knob_off=knob))) <= LAWS.keys()
+    assert set(invariants_off(replace(DRAWN[0], knob_off=knob))) <= LAWS.keys()
 
 
 def test_no_law_is_off_unless_a_knob_is() -> None:
-    assert laws_off(replace(DRAWN[0], knob_off="")) == ()
+    assert invariants_off(replace(DRAWN[0], knob_off="")) == ()
 
 
 def test_a_law_that_falls_with_its_knob_off_is_counted_and_no_failure() -> None:

@@ -231,12 +231,12 @@ def test_every_event_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
 def test_shrinking_finds_what_matters() -> None:
     """A made-up flaw: it needs crashes and a spare node, and shows at tick 57."""
 
-    def law_of(one: Run) -> str:
+    def invariant_of(one: Run) -> str:
         options = one.options()
         return "S1" if "crash" in options.intervals and options.spares and options.ticks >= 57 else "L1"
 
-    seed = next(seed for seed in range(99) if law_of(Run(seed)) == "S1" and draw(seed).spares > 1)
-    small = Shrinker(law_of, 200).shrink(Run(seed), "S1")
+    seed = next(seed for seed in range(99) if invariant_of(Run(seed)) == "S1" and draw(seed).spares > 1)
+    small = Shrinker(invariant_of, 200).shrink(Run(seed), "S1")
     assert faults_of(small.options()) == ["crash"]
     assert (small.spares, small.until) == (1, 57)
 
@@ -244,11 +244,11 @@ def test_shrinking_finds_what_matters() -> None:
 def test_shrinking_ends_after_so_many_runs() -> None:
     tried: list[Run] = []
 
-    def law_of(one: Run) -> str:
+    def invariant_of(one: Run) -> str:
         tried.append(one)
         return "L1"
 
-    assert Shrinker(law_of, 7).shrink(Run(3), "S1") == Run(3)
+    assert Shrinker(invariant_of, 7).shrink(Run(3), "S1") == Run(3)
     assert len(tried) == 7
 
 
