@@ -170,16 +170,16 @@ def _ticking(progress: Progress, task: TaskID, name: str) -> Callable[[str], Non
 
 def report_targets(console: Console, results: Sequence[RowResult]) -> bool:
     """Print what the project promises, and whether this run keeps it; True if it misses anything."""
-    judged = verdicts(results)
-    if not judged:
+    checked = verdicts(results)
+    if not checked:
         return False
     made = Table(title="targets", title_justify="left")
     for name in ("target", "measured", "limit", ""):
         made.add_column(name, justify="left" if name == "target" else "right")
-    for one in judged:
+    for one in checked:
         made.add_row(*verdict_cells(one), style=None if one.is_kept else "red")
     console.print(made)
-    return not all(one.is_kept for one in judged)
+    return not all(one.is_kept for one in checked)
 
 
 def report_failures(console: Console, results: Sequence[RowResult]) -> bool:

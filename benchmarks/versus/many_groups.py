@@ -179,7 +179,7 @@ def measure(build: Build, groups: int, timeout: float) -> Result:
         return Run(cluster, groups, timeout).measure()
 
 
-def judge(few: Result, many: Result, more_groups: int, before: Result | None = None) -> bool:
+def check_targets(few: Result, many: Result, more_groups: int, before: Result | None = None) -> bool:
     """Print each target with what was measured; return True if all are met."""
     rows = []
     for name in ("start", "restart"):
@@ -220,7 +220,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (NotBuiltError, ClusterError, OSError) as error:
         print(error, file=sys.stderr)
         return 2
-    return 0 if judge(few, many, options.groups - options.groups // 10, before) else 1
+    return 0 if check_targets(few, many, options.groups - options.groups // 10, before) else 1
 
 
 if __name__ == "__main__":

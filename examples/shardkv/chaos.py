@@ -46,7 +46,7 @@ class Counted:
     answers: list[tuple[float, float, int]] = field(default_factory=list)
     unknown: int = 0
 
-    def judge(self, total: int) -> str:
+    def check_total(self, total: int) -> str:
         """Check the history against the counter's final value `total`; return the violation, or "" if none."""
         sums = [sum for _, _, sum in self.answers]
         if len({*sums}) != len(sums):
@@ -160,8 +160,8 @@ async def _run_under_faults(given: Namespace, processes: Processes, routes: Rout
     client = ShardClient(routes)
     found = {key: int(value) async for key, value in client.pairs()}
     problems = [f"nobody wrote {key!a}" for key in found.keys() - report.counters.keys()]
-    judged = ((key, one.judge(found.get(key, 0))) for key, one in report.counters.items())
-    return problems + [f"{key.decode()}: {problem}" for key, problem in judged if problem]
+    checked = ((key, one.check_total(found.get(key, 0))) for key, one in report.counters.items())
+    return problems + [f"{key.decode()}: {problem}" for key, problem in checked if problem]
 
 
 async def _rest(routes: Routes) -> None:

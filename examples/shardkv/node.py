@@ -152,8 +152,8 @@ class Node:
             # `why_waiting` then says why the node refuses requests
             if not status.waiting_requests and not status.waiting_reads:
                 problem = problem or status.why_waiting
-            judged = status.members.ids if status.leader == host.node else {host.node}
-            unfit = {id: why for id in judged if (why := group.why_unfit(id))}
+            checked = status.members.ids if status.leader == host.node else {host.node}
+            unfit = {id: why for id in checked if (why := group.why_unfit(id))}
             replica = partial(
                 Replica,
                 status.leader,

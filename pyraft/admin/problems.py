@@ -34,7 +34,7 @@ class Problem:
 
 def node_problems(host: Host, application: str = "") -> list[Problem]:
     """Return the node-wide problems. `application` is the application's reason for not serving, or empty."""
-    problems = judge_node(application, repr(host.failure.result()) if host.failure.done() else "")
+    problems = check_node(application, repr(host.failure.result()) if host.failure.done() else "")
     if host.cluster_conflict:
         problems.append(Problem("other_cluster", host.cluster_conflict, bars_serving=False))
     if (space := disk_space(host)) is not None and space.is_low:
@@ -46,7 +46,7 @@ def node_problems(host: Host, application: str = "") -> list[Problem]:
     return problems
 
 
-def judge_node(application: str, failure: str) -> list[Problem]:
+def check_node(application: str, failure: str) -> list[Problem]:
     """Return a problem for each non-empty argument. Nodes of all releases report these two values."""
     facts = {"application": application, "failed": failure}
     return [Problem(code, text) for code, text in facts.items() if text]
@@ -68,7 +68,7 @@ def group_problems(group: Group) -> list[Problem]:
         ```
     """
     status = group.status()
-    problems = judge_member(
+    problems = check_member(
         group.name,
         failure=group.closed,
         has_leader=bool(status.leader),
@@ -86,7 +86,7 @@ def peer_problems(group: Group, id: int) -> list[Problem]:
     members, announced = group.members, group.announcements()
     differing = differing_from(id, members.ids, announced.__getitem__)
     against = _quorum_against(group, id) if differing else []
-    return list(judge_member(group.name, unfit=group.why_unfit(id), differing=differing, against=against))
+    return list(check_member(group.name, unfit=group.why_unfit(id), differing=differing, against=against))
 
 
 def _quorum_against(group: Group, id: int) -> list[int]:
@@ -94,7 +94,7 @@ def _quorum_against(group: Group, id: int) -> list[int]:
     return quorum_against(id, group.members.voters, lambda member: announced.get(member, {}))
 
 
-def judge_member(
+def check_member(
     group: str,
     *,
     unfit: str,

@@ -14,7 +14,7 @@ from typing import Final, Literal
 import msgspec
 
 from pyraft.admin.errors import AdminError
-from pyraft.admin.problems import Problem, judge_member, judge_node
+from pyraft.admin.problems import Problem, check_member, check_node
 from pyraft.admin.state import CodeVersions, GroupState, NodeState, OpenPort
 
 _BEHIND_ENTRIES: Final = 10_000
@@ -219,9 +219,9 @@ def _own_problems(state: NodeState) -> Iterator[Problem]:
     if state.problems is not None:
         yield from state.problems
         return
-    yield from judge_node(state.problem, state.failure)
+    yield from check_node(state.problem, state.failure)
     for view in state.groups:
-        yield from judge_member(
+        yield from check_member(
             view.name,
             failure=view.failure,
             has_leader=bool(view.leader),

@@ -74,7 +74,7 @@ class _Strict(Machine):
     def digest(self, *, is_whole: bool = True) -> bytes:
         return super().digest(is_whole=is_whole)
 
-    def _judge(self, encoded: Encoded, level: int) -> str:
+    def _check_snapshot(self, encoded: Encoded, level: int) -> str:
         if encoded.loss:
             raise UnfitError(f"a snapshot would change the state: {encoded.loss}")
         return ""

@@ -204,7 +204,7 @@ class _Explorer:
                 states.append((moment, {change.number: change.whole for change in names}))
         for moment, arrived in states:
             try:
-                self._judge(moment.cut.tree(arrived), moment.promises)
+                self._check_tree(moment.cut.tree(arrived), moment.promises)
             except BrokenLawError as broken:
                 self._explain(moment, arrived, broken)
 
@@ -272,7 +272,7 @@ class _Explorer:
         self._seen.add(known)
         self.report.states += 1
         try:
-            self._judge(tree, moment.promises)
+            self._check_tree(tree, moment.promises)
         except BrokenLawError as broken:
             self._explain(moment, arrived, broken)
         if chance.random() < 0.02:
@@ -280,7 +280,7 @@ class _Explorer:
         self._progress(self.report)
         return True
 
-    def _judge(self, tree: Tree, promises: Promises) -> None:
+    def _check_tree(self, tree: Tree, promises: Promises) -> None:
         """Check that a store opened on `tree` meets `promises`, and that a further write survives reopening."""
         directory = self._home / "crashed"
         write_tree(tree, directory)
@@ -293,7 +293,7 @@ class _Explorer:
                 return
             with closing(store):
                 state = show(store)
-                promises.opening().judge(store.identity, state)
+                promises.opening().check(store.identity, state)
                 batch = batch_for(store, state, random.Random(self.report.states).randrange)
                 store.commit(batch)
                 after = promises.opened(store.identity, state).begun(batch)
@@ -319,7 +319,7 @@ class _Explorer:
                 continue
             fewer = {**arrived, change.number: change.whole}
             try:
-                self._judge(moment.cut.tree(fewer), moment.promises)
+                self._check_tree(moment.cut.tree(fewer), moment.promises)
             except BrokenLawError as again:
                 if again.law == broken.law:
                     arrived, broken = fewer, again

@@ -141,7 +141,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
         self.store.close()
         del self.store
         self.store = self._open()
-        before.opening().judge(self.store.identity, show(self.store))
+        before.opening().check(self.store.identity, show(self.store))
         self.held = {}
         self._load_new()
 

@@ -77,14 +77,14 @@ class Promises:
 
     # -- checks
 
-    def judge(self, identity: Identity, state: StoreState) -> None:
+    def check(self, identity: Identity, state: StoreState) -> None:
         """Raise BrokenLawError unless a store's identity and contents after a crash meet the guarantees."""
         self._check_identity(identity)
         if self.identity is None:
             invariant, found = ("hard state", "data") if identity == NO_IDENTITY else ("groups", "groups")
             demand(invariant, not state.groups, f"a store whose first open never completed has {found}")
             return
-        self.judge_state(state)
+        self.check_state(state)
 
     def as_shown(self, version: StoreState, found: StoreState) -> StoreState:
         """Return the contents expected for `version`. For a Storage, which compacts freely, compact as far as
@@ -94,7 +94,7 @@ class Promises:
             return version
         return replace(version, groups={id: log.compacted_like(found.groups[id]) for id, log in version.groups.items()})
 
-    def judge_state(self, state: StoreState) -> None:
+    def check_state(self, state: StoreState) -> None:
         """Raise BrokenLawError unless the contents `state` meet the guarantees."""
         groups = {group: None for version in (*self.versions, state) for group in version.groups}
         parts: list[Part] = ["cluster", "nodes", *groups]
@@ -162,7 +162,7 @@ def _states_within(state: StoreState, batch: Sequence[Record]) -> Iterator[Store
 
 def compare(found: StoreState, expected: StoreState) -> None:
     """Raise BrokenLawError unless the contents `found` in a store equal `expected`."""
-    Promises((expected,)).judge_state(found)
+    Promises((expected,)).check_state(found)
 
 
 def show(store: LogStore) -> StoreState:

@@ -249,7 +249,7 @@ class Replay:
         elif mark.kind == "opened" and mark.identity is not None and mark.state is not None:
             text = "opened" if mark.identity == NO_IDENTITY else f"opened, incarnation {mark.identity.incarnation}"
             self.size = replace(self.size, opening=self.size.changes)
-            promises.after_kill().judge(mark.identity, mark.state)
+            promises.after_kill().check(mark.identity, mark.state)
             self.promises = promises.opened(mark.identity, mark.state)
         elif mark.kind == "begun":
             if promises.identity == NO_IDENTITY:  # The group of a Storage exists only in the adapter, so omit it.

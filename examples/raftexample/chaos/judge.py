@@ -18,7 +18,7 @@ _LOOK_SECONDS: Final = 0.25
 _ANSWER_SECONDS: Final = 1.0
 
 
-class Judge:
+class Checker:
     """Checks availability. `recoveries` counts recoveries from outages; `slowest` is the longest, in seconds."""
 
     def __init__(self, scene: Scene, counts: Counts, timeline: Timeline, limit_seconds: float) -> None:
@@ -42,7 +42,7 @@ class Judge:
         looking = asyncio.create_task(self._look_again())
         try:
             while not looking.done():
-                await self._judge(time.monotonic())
+                await self._check(time.monotonic())
                 await asyncio.sleep(0.02)
             looking.result()
         finally:
@@ -55,7 +55,7 @@ class Judge:
 
     # -- availability
 
-    async def _judge(self, now: float) -> None:
+    async def _check(self, now: float) -> None:
         last_write = self._counts.last_write
         self.longest_gap = max(self.longest_gap, now - last_write)
         scene = self._scene

@@ -132,7 +132,7 @@ class Rivals(Background):
                 task.result()
         if self._checked + KEYS < len(self.contests) and not self.contests[self._checked].busy:
             self._checked += 1
-            return judge(self.contests[self._checked - 1])
+            return check_contest(self.contests[self._checked - 1])
         return ""
 
     async def end(self, nodes: list[int]) -> str:
@@ -146,7 +146,7 @@ class Rivals(Background):
                 found = await self._client.find(node, contest.key, max_age=float("inf"))
                 state = State(found.value, found.revision) if found is not None else State()
                 contest.history.append(Operation(Read(contest.key), state, began, time.monotonic()))
-            if wrong := judge(contest):
+            if wrong := check_contest(contest):
                 return wrong
         return ""
 
@@ -215,7 +215,7 @@ class Rivals(Background):
         return await self._client.put(node, call.key, call.value, revision=call.expected)
 
 
-def judge(contest: Contest) -> str:
+def check_contest(contest: Contest) -> str:
     """Return why a history is not linearizable, empty if it is."""
     finding = check(Revisions(), contest.history)
     if finding.verdict is Verdict.LEGAL:

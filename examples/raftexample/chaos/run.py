@@ -27,7 +27,7 @@ from ..load import Load
 from ..settings.table import LOGS
 from . import membership, partitions, processes, snapshots
 from .disks import Disks
-from .judge import Judge
+from .judge import Checker
 from .links import Links
 from .membership import Membership
 from .rivals import Rivals
@@ -60,7 +60,7 @@ class Run:
         self._load = Load(scene.client, lambda: scene.members, scene.rng)
         self._books = Bookkeeping(scene.client, lambda: scene.members, scene.rng)
         self._rivals = Rivals(scene.client, lambda: scene.members, scene.rng)
-        self._judge = Judge(scene, self._load.counts, timeline, limit_seconds)
+        self._checker = Checker(scene, self._load.counts, timeline, limit_seconds)
         self._is_over = asyncio.Event()
         self._began = time.monotonic()
         self._told = 0.0
@@ -80,7 +80,7 @@ class Run:
             self._load.begin(writers=3 * len(scene.members), readers=len(scene.members))
             self._books.begin(adders=_ADDERS)
             self._rivals.begin(clients=_RIVALS)
-            tasks = [asyncio.create_task(work) for work in (self._judge.watch(), *self._faults(kills))]
+            tasks = [asyncio.create_task(work) for work in (self._checker.watch(), *self._faults(kills))]
             try:
                 while time.monotonic() < self._began + seconds and scene.counts["kill"] < kills:
                     await self._look_on(tasks)
@@ -177,7 +177,7 @@ class Run:
         if wrong := await rivals.end(nodes):
             raise FailedError(wrong)
         self._check_clients()
-        counts, judge = load.counts, self._judge
+        counts, checker = load.counts, self._checker
         print(
             f"\n{self._counts()} in {time.monotonic() - self._began:.0f} s; node {leader} leads in term {status.term}; "
             f"members {', '.join(map(str, status.members))}\n"
@@ -187,8 +187,8 @@ class Run:
             f"{rivals.operations} reads, writes, deletions and compare-and-sets of {len(rivals.contests)} contested "
             "keys are linearizable\n"
             f"a copy of {len(books.copied)} keys, made by watches, is equal to the store\n"
-            f"{judge.recoveries} times the cluster could serve again, and did within {judge.slowest:.1f} s; "
-            f"the longest time without an acknowledged write was {judge.longest_gap:.1f} s\n"
+            f"{checker.recoveries} times the cluster could serve again, and did within {checker.slowest:.1f} s; "
+            f"the longest time without an acknowledged write was {checker.longest_gap:.1f} s\n"
             f"all nodes are equal at index {status.applied}: {status.digest}; the log begins at {status.first_index}"
         )
 

@@ -102,7 +102,7 @@ class Dialer:
                     text += ", unless that is the replica that replaces it"
                 raise PeerRefusedError(Refusal.WRONG_NODE, text)
             check_name(connection, hello.node.id, self._tls)
-            self._nodes.learn(await self._nodes.judge(hello))
+            self._nodes.learn(await self._nodes.check_hello(hello))
         except PeerRefusedError as refusal:
             connection.finish(encode_refusal(refusal.code, refusal.text))
             raise

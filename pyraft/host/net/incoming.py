@@ -166,18 +166,18 @@ class Incoming:
         message = self.read_message(sender, offer.message)
         manifest = read_offer(offer, message, self._limits)
 
-        def judge() -> None:
+        def check_needed() -> None:
             self._receiver.offered(sender, offer.group, offer.founding, message)
 
-        judge()
+        check_needed()
         older = self._arriving.get(offer.group)
         arrival = self._arriving[offer.group] = _Arrival(connection, asyncio.Event())
         try:
             if older is not None:
                 older.connection.end(ConnectionResetError("a newer snapshot of the group has taken its place"))
                 await older.ended.wait()  # the older transfer may be writing the same files
-                judge()
-            await self._transfers.receive(connection, sender, offer.group, manifest, judge)
+                check_needed()
+            await self._transfers.receive(connection, sender, offer.group, manifest, check_needed)
             self._transfers.store.forget_not_taken(offer.group)
             return self.hand_in(sender, offer.group, offer.founding, message)
         except OSError as error:

@@ -116,7 +116,7 @@ class Listener:
             lane, hello = await self._read_hello(connection)
             asker = None if hello.to else hello.node
             check_name(connection, hello.node.id, self._tls)
-            node = await self._nodes.judge(hello)
+            node = await self._nodes.check_hello(hello)
             known = node.id
             self._enter((node.id, lane), connection)
             await self._welcome(connection, lane, node)

@@ -307,7 +307,7 @@ class NodeTable:
         cluster_id = "" if not to and self.is_joining() else self.identity.cluster_id
         return Hello(cluster=self.identity.cluster, cluster_id=cluster_id, to=to, node=self._me)
 
-    async def judge(self, hello: Hello) -> Node:
+    async def check_hello(self, hello: Hello) -> Node:
         """Check a peer's `hello` and return its record, to be passed to `learn` unless the peer refuses this node.
 
         Raises PeerRefusedError if the peer is rejected. If this node is joining, the first member that addresses it by

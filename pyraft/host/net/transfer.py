@@ -148,11 +148,11 @@ class Transfers:
             self.active.remove(sender.progress)
 
     async def receive(
-        self, connection: Connection, peer: int, group: int, manifest: Manifest, judge: Callable[[], None]
+        self, connection: Connection, peer: int, group: int, manifest: Manifest, check_needed: Callable[[], None]
     ) -> Snapshot:
         """Receive the missing blocks of a snapshot, and return the Snapshot that refers to the files.
 
-        `judge` raises if the snapshot is no longer needed. Raises OSError or FrameError.
+        `check_needed` raises if the snapshot is no longer needed. Raises OSError or FrameError.
         """
         partial = await self.work(connection, self.workers.open(lambda: self.store.receive(group, manifest)))
         size, missing = manifest.size, partial.missing_bytes
@@ -164,7 +164,7 @@ class Transfers:
         self.figures.snapshot_resumed_bytes += size - missing
         try:
             connection.write(encode_want(sorted(partial.missing)))
-            await self._receive_blocks(connection, partial, progress, judge)
+            await self._receive_blocks(connection, partial, progress, check_needed)
             snapshot = await self.work(connection, self.workers.run(partial.finish))
             progress.report("has arrived")
             return snapshot
@@ -173,14 +173,14 @@ class Transfers:
             partial.close()
 
     async def _receive_blocks(
-        self, connection: Connection, partial: Partial, progress: SnapshotProgress, judge: Callable[[], None]
+        self, connection: Connection, partial: Partial, progress: SnapshotProgress, check_needed: Callable[[], None]
     ) -> None:
         """Receive the missing blocks, writing each while the next arrives."""
         missing = partial.missing.copy()
         writing: asyncio.Future[None] | None = None
         try:
             while missing:
-                judge()
+                check_needed()
                 number, data = await self._read_block(connection, partial, missing)
                 missing.discard(number)
                 if writing is not None:

@@ -68,7 +68,7 @@ class Rivals:
             self._add(id)
         elif refusal is None and id in self._expiries:
             del self._expiries[id]
-            self._judge()
+            self._check()
 
     def note_caller(self, node: Node) -> None:
         """Record a connection from a node of another cluster. Its address must match too, since clusters reuse ids."""
@@ -79,7 +79,7 @@ class Rivals:
     def note_opened(self, number: int) -> None:
         """Record that a group is open, so that its log shows whether it has had a leader."""
         self._closed_with_history.discard(number)
-        self._judge()
+        self._check()
 
     def note_closing(self, number: int) -> None:
         """Remember whether a group that is about to be closed has had a leader or started with data."""
@@ -92,7 +92,7 @@ class Rivals:
         limits = self._options.limits
         longest_pause = limits.refused_retry_seconds + limits.handshake_seconds
         self._expiries[id] = asyncio.get_running_loop().time() + longest_pause
-        self._judge()
+        self._check()
         if not self._is_expiring:
             self._is_expiring = True
             self._spawn(self._expire())
@@ -102,10 +102,10 @@ class Rivals:
             await asyncio.sleep(self._options.limits.refused_retry_seconds)
             now = asyncio.get_running_loop().time()
             self._expiries = {id: expiry for id, expiry in self._expiries.items() if expiry > now}
-            self._judge()
+            self._check()
         self._is_expiring = False
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         reason = ""
         if self._expiries and not self._closed_with_history and not any(map(_has_history, self._groups.values())):
             reason = f"node {self._options.node} neither votes nor serves, because {self.problem}"

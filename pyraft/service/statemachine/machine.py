@@ -302,7 +302,7 @@ class Machine:
         def encode_all() -> Iterator[bytes]:
             try:
                 encoded = {name or users: self._isolated(encoder) for name, encoder in encoders.items()}
-                self._report(self._judge(encoded[users], kept.level))
+                self._report(self._check_snapshot(encoded[users], kept.level))
             except UnfitError as error:
                 self._report(str(error))
                 raise
@@ -333,7 +333,7 @@ class Machine:
 
         return asyncio.run_coroutine_threadsafe(on_loop(), self.loop).result()
 
-    def _judge(self, encoded: Encoded, level: int) -> str:
+    def _check_snapshot(self, encoded: Encoded, level: int) -> str:
         """Return a warning if the snapshot is lossy, or an empty string. Raises UnfitError if loss is not allowed."""
         if encoded.loss and level > 1 and not self.allows_loss:
             raise UnfitError(

@@ -94,7 +94,7 @@ def check_limits(reads: Reads, fences: Fences, writes: dict[str, Write], held: C
     check_count(size, MAX_COMMIT_BYTES, "bytes")
 
 
-def judge(keys: Keyspace, epoch: int, reads: Reads) -> Verdict:
+def check_reads(keys: Keyspace, epoch: int, reads: Reads) -> Verdict:
     """Return the first conflict with `reads`, or DONE. The scan of each range is bounded by its recorded count."""
     if reads[0] and reads[0] != epoch:
         return Outcome.OTHER_EPOCH, ""

@@ -41,9 +41,9 @@ from pyraft.service.store.commits import (
     changed_since,
     check_count,
     check_limits,
+    check_reads,
     growth,
     hot_name,
-    judge,
     page_of,
     scopes,
     values_of,
@@ -308,7 +308,7 @@ class PartsState(KeyQueries):
         `held` lists the contended keys and prefixes whose locks the transaction holds.
         """
         check_limits(reads, fences, writes, held)
-        if (verdict := self._judge(reads, fences)) != DONE:
+        if (verdict := self._check_commit(reads, fences)) != DONE:
             return verdict, 0
         if self.queues:
             own = set(held)
@@ -347,7 +347,7 @@ class PartsState(KeyQueries):
         if reads[1] or reads[2] or fences:
             check_limits(reads, fences, {}, ())
         check_count(len(wanted), MAX_READS + MAX_WRITES, "reads")
-        if (verdict := self._judge(reads, fences)) != DONE:
+        if (verdict := self._check_commit(reads, fences)) != DONE:
             return verdict, 0, 0, [], None, None, []
         hot: list[str] = []
         if self.queues:
@@ -356,11 +356,11 @@ class PartsState(KeyQueries):
         changed = changed_since(keys, since) if since else None
         return DONE, self.epoch, keys.revision, values_of(keys, wanted), page and page_of(keys, *page), changed, hot
 
-    def _judge(self, reads: Reads, fences: Fences) -> Verdict:
+    def _check_commit(self, reads: Reads, fences: Fences) -> Verdict:
         for name, token in fences:
             if self._place(name, token) is not Place.FIRST:
                 return Outcome.FENCE_LOST, name
-        return judge(self.keys, self.epoch, reads)
+        return check_reads(self.keys, self.epoch, reads)
 
     def _is_hot(self, name: str) -> bool:
         return HOT + name in self.queues

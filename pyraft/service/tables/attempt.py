@@ -249,7 +249,7 @@ class Attempt:
         if changed is None:
             answer = await self._ask(caller, self._reads(), [], 0, wanted, page)
         elif changed:
-            self._take(self._judge(changed))
+            self._take(self._check_conflicts(changed))
         _, self._epoch, self.revision, values, found, _, hot = answer
         if hot:
             self._hot = self._hot.union(hot)
@@ -279,7 +279,7 @@ class Attempt:
     def _reads(self) -> Reads:
         return self._epoch, self._keys, self._ranges.as_sent() if self._ranges.spans else []
 
-    def _judge(self, changed: Iterable[str]) -> Verdict:
+    def _check_conflicts(self, changed: Iterable[str]) -> Verdict:
         prefixes = tuple({span.prefix for span in self._ranges.spans})
         for key in changed:
             if key in self._keys:

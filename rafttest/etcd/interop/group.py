@@ -107,7 +107,7 @@ class Group:
         del self.recent[:-_KEPT_EVENTS]
         before = self.shown.get(id)
         self.shown[id] = answer
-        self.checker.judge(id, answer, is_delivery)
+        self.checker.check(id, answer, is_delivery)
         peer = self.peers[id]
         if isinstance(peer, PythonNode) and peer.suspects():
             raise InvariantError("health", f"node {id} suspects: {peer.suspects()}")

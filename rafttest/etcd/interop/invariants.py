@@ -117,7 +117,7 @@ class Checker:
         self.records[id].begin()
         self.asked = {context: one for context, one in self.asked.items() if one[0] != id}
 
-    def judge(self, id: int, answer: Answer, is_delivery: bool = False) -> None:
+    def check(self, id: int, answer: Answer, is_delivery: bool = False) -> None:
         """Check an answer of node `id`. `is_delivery` is True if it responds to a message. Raises InvariantError."""
         record = self.records[id]
         if answer.panic:

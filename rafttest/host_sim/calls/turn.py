@@ -79,7 +79,7 @@ class Turn:
             try:
                 return work()
             except Exception as error:
-                raise self.judge(error, raises) from None
+                raise self.check_error(error, raises) from None
 
         try:
             return await self.site.run(at_once)
@@ -115,7 +115,7 @@ class Turn:
             self.world.count("calls cancelled")
             raise CallFailedError
         if (error := task.exception()) is not None:
-            raise self.judge(error, raises)
+            raise self.check_error(error, raises)
         return task.result()
 
     async def _cancel(self, task: asyncio.Task[T], seconds: float) -> bool:
@@ -129,7 +129,7 @@ class Turn:
             is_cancelled |= task.cancel()
         return is_cancelled
 
-    def judge(self, error: BaseException, raises: Errors) -> CallFailedError:
+    def check_error(self, error: BaseException, raises: Errors) -> CallFailedError:
         """Check that `error` is a permitted outcome of a call, and return the CallFailedError to raise for it."""
         if isinstance(error, CallFailedError):
             return error

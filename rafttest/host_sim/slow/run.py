@@ -139,7 +139,7 @@ class _Run:
         await self._on_all(self._read_all)
         self.outcome.terms = max(term - before[name] for name, term in self._terms().items())
         self.outcome.sent_bytes = sum(host.figures()["sent_bytes"] for host in self._hosts.values())
-        self._judge()
+        self._check()
 
     def _on(self, id: int, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return self._vms[id].run(work)
@@ -247,7 +247,7 @@ class _Run:
 
     # -- the invariants
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         outcome = self.outcome
         for (id, name), machine in self._machines.items():
             if twice := [int.from_bytes(one) for one, count in Counter(machine.names).items() if count > 1]:

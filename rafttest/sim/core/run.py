@@ -72,14 +72,14 @@ def run(
         sim.count(f"{violation.invariant} broken with {sim.options.knob_off} off")
         violation = None
     if disk_loss.has_struck:
-        violation = _judge(sim, disk_loss, violation)
+        violation = _check_disk_loss(sim, disk_loss, violation)
     counts = {name: count for name, count in sorted(sim.counts.items()) if count}
     counts["reads checked"] = sim.checker.reads_checked
     return SimResult(sim.options, sim.events, sim.trace_hash(), counts, violation, tuple(sim.recent))
 
 
-def _judge(sim: Simulation, disk_loss: DiskLoss, violation: Violation | None) -> Violation | None:
-    end = disk_loss.judge(violation)
+def _check_disk_loss(sim: Simulation, disk_loss: DiskLoss, violation: Violation | None) -> Violation | None:
+    end = disk_loss.check_outcome(violation)
     if end and violation is not None:
         without_it = run(sim.options.seed, options=replace(sim.options, disk_loss=""))
         if without_it.violation is not None:

@@ -17,7 +17,7 @@ from rafttest.virtual.disk import VirtualDisk
 from rafttest.virtual.loop import VirtualLoop
 
 
-class Judge(Trace):
+class Checker(Trace):
     """Checks what replicas write and answer. Writes are tracked per cluster: `recover` and `restore` start new ones."""
 
     def __init__(self, is_careless: bool) -> None:

@@ -24,7 +24,7 @@ class Deploys:
     def __init__(self, site: Site, random: Random) -> None:
         self._site = site
         self._cluster = site.cluster
-        self._checker = site.judge
+        self._checker = site.checker
         self._random = random
         self._version = random.randrange(len(VERSIONS))
         self._cluster.set_service(Service(VERSIONS[self._version]))

@@ -47,12 +47,12 @@ class Disks:
         for replica in replicas:
             self._low[replica] = self._random.choice(_LOW_BYTES)
             self._set_free_space(replica)
-            self._site.judge.note(f"{replica} has {self._low[replica]} bytes free", "volumes filled")
+            self._site.checker.note(f"{replica} has {self._low[replica]} bytes free", "volumes filled")
         yield replicas
         self._low.clear()
         for replica in replicas:
             self._set_free_space(replica)
-        self._site.judge.note("all volumes have space again")
+        self._site.checker.note("all volumes have space again")
 
     async def _fill_for_a_while(self) -> None:
         with self._filled():
@@ -66,9 +66,9 @@ class Disks:
         with self._filled() as low:
             if failure := await self._find_failure(load, low):
                 await explain(self._site)
-                self._site.judge.report("T14", f"space is low on {low}, and {failure}")
+                self._site.checker.report("T14", f"space is low on {low}, and {failure}")
             else:
-                self._site.judge.note("the check is red, and all serve", "checks red for low space")
+                self._site.checker.note("the check is red, and all serve", "checks red for low space")
 
     async def _find_failure(self, load: Load, low: list[Replica]) -> str:
         cluster = self._cluster

@@ -11,7 +11,7 @@ from typing import Final
 from pyraft.host.identity import group_number
 from pyraft.service import Node
 from rafttest.host_sim.checker.reloads import Reloads
-from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.checker import Checker
 from rafttest.sim.deployment.cluster import Replica, Replicas
 from rafttest.sim.deployment.dns import Names
 from rafttest.sim.deployment.stale_volumes import Copies
@@ -25,12 +25,14 @@ class Nemesis(NodeFaults[Replica]):
 
     pause_seconds = 1.0
 
-    def __init__(self, cluster: Replicas, judge: Judge, names: Names, tasks: asyncio.TaskGroup, random: Random) -> None:
-        super().__init__(cluster, judge, tasks, random)
-        self.copies = Copies(cluster, judge)
+    def __init__(
+        self, cluster: Replicas, checker: Checker, names: Names, tasks: asyncio.TaskGroup, random: Random
+    ) -> None:
+        super().__init__(cluster, checker, tasks, random)
+        self.copies = Copies(cluster, checker)
         self.before_start: Callable[[Replica], None] = lambda _: None
         self._cluster = cluster
-        self._judge = judge
+        self._checker = checker
         self._names = names
         self._drops_names = False
         self._reloads = Reloads("files")
@@ -50,7 +52,7 @@ class Nemesis(NodeFaults[Replica]):
         await asyncio.sleep(seconds)
         self._names.is_slow = self._drops_names = False
         await self.end()
-        self._judge.note("heal")
+        self._checker.note("heal")
 
     # -- processes
 
@@ -62,14 +64,14 @@ class Nemesis(NodeFaults[Replica]):
 
         Such a copy violates Raft's assumptions, so it may stop any node.
         """
-        if node.cluster_id not in self._judge.with_old_copy:
+        if node.cluster_id not in self._checker.with_old_copy:
             super().check(node)
 
     async def restart(self, node: Replica) -> None:
         """Restart a reserved replica after a random delay, and possibly withhold DNS records meanwhile."""
         await self.wait(self._random.choice((0.05, 0.7)))
-        self._judge.note(f"start {node}")
-        self._judge.see_start(node)
+        self._checker.note(f"start {node}")
+        self._checker.see_start(node)
         self.copies.see_start(node)
         if self._names.is_slow:
             self.run_beside(self._withhold_records([node], self.draw_seconds(0.5)))
@@ -81,7 +83,7 @@ class Nemesis(NodeFaults[Replica]):
         self.before_start(node)
         await node.restart()
         for reached in points.values():
-            self._judge.counts.update(reached)
+            self._checker.counts.update(reached)
 
     async def _reload_snapshots(self) -> None:
         """Until the faults end, restart some of the replicas that have a new snapshot, so that they load it."""
@@ -106,7 +108,7 @@ class Nemesis(NodeFaults[Replica]):
 
     async def _stop(self) -> None:
         async with self.take() as replica:
-            self._judge.note(f"stop {replica}")
+            self._checker.note(f"stop {replica}")
             await replica.stop()
             await self.restart(replica)
 
@@ -115,7 +117,7 @@ class Nemesis(NodeFaults[Replica]):
         """Block all traffic between `replica` and `others` for the duration of the block."""
         outwards = {(replica.number, other.number) for other in others}
         directions = outwards | {(to, sender) for sender, to in outwards}
-        self._judge.note(f"cut {sorted(directions)}")
+        self._checker.note(f"cut {sorted(directions)}")
         self._network.cut |= directions
         try:
             yield
@@ -129,7 +131,7 @@ class Nemesis(NodeFaults[Replica]):
         await self._withhold_records(replicas, self.draw_seconds(1.0))
 
     async def _withhold_records(self, replicas: list[Replica], seconds: float) -> None:
-        self._judge.note(f"no records of {sorted(one.number for one in replicas)}", "names missing")
+        self._checker.note(f"no records of {sorted(one.number for one in replicas)}", "names missing")
         self._names.missing += replicas
         await asyncio.sleep(seconds)
         for replica in replicas:
@@ -138,7 +140,7 @@ class Nemesis(NodeFaults[Replica]):
     async def _mislead_name(self) -> None:
         if len(self._cluster) > 1:
             named, reached = self._random.sample(self._cluster.all, 2)
-            self._judge.note(f"the name of replica {named.number} leads to replica {reached.number}", "names wrong")
+            self._checker.note(f"the name of replica {named.number} leads to replica {reached.number}", "names wrong")
             self._names.wrong = {named: reached}
             await self.wait(1.5)
             self._names.wrong = {}

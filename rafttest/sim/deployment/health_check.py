@@ -28,7 +28,7 @@ async def inspect(site: Site, load: Load) -> bool:
             break
         await asyncio.sleep(5 * TICK_SECONDS)
     else:
-        site.judge.report(*violations[0])
+        site.checker.report(*violations[0])
     if green:
         await _stop_one(site, load, site.random.choice(green))
     return bool(green)
@@ -74,10 +74,10 @@ async def _stop_one(site: Site, load: Load, asked: Replica) -> None:
     if not spare:
         return
     stopped = site.random.choice(spare)
-    site.judge.note(f"kill {stopped} as the check passes", "replicas stopped as the check passed")
+    site.checker.note(f"kill {stopped} as the check passes", "replicas stopped as the check passed")
     async with site.stopped([stopped]):
         if not await do_all_serve(load, [one for one in members if one is not stopped]):
-            site.judge.report("T10", f"the check was green at {asked}; without {stopped}, not all others serve")
+            site.checker.report("T10", f"the check was green at {asked}; without {stopped}, not all others serve")
 
 
 async def do_all_serve(load: Load, replicas: list[Replica]) -> bool:

@@ -65,7 +65,7 @@ class Mistakes:
         replicas = random.sample(cluster.all, random.randint(1, len(cluster)))
         async with self._site.stopped(replicas):
             for replica in replicas:
-                self._site.judge.note(f"{replica} lists {listed}", "lists that differ")
+                self._site.checker.note(f"{replica} lists {listed}", "lists that differ")
                 replica.settings = replace(replica.settings, founders=[*map(cluster.address_of, listed)])
 
     async def _shrink(self) -> None:

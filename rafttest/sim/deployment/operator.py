@@ -11,7 +11,7 @@ from typing import Final
 
 from rafttest.sim.deployment import admin
 from rafttest.sim.deployment import recovery as directories
-from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.checker import Checker
 from rafttest.sim.deployment.cluster import Replica, Replicas
 from rafttest.sim.deployment.faults import Nemesis
 from rafttest.sim.deployment.options import TICK_SECONDS
@@ -25,7 +25,7 @@ class Site:
     """The actions available to an operator. Reserve a replica before calling a method that changes its volume."""
 
     cluster: Replicas
-    judge: Judge
+    checker: Checker
     nemesis: Nemesis
     random: Random
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -48,9 +48,9 @@ class Site:
     def mount(self, replica: Replica, volume: VirtualDisk | None, point: str = "") -> VirtualDisk:
         """Kill `replica`, and mount `volume`, or an empty volume if it is None. Return the previous volume."""
         replica.kill(loses_power=self.random.random() < 0.3)
-        self.judge.see_unmount(replica)
+        self.checker.see_unmount(replica)
         before = replica.empty() if volume is None else replica.mount(volume)
-        self.judge.note(f"mount {replica} in place of node {before.node}", point)
+        self.checker.note(f"mount {replica} in place of node {before.node}", point)
         return before
 
     def exchange(self, replica: Replica, volume: VirtualDisk | None) -> None:
@@ -67,7 +67,7 @@ class Site:
         for replica in replicas:
             reason = await admin.probe(replica)
             if any(text in reason for text in _REFUSALS):
-                self.judge.note(f"{replica} is refused: {reason}", "volumes refused")
+                self.checker.note(f"{replica} is refused: {reason}", "volumes refused")
                 refused.append(replica)
         return refused
 
@@ -84,7 +84,7 @@ class Site:
         if result is None:
             return None
         chosen = next(one for one in survivors if one.volume is result.survivor)
-        self.judge.see_recovery(chosen.cluster_id, result.recovered, result.committed)
+        self.checker.see_recovery(chosen.cluster_id, result.recovered, result.committed)
         self.mount(chosen, result.recovered, "recoveries")
         return chosen
 
@@ -112,7 +112,7 @@ class Site:
     async def scale_up(self, volume: VirtualDisk | None = None) -> None:
         """Start an additional replica with `volume`, or with an empty volume if it is None."""
         replica = self.cluster.scale_up()
-        self.judge.note(f"scale up {replica}", "" if replica.is_listed else "replicas added")
+        self.checker.note(f"scale up {replica}", "" if replica.is_listed else "replicas added")
         async with self.stopped([replica]):
             if volume is not None:
                 self.mount(replica, volume, "volumes returned")
@@ -120,9 +120,9 @@ class Site:
     async def scale_down(self) -> Replica:
         """Shut the last replica down permanently, and return it."""
         async with self.nemesis.take(self.cluster.all[-1]) as last:
-            self.judge.see_unmount(last)
+            self.checker.see_unmount(last)
             self.cluster.scale_down()
-        self.judge.note(f"scale down {last}", "replicas removed")
+        self.checker.note(f"scale down {last}", "replicas removed")
         return last
 
     async def roll_out(self, replicas: Sequence[Replica], waits: bool = False) -> None:
@@ -141,10 +141,10 @@ class Site:
 
     async def remove(self, id: int, asked: Replica) -> bool:
         """Run `pyraft remove` at `asked`. Return True if node `id` is not a member afterwards."""
-        self.judge.may_be_removed.add(id)
+        self.checker.may_be_removed.add(id)
         is_done = await admin.remove(asked, id)
         if is_done:
-            self.judge.note(f"node {id} is removed", "members removed")
+            self.checker.note(f"node {id} is removed", "members removed")
         return is_done
 
     def others(self, replica: Replica) -> list[Replica]:

@@ -25,7 +25,7 @@ class Procedures:
     def __init__(self, site: Site, is_careless: bool) -> None:
         self._site = site
         self._cluster = site.cluster
-        self._checker = site.judge
+        self._checker = site.checker
         self._random = site.random
         self._is_careless = is_careless
         self._backup: tuple[bytes, dict[int, int]] | None = None

@@ -34,7 +34,7 @@ async def watch_problems(site: Site) -> None:
         await asyncio.sleep(_LOOK_SECONDS)
         for replica in site.cluster.all:
             if replica.is_up:
-                site.judge.see_problems(replica, group_problems(replica.node.group))
+                site.checker.see_problems(replica, group_problems(replica.node.group))
 
 
 async def expect_one_ready(site: Site) -> None:
@@ -44,11 +44,11 @@ async def expect_one_ready(site: Site) -> None:
     """
 
     async def is_one_ready() -> bool:
-        right = [one for one in site.cluster.all if one.id not in site.judge.wrong]
+        right = [one for one in site.cluster.all if one.id not in site.checker.wrong]
         return "" in await asyncio.gather(*map(admin.probe, right))
 
     if await holds_within(_READY_SECONDS, is_one_ready):
         return
     if any(has_quorum(site.cluster, one.cluster_id) for one in site.cluster.all):
         await explain(site)
-        site.judge.report("T12", "a quorum of right replicas runs, and none is ready")
+        site.checker.report("T12", "a quorum of right replicas runs, and none is ready")

@@ -34,7 +34,7 @@ class Repair:
     def __init__(self, site: Site, is_careless: bool) -> None:
         self._site = site
         self._cluster = site.cluster
-        self._checker = site.judge
+        self._checker = site.checker
         self._is_careless = is_careless
         self._kept = ""
         """The ID of the cluster that the operator has chosen to keep, or empty if there is none."""
@@ -162,6 +162,6 @@ async def explain(site: Site) -> None:
     """Add each replica's membership, probe result and `status --check` result to the trace."""
     for replica in site.cluster.all:
         members = replica.node.group.members if replica.is_up else None
-        site.judge.note(f"{replica} of cluster {replica.cluster_id} has {members}")
-        site.judge.note(f"its probe says: {await admin.probe(replica)}")
-        site.judge.note(f"its check says: {await admin.check(site.cluster, replica)}")
+        site.checker.note(f"{replica} of cluster {replica.cluster_id} has {members}")
+        site.checker.note(f"its probe says: {await admin.probe(replica)}")
+        site.checker.note(f"its check says: {await admin.check(site.cluster, replica)}")

@@ -18,7 +18,7 @@ from pyraft.service import Service
 from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
 from rafttest.service.cluster import _Loop
-from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.checker import Checker
 from rafttest.sim.deployment.cluster import Replicas
 from rafttest.sim.deployment.deploys import Deploys
 from rafttest.sim.deployment.disks import Disks
@@ -39,7 +39,7 @@ from rafttest.sim.deployment.procedures import Procedures
 from rafttest.sim.deployment.readiness import expect_one_ready, watch_problems
 from rafttest.sim.deployment.repair import Repair, explain
 from rafttest.sim.deployment.workload import Load, Numbers
-from rafttest.sim.service.checked_run import Result, run_judged
+from rafttest.sim.service.checked_run import Result, run_checked
 from rafttest.virtual.thresholds import DIGEST_INTERVAL, draw_thresholds, is_small, lowered
 
 _FAULTS_END_SECONDS: Final = 90.0
@@ -74,18 +74,18 @@ class ReplicasRun(Seed):
 def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
     """Run a seed: a fault phase, and then a fault-free phase. Stop at the first violation."""
     options = one.options()
-    judge = Judge(options.is_careless)
+    checker = Checker(options.is_careless)
     names = Names(Random(f"{one.seed} names"))
-    play = partial(_play, one.seed, options, judge, names)
+    play = partial(_play, one.seed, options, checker, names)
     thresholds = draw_thresholds(one.seed) if "thresholds" in options.faults else {}
     if "deploy" in options.faults:
         thresholds = DIGEST_INTERVAL.at(_DIGEST_ENTRIES) | thresholds
     if "small-disk" in options.faults:
         thresholds |= _EARLY_SNAPSHOTS
     with names.in_use(), lowered(thresholds):
-        return run_judged(
+        return run_checked(
             play,
-            judge,
+            checker,
             options,
             invariant_of=lambda _: "T6",
             keeps_all=keeps_all,
@@ -94,19 +94,19 @@ def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
         )
 
 
-async def _play(seed: int, options: Options, judge: Judge, names: Names) -> None:
+async def _play(seed: int, options: Options, checker: Checker, names: Names) -> None:
     threads = Random(f"{seed} threads")
     cast(_Loop, asyncio.get_running_loop()).thread_seconds = lambda: threads.random() * options.thread_seconds
     group = GroupOptions(
         election_ticks=5, request_seconds=2.0, snapshot_entries=options.snapshot_entries, catch_up_entries=3
     )
     cluster = Replicas(Service(Numbers), options.listed, group, has_names=True, tick_seconds=TICK_SECONDS)
-    cluster.wrote = partial(judge.see_write, cluster)
+    cluster.wrote = partial(checker.see_write, cluster)
     names.replicas = cluster.all
-    load = Load(cluster, judge)
+    load = Load(cluster, checker)
     async with asyncio.TaskGroup() as tasks:
-        nemesis = Nemesis(cluster, judge, names, tasks, Random(f"{seed} faults"))
-        site = Site(cluster, judge, nemesis, Random(f"{seed} operator"))
+        nemesis = Nemesis(cluster, checker, names, tasks, Random(f"{seed} faults"))
+        site = Site(cluster, checker, nemesis, Random(f"{seed} operator"))
         callers = [tasks.create_task(load.call_at_random(Random(f"{seed} {n}"))) for n in range(_CALLERS)]
         callers.append(tasks.create_task(load.probe()))
         callers.append(tasks.create_task(watch_problems(site)))
@@ -130,12 +130,12 @@ async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial
         await asyncio.wait_for(site.nemesis.run(options.faults, options.seconds), options.seconds + _FAULTS_END_SECONDS)
     except TimeoutError:
         await explain(site)
-        site.judge.report("T5", "a procedure of the manual does not end")
+        site.checker.report("T5", "a procedure of the manual does not end")
         return
     if options.is_careless:
         await asyncio.sleep(_SETTLE_SECONDS)
         if not await inspect(site, load):
-            site.judge.note("the check is red", "checks red after mistakes")
+            site.checker.note("the check is red", "checks red after mistakes")
     else:
         await expect_one_ready(site)
     if not await Repair(site, options.is_careless).run():

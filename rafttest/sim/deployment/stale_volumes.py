@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 
-from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.checker import Checker
 from rafttest.sim.deployment.cluster import Replica, Replicas
 from rafttest.sim.deployment.invariants import Exemption
 from rafttest.virtual.disk import VirtualDisk
@@ -17,11 +17,11 @@ from rafttest.virtual.disk import VirtualDisk
 class Copies:
     """Takes volume copies, and exempts a cluster from some invariants if it cannot detect an old copy."""
 
-    def __init__(self, cluster: Replicas, judge: Judge) -> None:
+    def __init__(self, cluster: Replicas, checker: Checker) -> None:
         self.old: list[VirtualDisk] = []
         """The stale volumes: each was started after a different volume with the same node ID had run."""
         self._cluster = cluster
-        self._checker = judge
+        self._checker = checker
         self._last_started: dict[tuple[str, int], VirtualDisk] = {}
         self._of_sole_voters: list[VirtualDisk] = []
 

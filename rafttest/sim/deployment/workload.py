@@ -9,7 +9,7 @@ from random import Random
 from typing import Final
 
 from pyraft.service import HostError, LockLostError, Node, State, command, query
-from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.checker import Checker
 from rafttest.sim.deployment.cluster import Replica, Replicas
 from rafttest.sim.deployment.options import TICK_SECONDS
 
@@ -33,9 +33,9 @@ class Numbers(State):
 class Load:
     """Calls the service, and passes the results to the checker. A call that is not served raises HostError."""
 
-    def __init__(self, cluster: Replicas, judge: Judge) -> None:
+    def __init__(self, cluster: Replicas, checker: Checker) -> None:
         self._cluster = cluster
-        self._checker = judge
+        self._checker = checker
         self._values = count()
 
     async def call_at_random(self, random: Random) -> None:

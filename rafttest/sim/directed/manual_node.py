@@ -22,7 +22,7 @@ from pyraft import AbortedRead, BasicStatus, Config, MemoryStorage, ReadOnlyOpti
 from raftpb.message import Message
 from rafttest.sim.core.checker.safety import Checker
 from rafttest.sim.core.cluster.disk import SOME, SimDisk, copy_of
-from rafttest.sim.core.cluster.ready_driver import Judge, ReadyDriver
+from rafttest.sim.core.cluster.ready_driver import ReadyDriver, ViolationFilter
 from rafttest.sim.directed.mailbox import ScheduleError
 
 _WRITTEN: Final = 1
@@ -88,9 +88,9 @@ class ManualNode(ReadyDriver):
         checker: Checker,
         config: Callable[[MemoryStorage], Config],
         send: Callable[[Message], None],
-        judge: Judge,
+        violation_filter: ViolationFilter,
     ) -> None:
-        super().__init__(id, disk, checker, judge)
+        super().__init__(id, disk, checker, violation_filter)
         self.answers: dict[bytes, int] = {}
         """The read index of each answered read, by its context."""
         self.aborted: list[AbortedRead] = []
@@ -127,7 +127,7 @@ class ManualNode(ReadyDriver):
     def show(self, status: BasicStatus) -> None:
         super().show(status)
         if status.soft_state.role is Role.StateLeader:
-            with self._judge:
+            with self._violation_filter:
                 self._checker.progress_seen(self.id, self.raw.status())
 
     def receive(self, m: Message) -> StepError | None:

@@ -110,7 +110,7 @@ class DirectedSchedule(Mailbox):
         self.refused: list[StepError] = []
         """The errors with which nodes have rejected messages."""
         self.checker = self._checker()
-        self._judge = _Checker(self.forgive)
+        self._violation_filter = _Checker(self.forgive)
         self._paused: set[int] = set()
         self._nodes: dict[int, ManualNode] = {}
         for id in range(1, voters + learners + spares + 1):
@@ -118,7 +118,7 @@ class DirectedSchedule(Mailbox):
 
     def _add(self, id: int, disk: SimDisk) -> None:
         self._nodes[id] = ManualNode(
-            id, disk, self.checker, lambda storage: self._config(id, storage), self.post, self._judge
+            id, disk, self.checker, lambda storage: self._config(id, storage), self.post, self._violation_filter
         )
 
     def _config(self, id: int, storage: MemoryStorage) -> Config:
@@ -416,7 +416,7 @@ class DirectedSchedule(Mailbox):
             if found := reached():
                 return found
             self.pass_time(1, *oracle.members_of(self.checker.conf))
-        with self._judge:
+        with self._violation_filter:
             raise Violation(invariant, f"not within {ticks} ticks: {[self.status(n) for n in self._nodes]}")
         return 0
 

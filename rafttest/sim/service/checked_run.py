@@ -61,7 +61,7 @@ class Trace:
         return Result(options, len(self.trace), digest, {**self.counts}, self.violation, shown)
 
 
-def run_judged(
+def run_checked(
     play: Callable[[], Coroutine[Any, Any, None]],
     trace: Trace,
     options: object,

@@ -25,7 +25,7 @@ from pyraft.service.store import snapshot
 from pyraft.service.store.state import PartsState
 from rafttest.seeds import scratch
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop
-from rafttest.sim.service.invariants import Judge
+from rafttest.sim.service.invariants import Checker
 from rafttest.sim.service.options import Options
 from rafttest.virtual.disk import VirtualDisk
 
@@ -36,7 +36,7 @@ class SimulatedCluster(Cluster):
     It is the only cluster on its loop, so each node's machine number equals its node ID.
     """
 
-    def __init__(self, service: Service, judge: Judge, random: Random, options: Options) -> None:
+    def __init__(self, service: Service, checker: Checker, random: Random, options: Options) -> None:
         self.latency = options.latency
         """The one-way network delay in seconds."""
         self.late: dict[int, float] = {}
@@ -52,7 +52,7 @@ class SimulatedCluster(Cluster):
         """The nodes that have stored a snapshot received from a leader."""
         self._slowed: set[int] = set()
         """The machines whose slow link or disk may still be delaying work."""
-        self._judge = judge
+        self._checker = checker
         self._tick = options.tick
         self._replayed: dict[int, tuple[int, Machine]] = {}
         """For each node ID, the index of its last snapshot, and a state machine that has replayed the log up to it."""
@@ -171,7 +171,7 @@ class SimulatedCluster(Cluster):
             await asyncio.sleep(5 * self._tick)
             for node in self.members:
                 if node.is_up and (problem := node.node.group.status().snapshot_problem):
-                    self._judge.report("P14", f"node {node.id} reports: {problem}")
+                    self._checker.report("P14", f"node {node.id} reports: {problem}")
 
     def _check_snapshots_of(self, node: ClusterNode) -> None:
         node._vm.disk.wrote = partial(self._check_snapshots, node)
@@ -187,15 +187,17 @@ class SimulatedCluster(Cluster):
                 try:
                     loaded.install(data)
                 except ValueError as error:
-                    self._judge.report("P14", f"the snapshot of node {node.id} at index {index} does not load: {error}")
+                    self._checker.report(
+                        "P14", f"the snapshot of node {node.id} at index {index} does not load: {error}"
+                    )
                     return
                 got, expected = _contents(loaded), _contents(self._replay(node, index))
                 for name in (name for name in expected if got[name] != expected[name]):
                     detail = f"has the {name} {got[name]}; the log gives {expected[name]}"
-                    self._judge.report("P14", f"the snapshot of node {node.id} at index {index} {detail}")
+                    self._checker.report("P14", f"the snapshot of node {node.id} at index {index} {detail}")
                 applied = node.node.group.status().applied if node.is_up else 0
                 if any(later in self._history.entries for later in range(index + 1, applied + 1)):
-                    self._judge.note(f"snapshot {index}", "commands during a snapshot")
+                    self._checker.note(f"snapshot {index}", "commands during a snapshot")
                 if node.is_up and applied < index:
                     self.installed.add(node)
                 self._note_thresholds(loaded)
@@ -203,9 +205,9 @@ class SimulatedCluster(Cluster):
     def _note_thresholds(self, loaded: Machine) -> None:
         pairs = _parts_of(loaded).keys.pairs
         if len(pairs) > 1 and sum(len(key) + len(pair[0]) for key, pair in pairs.items()) > snapshot._PIECE_BYTES:
-            self._judge.note("pieces", "snapshots with keys in several pieces")
+            self._checker.note("pieces", "snapshots with keys in several pieces")
         if any(isinstance(field, list) and len(field) > snapshots._SLICE for field in astuple(loaded.states[""])):
-            self._judge.note("slices", "snapshots with a field in slices")
+            self._checker.note("slices", "snapshots with a field in slices")
 
     def _newest_schema(self) -> Schema:
         return max((node.service.schema for node in self), key=lambda schema: schema.versions.newest)

@@ -20,7 +20,7 @@ from typing import Final
 from pyraft.service import Change, Held, Node, Turn
 from pyraft.service.store.state import PartsState
 from rafttest.sim.service.cluster import SimulatedCluster
-from rafttest.sim.service.invariants import Judge, running_process, virtual_loop
+from rafttest.sim.service.invariants import Checker, running_process, virtual_loop
 from rafttest.sim.service.options import Options
 from rafttest.virtual.process import Process
 
@@ -58,10 +58,10 @@ class _Deadline:
 class Deadlines:
     """Tracks pending deadlines, and checks them against the leader's state twice per tick."""
 
-    def __init__(self, judge: Judge, options: Options) -> None:
+    def __init__(self, checker: Checker, options: Options) -> None:
         self.latency = options.latency
         """The network's one-way latency in seconds at the last poll."""
-        self._checker = judge
+        self._checker = checker
         self._options = options
         self._latencies: deque[tuple[float, float]] = deque()
         """For each recent poll, the time by which messages sent then have arrived, and the latency at that poll."""
@@ -189,16 +189,16 @@ class Deadlines:
                 deadline.length = max(deadline.length, now - deadline.begin + self._options.tick / 2)
 
     def _check(self, state: PartsState, is_member_away: bool) -> None:
-        now, judge = virtual_loop().now, self._checker
+        now, checker = virtual_loop().now, self._checker
         for deadline in self._all():
             if deadline.is_over(state):
                 self._leases.remove(deadline)
                 if deadline.point and not deadline.excused:
-                    judge.note(f"timed {deadline.invariant}", deadline.point)
+                    checker.note(f"timed {deadline.invariant}", deadline.point)
                 if is_member_away and not deadline.excused:
-                    judge.note(f"timed {deadline.invariant}", "leases timed while a member is away")
+                    checker.note(f"timed {deadline.invariant}", "leases timed while a member is away")
                 continue
-            late = now - deadline.begin - deadline.length / (1 - judge.drift) - deadline.excused
+            late = now - deadline.begin - deadline.length / (1 - checker.drift) - deadline.excused
             if late > (allowed := _SPARE_SECONDS + deadline.ways * deadline.way):
                 beyond = f"beyond {deadline.excused:.2f} s that are excused; {allowed:.2f} s are allowed"
-                judge.report(deadline.invariant, f"{deadline.what} is {late:.2f} s late, {beyond}")
+                checker.report(deadline.invariant, f"{deadline.what} is {late:.2f} s late, {beyond}")

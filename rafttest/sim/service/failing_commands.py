@@ -18,7 +18,7 @@ from pyraft.service import CommandError, HostError, Service, State, command, que
 from pyraft.service.api import AsyncParts
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop
-from rafttest.sim.service.invariants import Judge, virtual_loop
+from rafttest.sim.service.invariants import Checker, virtual_loop
 from rafttest.sim.service.node_faults import NodeFaults
 from rafttest.sim.service.options import Options
 
@@ -77,7 +77,7 @@ def _awaits_decision(node: ClusterNode) -> bool:
     return bool(node.node.group.driver.applier.why_waiting)
 
 
-async def play_failing(judge: Judge, random: Random, options: Options) -> None:
+async def play_failing(checker: Checker, random: Random, options: Options) -> None:
     loop = virtual_loop()
     assert isinstance(loop, _Loop)
     loop.thread_seconds = lambda: random.random() * options.thread_seconds
@@ -90,7 +90,7 @@ async def play_failing(judge: Judge, random: Random, options: Options) -> None:
     )
     cluster = Cluster(loop, _program(frozenset({_EVERYWHERE})), options.nodes, group, replay=False)
     async with asyncio.TaskGroup() as tasks:
-        await _FailingRun(cluster, judge, tasks, random, options).play()
+        await _FailingRun(cluster, checker, tasks, random, options).play()
 
 
 class _FailingRun(NodeFaults[ClusterNode]):
@@ -101,11 +101,11 @@ class _FailingRun(NodeFaults[ClusterNode]):
     """
 
     def __init__(
-        self, cluster: Cluster, judge: Judge, tasks: asyncio.TaskGroup, random: Random, options: Options
+        self, cluster: Cluster, checker: Checker, tasks: asyncio.TaskGroup, random: Random, options: Options
     ) -> None:
-        super().__init__(cluster, judge, tasks, random)
+        super().__init__(cluster, checker, tasks, random)
         self._cluster = cluster
-        self._checker = judge
+        self._checker = checker
         self._faults = options.faults
         self._numbers = count(1)
         self._applied: set[int] = set()

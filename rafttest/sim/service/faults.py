@@ -15,7 +15,7 @@ from pyraft.service.statemachine.protocol_versions import LEVELS
 from pyraft.service.store.state import PartsState
 from rafttest.service import ClusterNode
 from rafttest.sim.service.cluster import SimulatedCluster
-from rafttest.sim.service.invariants import Judge
+from rafttest.sim.service.invariants import Checker
 from rafttest.sim.service.node_faults import NodeFaults
 from rafttest.sim.service.options import Options
 from rafttest.sim.service.workload import Workload
@@ -42,15 +42,15 @@ class Nemesis(NodeFaults[ClusterNode]):
         self,
         cluster: SimulatedCluster,
         workload: Workload,
-        judge: Judge,
+        checker: Checker,
         tasks: asyncio.TaskGroup,
         random: Random,
         options: Options,
     ) -> None:
-        super().__init__(cluster, judge, tasks, random, options.pace)
+        super().__init__(cluster, checker, tasks, random, options.pace)
         self._cluster = cluster
         self._workload = workload
-        self._judge = judge
+        self._checker = checker
         self._options = options
         self._faults = options.faults
         self._clients: dict[int, VirtualMachine] = {}
@@ -88,7 +88,7 @@ class Nemesis(NodeFaults[ClusterNode]):
     async def heal(self) -> bool:
         """End the faults, restart members as needed so that all run version 2, and return True."""
         await self.end()
-        self._judge.note("heal")
+        self._checker.note("heal")
         for node in self._cluster.members:
             if node.service is not self._workload.services[2]:
                 self.check(node)
@@ -103,16 +103,16 @@ class Nemesis(NodeFaults[ClusterNode]):
         return 2 if node.node.group.leader == node.id else 1
 
     def _random_clock_rate(self) -> float:
-        return 1 + self._random.choice((-1, 0, 1)) * self._judge.drift
+        return 1 + self._random.choice((-1, 0, 1)) * self._checker.drift
 
     def _holders(self) -> list[Process]:
-        return [process for held, process in self._judge.holders.values() if held.until and process.is_alive]
+        return [process for held, process in self._checker.holders.values() if held.until and process.is_alive]
 
     @asynccontextmanager
     async def _some_node(self, what: str) -> AsyncIterator[ClusterNode]:
         """Reserve a node that no other fault is using, and count the coverage point `what`."""
         async with self.take() as node:
-            self._judge.note(f"{what} {node.id}", what)
+            self._checker.note(f"{what} {node.id}", what)
             yield node
 
     async def _reserve_when_free(self, node: ClusterNode) -> None:
@@ -132,7 +132,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         services, service = self._workload.services, node.service
         if "rollback" in self._faults:
             service = services[self._random.choice((1, 2))]
-            self._judge.note("start", "rollbacks" if (node.service, service) == (services[2], services[1]) else "")
+            self._checker.note("start", "rollbacks" if (node.service, service) == (services[2], services[1]) else "")
         elif "upgrade" in self._faults:
             service = services[2]
         await node.restart(service)
@@ -183,7 +183,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         await self.wait(0.05)
         self.check(node)
         node.kill(loses_power=self._random.random() < 0.5)
-        self._judge.note(f"kill {node.id}", point)
+        self._checker.note(f"kill {node.id}", point)
         await self.restart(node)
 
     async def _upgrade(self) -> None:
@@ -193,7 +193,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             try:
                 await node.upgrade(2)
             except ChangeRefusedError:
-                self._judge.note("refused", "upgrades refused")
+                self._checker.note("refused", "upgrades refused")
             except HostError:
                 return
 
@@ -207,7 +207,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             with suppress(HostError):
                 await node.upgrade()
             if node.node.level == LEVELS.newest:
-                self._judge.note("raised", "levels raised")
+                self._checker.note("raised", "levels raised")
 
     # -- the network
 
@@ -215,7 +215,7 @@ class Nemesis(NodeFaults[ClusterNode]):
         """Temporarily make the network latency lower or higher than the nodes were configured for."""
         usual = self._options.latency
         self._cluster.latency = min(max(usual, 0.03) * 10 ** self._random.uniform(-0.5, 1.2), _HIGHEST_LATENCY)
-        self._judge.note(f"latency {self._cluster.latency:.3f}", "changes of latency")
+        self._checker.note(f"latency {self._cluster.latency:.3f}", "changes of latency")
         await self.wait(1.5)
         self._cluster.latency = usual
 
@@ -229,10 +229,10 @@ class Nemesis(NodeFaults[ClusterNode]):
         machine = self._random.choice(holders).machine
         delay = cluster.late[machine] = ttl * self._random.uniform(0.3, 0.5)
         self._workload.staying.add(machine)
-        self._judge.note(f"late {machine} {delay:.3f}", "late answers to a holder")
+        self._checker.note(f"late {machine} {delay:.3f}", "late answers to a holder")
         await asyncio.sleep(ttl * self._random.uniform(0.3, 0.8))
         if self._random.random() < 0.7:
-            self._judge.note(f"silent {machine}")
+            self._checker.note(f"silent {machine}")
             ways = {(machine, node.id) for node in cluster.members}
             cluster.network.cut |= ways
             await asyncio.sleep(1.3 * ttl)
@@ -255,12 +255,12 @@ class Nemesis(NodeFaults[ClusterNode]):
             await self._add()
         if what != "added":
             await self._remove(old)
-        self._judge.note(f"members {[node.id for node in cluster.members]}", f"members {what}")
+        self._checker.note(f"members {[node.id for node in cluster.members]}", f"members {what}")
         cluster.is_changing = False
 
     async def _add(self) -> None:
         node = self._cluster.new_joiner(self._workload.services[2])
-        self._judge.note(f"join {node.id}")
+        self._checker.note(f"join {node.id}")
         node.clock_rate = self._random_clock_rate()
         self.reserve(node)
         await node.restart()
@@ -269,7 +269,7 @@ class Nemesis(NodeFaults[ClusterNode]):
 
     async def _remove(self, node: ClusterNode) -> None:
         cluster = self._cluster
-        self._judge.note(f"remove {node.id}")
+        self._checker.note(f"remove {node.id}")
         self._workload.leaving.add(node.id)
         while True:
             asked = self._random.choice([one for one in cluster.members if one is not node])
@@ -301,7 +301,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             node.kill()
         # let old leases expire: locks do not exclude holders in another cluster
         await asyncio.sleep(max(self._options.ttl, _MIN_DOWNTIME))
-        self._judge.end_cluster()
+        self._checker.end_cluster()
         saved = cluster.restore(archive)
         values = {key.decode(): msgspec.msgpack.decode(pair[0]) for key, pair in saved.keys.pairs.items()}
         await cluster.start()
@@ -313,7 +313,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             return [state for state in states if state.epoch > saved.epoch]
 
         await self.until(begun)
-        self._judge.begin_cluster(begun()[0].keys.history.oldest - 1, values)
+        self._checker.begin_cluster(begun()[0].keys.history.oldest - 1, values)
         cluster.is_changing = False
 
     # -- clients
@@ -330,7 +330,7 @@ class Nemesis(NodeFaults[ClusterNode]):
             return
         holding = [self._clients[one.machine] for one in self._holders() if one.machine in self._clients]
         machine = self._random.choice(holding or list(self._clients.values()))
-        self._judge.note(f"disturb {machine.number}")
+        self._checker.note(f"disturb {machine.number}")
         if self._random.random() < 0.5:
             machine.pause()
             await self.wait(self.pause_seconds)

@@ -1,4 +1,4 @@
-"""The invariants of keys, locks and jobs, and their checker, `Judge`."""
+"""The invariants of keys, locks and jobs, and their checker, `Checker`."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ class Watched:
     is_open: bool = True
 
 
-class Judge(Trace):
+class Checker(Trace):
     """Checks what every process observes against the invariants.
 
     Times are simulation time unless stated otherwise. `drift` is the fraction by which the clocks of this run may be

@@ -16,7 +16,7 @@ from pyraft.host import GroupOptions
 from pyraft.service import ContentionError, Service, Table, Transaction
 from pyraft.service.api import AsyncParts
 from rafttest.service.cluster import _Loop, start_cluster
-from rafttest.sim.service.invariants import Judge, virtual_loop
+from rafttest.sim.service.invariants import Checker, virtual_loop
 from rafttest.sim.service.pages import read_pages
 
 _LATENCY: Final = 0.02
@@ -60,22 +60,22 @@ def _random_plan(random: Random) -> _Plan:
     )
 
 
-async def play_reports(judge: Judge, random: Random) -> None:
+async def play_reports(checker: Checker, random: Random) -> None:
     plan = _random_plan(random)
-    judge.note(str(plan))
+    checker.note(str(plan))
     cast(_Loop, virtual_loop()).latency = lambda *_: _LATENCY
     options = GroupOptions(request_seconds=_TIMEOUT)
     cluster = await start_cluster(Service(), plan.nodes, options=options, replay=False)
     callers: list[AsyncParts] = [cluster.client(seconds=_TIMEOUT) for _ in range(plan.clients)]
     callers += [node.node for node in cluster]
-    await _ReportRun(judge, random, plan, callers).play()
+    await _ReportRun(checker, random, plan, callers).play()
 
 
 class _ReportRun:
     """One run in three phases: writers alone, writers with reports, and writers alone again."""
 
-    def __init__(self, judge: Judge, random: Random, plan: _Plan, callers: list[AsyncParts]) -> None:
-        self._checker = judge
+    def __init__(self, checker: Checker, random: Random, plan: _Plan, callers: list[AsyncParts]) -> None:
+        self._checker = checker
         self._random = random
         self._plan = plan
         self._callers = callers

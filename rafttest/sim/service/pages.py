@@ -7,13 +7,13 @@ from random import Random
 from typing import Final
 
 from pyraft.service import Table, Transaction
-from rafttest.sim.service.invariants import Judge
+from rafttest.sim.service.invariants import Checker
 
 _TABLE: Final = Table("pages/", int)
 _KEYS: Final = "abcdef"
 
 
-async def read_pages(tx: Transaction, judge: Judge, random: Random) -> None:
+async def read_pages(tx: Transaction, checker: Checker, random: Random) -> None:
     """Write and delete random keys, and check the pages read in between."""
     values = await asyncio.gather(*(tx.get(_TABLE, key) for key in _KEYS))
     expected = {key: value for key, value in zip(_KEYS, values, strict=True) if value is not None}
@@ -32,6 +32,6 @@ async def read_pages(tx: Transaction, judge: Judge, random: Random) -> None:
         pairs = following[:limit]
         due = (pairs, len(following) > len(pairs), pairs[-1][0] if pairs else after)
         got = (list(page.items()), page.more, page.last)
-        judge.note(f"page {got}", "pages around own writes")
+        checker.note(f"page {got}", "pages around own writes")
         if got != due:
-            judge.report("P33", f"items(after={after!r}, limit={limit}) of {expected} gives {got}; expected {due}")
+            checker.report("P33", f"items(after={after!r}, limit={limit}) of {expected} gives {got}; expected {due}")

@@ -16,12 +16,12 @@ from pyraft.service import HostError, LockLostError, NewerVersionError
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
-from rafttest.sim.service.checked_run import Result, run_judged
+from rafttest.sim.service.checked_run import Result, run_checked
 from rafttest.sim.service.cluster import SimulatedCluster
 from rafttest.sim.service.deadlines import Deadlines
 from rafttest.sim.service.failing_commands import play_failing
 from rafttest.sim.service.faults import Nemesis
-from rafttest.sim.service.invariants import MAX_DRIFT, TABLES, Judge
+from rafttest.sim.service.invariants import MAX_DRIFT, TABLES, Checker
 from rafttest.sim.service.long_transactions import play_reports
 from rafttest.sim.service.options import FAULTS, Options, draw_options
 from rafttest.sim.service.thresholds import draw_short_history, draw_thresholds
@@ -69,104 +69,106 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
 def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's main cluster, which tests keys, locks and jobs."""
     options = one.options()
-    judge = Judge(MAX_DRIFT if "clocks" in options.faults else 0.0)
+    checker = Checker(MAX_DRIFT if "clocks" in options.faults else 0.0)
     thresholds = draw_thresholds(Random(f"{one.seed} thresholds")) if "thresholds" in options.faults else {}
     with lowered(thresholds):
-        return _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
+        return _simulate(one, checker, lambda: _play(one.seed, options, checker), keeps_all)
 
 
 def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with commands that fail."""
-    judge, random = Judge(0.0), Random(f"{one.seed} failing")
-    return _simulate(one, judge, lambda: play_failing(judge, random, one.options()), keeps_all)
+    checker, random = Checker(0.0), Random(f"{one.seed} failing")
+    return _simulate(one, checker, lambda: play_failing(checker, random, one.options()), keeps_all)
 
 
 def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with slow transactions (reports). It has no faults."""
-    judge, random = Judge(0.0), Random(f"{one.seed} reports")
-    play = partial(play_reports, judge, random)
-    return run_judged(play, judge, one.options(), invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
+    checker, random = Checker(0.0), Random(f"{one.seed} reports")
+    play = partial(play_reports, checker, random)
+    return run_checked(play, checker, one.options(), invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with write races. The only fault that applies is `thresholds`."""
-    judge, random, options = Judge(0.0), Random(f"{one.seed} rivals"), one.options()
+    checker, random, options = Checker(0.0), Random(f"{one.seed} rivals"), one.options()
     thresholds = draw_thresholds(random) | draw_short_history(random)
-    play = partial(play_rivals, judge, random)
+    play = partial(play_rivals, checker, random)
     with lowered(thresholds if "thresholds" in options.faults else {}):
-        return run_judged(play, judge, options, invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
+        return run_checked(play, checker, options, invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
-def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
+def _simulate(
+    one: PartsRun, checker: Checker, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool
+) -> Result:
     options = one.options()
     stays_at_level_1 = patch("pyraft.service.server.node.raise_at_founding", AsyncMock(return_value=True))
     with stays_at_level_1 if "level" in options.faults else nullcontext():
-        return run_judged(play, judge, options, invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
+        return run_checked(play, checker, options, invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def _invariant_of(error: BaseException) -> str:
     return "P6" if isinstance(error, NewerVersionError) else "P9"
 
 
-async def _play(seed: int, options: Options, judge: Judge) -> None:
-    deadlines = Deadlines(judge, options)
-    workload = Workload(judge, deadlines, Random(f"{seed} workload"), options)
-    cluster = SimulatedCluster(workload.services[1], judge, Random(f"{seed} threads"), options)
+async def _play(seed: int, options: Options, checker: Checker) -> None:
+    deadlines = Deadlines(checker, options)
+    workload = Workload(checker, deadlines, Random(f"{seed} workload"), options)
+    cluster = SimulatedCluster(workload.services[1], checker, Random(f"{seed} threads"), options)
     workload.runs_old_version = lambda node: any(
         cluster[id].service is workload.services[1] for id in node.group.members.ids
     )
-    transactions = Transactions(cluster, workload, judge, Random(f"{seed} transactions"), options)
+    transactions = Transactions(cluster, workload, checker, Random(f"{seed} transactions"), options)
     async with asyncio.TaskGroup() as tasks:
-        nemesis = Nemesis(cluster, workload, judge, tasks, Random(f"{seed} faults"), options)
+        nemesis = Nemesis(cluster, workload, checker, tasks, Random(f"{seed} faults"), options)
         checks = [tasks.create_task(one) for one in (deadlines.enforce(cluster), cluster.look_for_snapshot_problems())]
         await nemesis.start()
         await asyncio.sleep(options.seconds)
         workload.is_calm = True
-        await _check_the_end(cluster, nemesis, transactions, judge, options.pace)
+        await _check_the_end(cluster, nemesis, transactions, checker, options.pace)
         for check in checks:
             check.cancel()
 
 
 async def _check_the_end(
-    cluster: SimulatedCluster, nemesis: Nemesis, transactions: Transactions, judge: Judge, pace: float
+    cluster: SimulatedCluster, nemesis: Nemesis, transactions: Transactions, checker: Checker, pace: float
 ) -> None:
     """Check that, after the faults end, keys, locks and jobs work again and all members have the same state."""
-    demand = partial(_demand, judge, pace)
+    demand = partial(_demand, checker, pace)
     await demand("P8", "a change of members or a restore does not end", nemesis.heal)
-    first, turn = cluster.members[0], judge.turns.get("job:report", 0)
+    first, turn = cluster.members[0], checker.turns.get("job:report", 0)
 
     async def upgrade() -> bool:
         return await first.upgrade() == 2 and first.node.level == LEVELS.newest
 
     async def lock() -> bool:
         async with first.node.lock("a", ttl=10 * pace) as held:
-            judge.hold(held)
+            checker.hold(held)
         return True
 
     async def run_job() -> bool:
-        return judge.turns.get("job:report", 0) > turn
+        return checker.turns.get("job:report", 0) > turn
 
     async def expire() -> bool:
-        items, watched = await first.kv.items(), judge.begin_watch("", 0)
+        items, watched = await first.kv.items(), checker.begin_watch("", 0)
         watched.is_open = False  # this watch is not read past the revision of `items`
         watch = first.kv.watch(after=watched.after)
-        while judge.timeline.revision < items.revision:
-            judge.see(watched, await anext(watch))
+        while checker.timeline.revision < items.revision:
+            checker.see(watched, await anext(watch))
         return not any(value for key, value in items.items() if not key.startswith(TABLES))
 
     async def end_watches() -> bool:
-        return not judge.has_old_watches()
+        return not checker.has_old_watches()
 
     async def catch_up() -> bool:
-        return not judge.has_lagging_watches()
+        return not checker.has_lagging_watches()
 
     async def agree() -> bool:
         for node in cluster.members:
-            judge.compare(node.id, node.state(Sum).changes, node.state(Sum).total)
+            checker.compare(node.id, node.state(Sum).changes, node.state(Sum).total)
         machines = [node.node.machine for node in cluster.members]
         digests = {(machine.digest(is_whole=True), machine.digest()) for machine in machines}
         if machines[0].has_partial_digest:
-            judge.note("partial digest", "digests of a window")
+            checker.note("partial digest", "digests of a window")
         return len(digests) == 1
 
     await demand("P8", "no upgrade", upgrade)
@@ -176,12 +178,12 @@ async def _check_the_end(
     await demand("P8", "keys do not expire, or a watch does not bring it", lambda: first.run(expire()))
     await demand("P13", "a watch from before the restore goes on", end_watches)
     await demand("P5", "a watch does not bring the last changes", catch_up)
-    judge.check_watches()
+    checker.check_watches()
     await demand("P6", "the members differ", agree)
 
 
 async def _demand(
-    judge: Judge, pace: float, invariant: str, failure: str, attempt: Callable[[], Awaitable[bool]]
+    checker: Checker, pace: float, invariant: str, failure: str, attempt: Callable[[], Awaitable[bool]]
 ) -> None:
     """Repeat `attempt` until it returns True; report `invariant` if that takes too long."""
     problem, seconds = "", _HEALING_SECONDS * pace
@@ -199,7 +201,7 @@ async def _demand(
             while not await succeeds():
                 await asyncio.sleep(_LOOK_SECONDS * pace)
     except TimeoutError:
-        judge.report(invariant, f"{seconds:g} s after the last fault, {failure}{problem}")
+        checker.report(invariant, f"{seconds:g} s after the last fault, {failure}{problem}")
         raise
 
 

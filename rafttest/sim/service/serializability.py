@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from rafttest.sim.service.invariants import Judge, virtual_loop
+from rafttest.sim.service.invariants import Checker, virtual_loop
 from rafttest.sim.service.records import Cell, LogReader, Step, Writes
 
 
@@ -66,8 +66,8 @@ class Attempt:
 class Ledger:
     """Records each transaction's reads, writes and outcome, and checks them against the log."""
 
-    def __init__(self, judge: Judge, read_log: Callable[[], LogReader]) -> None:
-        self._checker = judge
+    def __init__(self, checker: Checker, read_log: Callable[[], LogReader]) -> None:
+        self._checker = checker
         self._read_log = read_log
         self._log = read_log()
         self._attempts: list[Attempt] = []

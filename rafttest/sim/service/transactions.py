@@ -26,7 +26,7 @@ from pyraft.service import (
 )
 from pyraft.service.api import AsyncParts
 from rafttest.sim.service.cluster import SimulatedCluster
-from rafttest.sim.service.invariants import TABLES, Judge, running_process, virtual_loop
+from rafttest.sim.service.invariants import TABLES, Checker, running_process, virtual_loop
 from rafttest.sim.service.options import Options
 from rafttest.sim.service.records import FENCE, Cell, LogReader
 from rafttest.sim.service.serializability import Attempt, Ledger, Read
@@ -103,16 +103,16 @@ class Transactions:
     """Adds transactions on tables to the workload and checks them. Create it before the nodes start."""
 
     def __init__(
-        self, cluster: SimulatedCluster, workload: Workload, judge: Judge, random: Random, options: Options
+        self, cluster: SimulatedCluster, workload: Workload, checker: Checker, random: Random, options: Options
     ) -> None:
         self._cluster = cluster
         self._workload = workload
-        self._checker = judge
+        self._checker = checker
         self._random = random
         self._options = options
         self._has_race = random.random() < _RACE_SHARE and options.latency <= _RACE_LATENCY
         self._calls = count(1)
-        self._ledger = Ledger(judge, partial(LogReader, workload.services[2].schema, cluster.entries))
+        self._ledger = Ledger(checker, partial(LogReader, workload.services[2].schema, cluster.entries))
         cluster.before_restore, cluster.after_restore = self._ledger.catch_up, self._ledger.restore
         workload.others.append(self._use)
 

@@ -29,7 +29,7 @@ from pyraft.service import (
 )
 from pyraft.service.api import AsyncParts
 from rafttest.sim.service.deadlines import Deadlines
-from rafttest.sim.service.invariants import Judge, Watched, running_process
+from rafttest.sim.service.invariants import Checker, Watched, running_process
 from rafttest.sim.service.options import Options
 
 _LOOK_SECONDS: Final = 0.05
@@ -72,7 +72,7 @@ class SignedSum(Sum):
 class Workload:
     """A service in two versions, and its callers' key, lock and job operations."""
 
-    def __init__(self, judge: Judge, deadlines: Deadlines, random: Random, options: Options) -> None:
+    def __init__(self, checker: Checker, deadlines: Deadlines, random: Random, options: Options) -> None:
         self.is_calm = False
         """True once the faults are over. Writes then stop, and locks are held only briefly."""
         self.runs_old_version: Callable[[Node], bool] = lambda _: True
@@ -83,7 +83,7 @@ class Workload:
         """The IDs of the nodes whose removal was requested."""
         self.others: list[Callable[[AsyncParts], Awaitable[None]]] = []
         """Additional coroutine functions that each node and client runs when it starts."""
-        self._checker = judge
+        self._checker = checker
         self._random = random
         self._deadlines = deadlines
         self._options = options

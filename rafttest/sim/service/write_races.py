@@ -18,7 +18,7 @@ from pyraft.service.api import AsyncParts
 from pyraft.service.store import key_queries
 from pyraft.service.store.state import PartsState
 from rafttest.service.cluster import Cluster, start_cluster
-from rafttest.sim.service.invariants import Judge
+from rafttest.sim.service.invariants import Checker
 
 _ROUNDS: Final = 8
 _MANY: Final = 20
@@ -48,9 +48,9 @@ _Write = tuple[str, int | None]
 """A key and its new value; None means deleted."""
 
 
-async def play_rivals(judge: Judge, random: Random) -> None:
+async def play_rivals(checker: Checker, random: Random) -> None:
     cluster = await start_cluster(Service(), random.choice((1, 3)), replay=False)
-    await _ConflictingRun(judge, random, cluster).play()
+    await _ConflictingRun(checker, random, cluster).play()
 
 
 class _ConflictingRun:
@@ -58,8 +58,8 @@ class _ConflictingRun:
     known.
     """
 
-    def __init__(self, judge: Judge, random: Random, cluster: Cluster) -> None:
-        self._checker = judge
+    def __init__(self, checker: Checker, random: Random, cluster: Cluster) -> None:
+        self._checker = checker
         self._random = random
         self._cluster = cluster
         callers: list[AsyncParts] = [cluster.client(), cluster.client(), *(node.node for node in cluster)]
@@ -161,7 +161,7 @@ class _ConflictingRun:
 
     async def _watch_with_pauses(self) -> None:
         """Check that a watch that is read only after bursts of writes delivers whole transactions in its batches."""
-        table, judge = self._caller.table(_NUMBERS), self._checker
+        table, checker = self._caller.table(_NUMBERS), self._checker
         reached = (await table.items()).revision
         batches = table.watch(after=reached).batches()
         for _ in range(_ROUNDS):
@@ -173,13 +173,13 @@ class _ConflictingRun:
                         batch = await anext(batches)
                     self._take_commits(commits, [(change.key, change.value) for change in batch])
                     reached = batch[-1].revision
-                judge.note(f"watched to {reached}", "watches beyond the history" if is_forgotten else "")
+                checker.note(f"watched to {reached}", "watches beyond the history" if is_forgotten else "")
             except TimeoutError:
-                judge.report("P5", f"a watch does not bring {commits}")
+                checker.report("P5", f"a watch does not bring {commits}")
             except HistoryLostError:
-                judge.note(f"lost after {reached}", "watches that fell too far behind")
+                checker.note(f"lost after {reached}", "watches that fell too far behind")
                 if not is_forgotten:
-                    judge.report("P5", f"a watch has lost the changes after revision {reached}, which all nodes have")
+                    checker.report("P5", f"a watch has lost the changes after revision {reached}, which all nodes have")
                 reached = (await table.items()).revision
                 batches = table.watch(after=reached).batches()
 

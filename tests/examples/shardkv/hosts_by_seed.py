@@ -253,7 +253,7 @@ class Run:
                 raise Violation("rest", f"none in {REST_SECONDS} s: {routes.map}; {self._problems()}") from None
             client = ShardClient(routes)
             for key, counted in self.counters.items():
-                if problem := counted.judge(int(await client.get(key) or b"0")):
+                if problem := counted.check_total(int(await client.get(key) or b"0")):
                     raise Violation("sums", f"{key!r}: {problem}")
                 self.seen["additions"] += len(counted.answers)
         if failures := self.loop.find_failures():

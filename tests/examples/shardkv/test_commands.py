@@ -81,7 +81,7 @@ def test_ctl_changes_the_map_and_the_keys(tmp_path: Path, capsysbinary: pytest.C
     ],
 )
 def test_a_counter_is_judged(answers: list[tuple[float, float, int]], unknown: int, total: int, problem: str) -> None:
-    found = Counted(answers, unknown).judge(total)
+    found = Counted(answers, unknown).check_total(total)
     assert found.startswith(problem)
     assert bool(found) == bool(problem)
 

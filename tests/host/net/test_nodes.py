@@ -34,7 +34,7 @@ def hello(node: Node = TWO, to: int = 1, cluster_id: str = "f") -> Hello:
 
 
 def accept(nodes: NodeTable, said: Hello) -> None:
-    nodes.learn(asyncio.run(nodes.judge(said)))
+    nodes.learn(asyncio.run(nodes.check_hello(said)))
 
 
 class TestLearning:
@@ -122,7 +122,7 @@ class TestLearning:
 
     def test_of_two_copies_that_are_judged_at_once_one_is_learnt(self) -> None:
         nodes = table()
-        first, second = (asyncio.run(nodes.judge(hello(replace(TWO, nonce=nonce)))) for nonce in (5, 6))
+        first, second = (asyncio.run(nodes.check_hello(hello(replace(TWO, nonce=nonce)))) for nonce in (5, 6))
         nodes.learn(first)
         with pytest.raises(PeerRefusedError, match="two processes run as node 2"):
             nodes.learn(second)
@@ -226,9 +226,9 @@ class TestAdmission:
                 await durable.wait()
 
             nodes = NodeTable(self.JOINER, nonce=1, admit=admit, address="10.0.0.1:1")
-            first = asyncio.create_task(nodes.judge(hello()))
-            second = asyncio.create_task(nodes.judge(hello(replace(TWO, id=3))))
-            other = asyncio.create_task(nodes.judge(hello(replace(TWO, id=4), cluster_id="e")))
+            first = asyncio.create_task(nodes.check_hello(hello()))
+            second = asyncio.create_task(nodes.check_hello(hello(replace(TWO, id=3))))
+            other = asyncio.create_task(nodes.check_hello(hello(replace(TWO, id=4), cluster_id="e")))
             await until(lambda: admitted)
             assert nodes.identity.cluster_id == ""
             first.cancel()  # its connection was lost
@@ -255,10 +255,10 @@ class TestAdmission:
 
             nodes = NodeTable(self.JOINER, nonce=1, admit=admit, address="10.0.0.1:1")
             with pytest.raises(PeerRefusedError, match="see its log"):
-                await nodes.judge(hello())
+                await nodes.check_hello(hello())
             assert [str(error) for error in reported] == ["disk"]
             assert nodes.identity.cluster_id == ""
-            await nodes.judge(hello())
+            await nodes.check_hello(hello())
             assert nodes.identity.cluster_id == "f"
 
         asyncio.run(test())

@@ -251,48 +251,48 @@ def entry(index: int, term: int = 1, data: bytes = b"x") -> Entry:
 
 
 def two_leaders(made: Checker) -> None:
-    made.judge(1, Answer(role=LEADER, term=2))
-    made.judge(2, Answer(role=LEADER, term=2))
+    made.check(1, Answer(role=LEADER, term=2))
+    made.check(2, Answer(role=LEADER, term=2))
 
 
 def logs_that_part(made: Checker) -> None:
-    made.judge(1, Answer(term=1, entries=[entry(3)]))
-    made.judge(2, Answer(term=1, entries=[entry(3, data=b"y")]))
+    made.check(1, Answer(term=1, entries=[entry(3)]))
+    made.check(2, Answer(term=1, entries=[entry(3, data=b"y")]))
 
 
 def same_entry_after_another(made: Checker) -> None:
-    made.judge(1, Answer(term=3, entries=[entry(3, 1), entry(4, 3)]))
-    made.judge(2, Answer(term=3, entries=[entry(3, 2), entry(4, 3)]))
+    made.check(1, Answer(term=3, entries=[entry(3, 1), entry(4, 3)]))
+    made.check(2, Answer(term=3, entries=[entry(3, 2), entry(4, 3)]))
 
 
 def states_that_part(made: Checker) -> None:
-    made.judge(1, Answer(commit=3, committed=[entry(3)]))
-    made.judge(2, Answer(commit=3, committed=[entry(3, 2)]))
+    made.check(1, Answer(commit=3, committed=[entry(3)]))
+    made.check(2, Answer(commit=3, committed=[entry(3, 2)]))
 
 
 def an_entry_left_out(made: Checker) -> None:
-    made.judge(1, Answer(commit=4, committed=[entry(4)]))
+    made.check(1, Answer(commit=4, committed=[entry(4)]))
 
 
 def an_applied_entry_replaced(made: Checker) -> None:
-    made.judge(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
-    made.judge(1, Answer(term=2, commit=3, entries=[entry(3, 2)]))
+    made.check(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
+    made.check(1, Answer(term=2, commit=3, entries=[entry(3, 2)]))
 
 
 def a_term_that_falls(made: Checker) -> None:
-    made.judge(1, Answer(term=3))
-    made.judge(1, Answer(term=2))
+    made.check(1, Answer(term=3))
+    made.check(1, Answer(term=2))
 
 
 def a_commit_that_falls_on_disk(made: Checker) -> None:
-    made.judge(1, Answer(term=3, hard_state=HardState(3, 0, 5)))
+    made.check(1, Answer(term=3, hard_state=HardState(3, 0, 5)))
     made.crashed(1)
-    made.judge(1, Answer(term=3, hard_state=HardState(3, 0, 4)))
+    made.check(1, Answer(term=3, hard_state=HardState(3, 0, 4)))
 
 
 def two_votes(made: Checker) -> None:
-    made.judge(1, Answer(term=3, hard_state=HardState(3, 1, 2)))
-    made.judge(1, Answer(term=3, hard_state=HardState(3, 2, 2)))
+    made.check(1, Answer(term=3, hard_state=HardState(3, 1, 2)))
+    made.check(1, Answer(term=3, hard_state=HardState(3, 2, 2)))
 
 
 def changed(steps: str) -> Entry:
@@ -300,65 +300,65 @@ def changed(steps: str) -> Entry:
 
 
 def another_configuration(made: Checker) -> None:
-    made.judge(1, Answer(commit=3, committed=[changed("v4")], confs=[ConfState((1, 2, 3))]))
+    made.check(1, Answer(commit=3, committed=[changed("v4")], confs=[ConfState((1, 2, 3))]))
 
 
 def an_impossible_change(made: Checker) -> None:
-    made.judge(1, Answer(commit=3, committed=[changed("r1 r2 r3")], confs=[ConfState()]))
+    made.check(1, Answer(commit=3, committed=[changed("r1 r2 r3")], confs=[ConfState()]))
 
 
 def an_old_read(made: Checker) -> None:
-    made.judge(2, Answer(commit=9))
+    made.check(2, Answer(commit=9))
     made.asks(1, b"r")
-    made.judge(1, Answer(reads=[(8, b"r")]))
+    made.check(1, Answer(reads=[(8, b"r")]))
 
 
 def a_read_answered_twice(made: Checker) -> None:
     made.asks(1, b"r")
-    made.judge(1, Answer(reads=[(2, b"r"), (2, b"r")]))
+    made.check(1, Answer(reads=[(2, b"r"), (2, b"r")]))
 
 
 def an_answer_to_an_earlier_life(made: Checker) -> None:
     made.asks(1, b"r")
     made.crashed(1)
-    made.judge(1, Answer(reads=[(2, b"r")]))
+    made.check(1, Answer(reads=[(2, b"r")]))
 
 
 def an_answer_to_somebody_else(made: Checker) -> None:
     made.asks(2, b"r")
-    made.judge(3, Answer(reads=[(2, b"r")]))
+    made.check(3, Answer(reads=[(2, b"r")]))
 
 
 def a_leader_without_a_committed_entry(made: Checker) -> None:
-    made.judge(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
-    made.judge(2, Answer(term=2, role=LEADER))
-    made.judge(2, Answer(term=2, role=LEADER, entries=[entry(4, 2)]))
+    made.check(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
+    made.check(2, Answer(term=2, role=LEADER))
+    made.check(2, Answer(term=2, role=LEADER, entries=[entry(4, 2)]))
 
 
 def a_snapshot_of_another_state(made: Checker) -> None:
-    made.judge(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
-    made.judge(2, Answer(term=1, commit=3, snapshot=Snapshot(b"other", SnapshotMetadata(ConfState((1, 2, 3)), 3, 1))))
+    made.check(1, Answer(term=1, commit=3, entries=[entry(3)], committed=[entry(3)]))
+    made.check(2, Answer(term=1, commit=3, snapshot=Snapshot(b"other", SnapshotMetadata(ConfState((1, 2, 3)), 3, 1))))
 
 
 def a_snapshot_of_what_nobody_applied(made: Checker) -> None:
-    made.judge(2, Answer(term=1, commit=3, snapshot=Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))))
+    made.check(2, Answer(term=1, commit=3, snapshot=Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))))
 
 
 def a_snapshot_of_another_configuration(made: Checker) -> None:
     state = made.states[2][1]
-    made.judge(2, Answer(term=1, commit=2, snapshot=Snapshot(state, SnapshotMetadata(ConfState((1, 2)), 2, 1))))
+    made.check(2, Answer(term=1, commit=2, snapshot=Snapshot(state, SnapshotMetadata(ConfState((1, 2)), 2, 1))))
 
 
 def a_refused_message(made: Checker) -> None:
-    made.judge(1, Answer(error="refused: bad context: ..."))
+    made.check(1, Answer(error="refused: bad context: ..."))
 
 
 def a_message_refused_as_a_call_may_be(made: Checker) -> None:
-    made.judge(1, Answer(error="CampaignRefusal.NOT_A_VOTER"), is_delivery=True)
+    made.check(1, Answer(error="CampaignRefusal.NOT_A_VOTER"), is_delivery=True)
 
 
 def a_panic(made: Checker) -> None:
-    made.judge(1, Answer(panic="tocommit(9) is out of range"))
+    made.check(1, Answer(panic="tocommit(9) is out of range"))
 
 
 @pytest.mark.parametrize(
@@ -398,16 +398,16 @@ def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Checke
 def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:
     """It was elected before, and writes its first entry late."""
     made = checker()
-    made.judge(2, Answer(term=2, role=LEADER))
-    made.judge(1, Answer(term=3, commit=3, entries=[entry(3)], committed=[entry(3)]))
-    made.judge(2, Answer(term=2, role=LEADER, entries=[entry(3, 2)]))
+    made.check(2, Answer(term=2, role=LEADER))
+    made.check(1, Answer(term=3, commit=3, entries=[entry(3)], committed=[entry(3)]))
+    made.check(2, Answer(term=2, role=LEADER, entries=[entry(3, 2)]))
 
 
 @pytest.mark.parametrize("error", ["", "dropped: NO_LEADER", "peer not found: ...", "raft proposal dropped"])
 def test_what_a_healthy_group_shows_breaks_none(error: str) -> None:
     made = checker()
-    made.judge(1, Answer(error=error, role=LEADER, term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
+    made.check(1, Answer(error=error, role=LEADER, term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
     made.asks(1, b"r")
-    made.judge(1, Answer(role=LEADER, term=2, commit=3, reads=[(3, b"r")]))
-    made.judge(2, Answer(term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
-    made.judge(3, Answer(reads=[(3, b"r")]))
+    made.check(1, Answer(role=LEADER, term=2, commit=3, reads=[(3, b"r")]))
+    made.check(2, Answer(term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
+    made.check(3, Answer(reads=[(3, b"r")]))

@@ -33,7 +33,7 @@ from rafttest.sim.core.checker.history import digest_after
 from rafttest.sim.core.checker.safety import Checker
 from rafttest.sim.core.cluster.disk import SimDisk, term_on
 
-Judge = AbstractContextManager[None]
+ViolationFilter = AbstractContextManager[None]
 """A context manager that wraps each check, and may suppress its Violation."""
 
 _FORGIVES_NOTHING: Final = nullcontext()
@@ -44,7 +44,9 @@ class ReadyDriver:
 
     raw: RawNode
 
-    def __init__(self, id: int, disk: SimDisk, checker: Checker, judge: Judge = _FORGIVES_NOTHING) -> None:
+    def __init__(
+        self, id: int, disk: SimDisk, checker: Checker, violation_filter: ViolationFilter = _FORGIVES_NOTHING
+    ) -> None:
         self.id = id
         self.disk = disk
         self.boot = 0
@@ -54,7 +56,7 @@ class ReadyDriver:
         self.apply_work: deque[Message] = deque()
         """Entries that the apply thread has yet to apply, oldest first."""
         self._checker = checker
-        self._judge = judge
+        self._violation_filter = violation_filter
 
     # -- hooks for subclasses
 
@@ -114,7 +116,7 @@ class ReadyDriver:
 
     def show(self, status: BasicStatus) -> None:
         """Pass `status` to the checker. If the node has just become leader, also have its log checked."""
-        with self._judge:
+        with self._violation_filter:
             if self._checker.observed(self.id, status):
                 self.show_election(status)
 
@@ -142,7 +144,7 @@ class ReadyDriver:
             return error
         except StepError as error:
             if before is not None:
-                with self._judge:
+                with self._violation_filter:
                     self._checker.refused(self.id, before, self.raw.export_state(), m)
             return error
         return None
@@ -151,10 +153,10 @@ class ReadyDriver:
 
     def open_ready(self, ready: Ready) -> None:
         """Check a Ready, answer its reads, and write it without syncing or queue its work. Raises SimDiskError."""
-        with self._judge:
+        with self._violation_filter:
             self._checker.handed_out(self.id, ready.entries, ready.snapshot)
         for read in ready.read_states:
-            with self._judge:
+            with self._violation_filter:
                 self._checker.read_answered(self.id, read.context, read.index)
             self.answer_read(read)
         for aborted in ready.aborted_reads:
@@ -187,12 +189,12 @@ class ReadyDriver:
     def sync(self) -> None:
         """Sync the disk, and have the checker verify the durable state. Raises SimDiskError."""
         self.disk.sync()
-        with self._judge:
+        with self._violation_filter:
             self._checker.persisted(self.id)
 
     def send_message(self, m: Message) -> None:
         """Have the checker verify a message, and then send it."""
-        with self._judge:
+        with self._violation_filter:
             self._checker.left(self.id, m)
         self.transmit(m)
         if m.snapshot is not None and m.to not in oracle.members_of(m.snapshot.metadata.conf_state):
@@ -257,7 +259,7 @@ class ReadyDriver:
 
     def install_snapshot(self, snapshot: Snapshot) -> None:
         """Replace the application's state with `snapshot`."""
-        with self._judge:
+        with self._violation_filter:
             self._checker.restored(self.id, snapshot)
         self.applied = snapshot.metadata.index
         self.state = snapshot.data
@@ -274,7 +276,7 @@ class ReadyDriver:
 
     def apply_entry(self, entry: Entry) -> None:
         """Apply the next committed entry."""
-        with self._judge:
+        with self._violation_filter:
             self._checker.applied(self.id, entry)
         self.applied = entry.index
         self.state = digest_after(self.state, entry.index, entry.term, entry.type, entry.data)
@@ -282,7 +284,7 @@ class ReadyDriver:
             return
         with suppress(ConfChangeError):  # An invalid change that the leader let through has no effect.
             self.change_members(entry)
-        with self._judge:
+        with self._violation_filter:
             self._checker.configured(self.id, entry.index, self.conf)
         self.settle()
 

@@ -97,7 +97,7 @@ class DiskLoss:
     def _backup(self, id: int) -> MemoryStorage:
         return self._backups.get(id, MemoryStorage())
 
-    def judge(self, violation: Violation | None) -> str:
+    def check_outcome(self, violation: Violation | None) -> str:
         """Return the outcome of a run with disk loss, or "" if the loss does not excuse `violation`."""
         if self.sim.has_suspicion and (violation is None or violation.invariant != "S24"):
             return NOTICED

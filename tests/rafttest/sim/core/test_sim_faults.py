@@ -365,7 +365,7 @@ def amnesiac(has_lost_promises: bool, has_suspicion: bool) -> DiskLoss:
     ],
 )
 def test_what_is_thought_of_a_run_with_amnesia(has_lost: bool, has_suspicion: bool, law: str, end: str) -> None:
-    assert amnesiac(has_lost, has_suspicion).judge(Violation(law, "") if law else None) == end
+    assert amnesiac(has_lost, has_suspicion).check_outcome(Violation(law, "") if law else None) == end
 
 
 @pytest.mark.slow

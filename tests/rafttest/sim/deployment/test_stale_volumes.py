@@ -14,7 +14,7 @@ import pytest
 from pyraft.host import GroupOptions
 from pyraft.service import NotServedError, Service
 from rafttest.service import run
-from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.checker import Checker
 from rafttest.sim.deployment.cluster import Replicas
 from rafttest.sim.deployment.invariants import Exemption
 from rafttest.sim.deployment.stale_volumes import Copies
@@ -24,9 +24,9 @@ from rafttest.sim.deployment.workload import Load, Numbers
 async def first_write_after_a_restart(*, mounts_copy, judge_knows):
     """Restart the founder between the first promotion and the first answer. Return the judge, and the voters."""
     cluster = Replicas(Service(Numbers), 3, GroupOptions(election_ticks=5, request_seconds=2.0))
-    judge = Judge(is_careless=True)
-    cluster.wrote = partial(judge.see_write, cluster)
-    copies, load = Copies(cluster, judge), Load(cluster, judge)
+    checker = Checker(is_careless=True)
+    cluster.wrote = partial(checker.see_write, cluster)
+    copies, load = Copies(cluster, checker), Load(cluster, checker)
     founder, second, third = cluster.all
 
     async def as_soon_as(condition):
@@ -34,7 +34,7 @@ async def first_write_after_a_restart(*, mounts_copy, judge_knows):
             await asyncio.sleep(0.0005)
 
     for replica in cluster.all:
-        judge.see_start(replica)
+        checker.see_start(replica)
     await cluster.start()
     await as_soon_as(lambda: founder.cluster_id)
     third.kill()
@@ -49,7 +49,7 @@ async def first_write_after_a_restart(*, mounts_copy, judge_knows):
     second.pause()
     await founder.restart()
     learner = cluster.scale_up()  # The founder opens a session to add it.
-    judge.see_start(learner)
+    checker.see_start(learner)
     await learner.restart()
     await asyncio.sleep(1.5)
     second.resume()
@@ -59,24 +59,24 @@ async def first_write_after_a_restart(*, mounts_copy, judge_knows):
     voters = founder.node.group.members.voters
     for replica in cluster.all:
         replica.kill()
-    return judge, voters
+    return checker, voters
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_an_old_copy_of_the_founder_serves_alone_and_is_exempted(seed):
-    judge, voters = run(first_write_after_a_restart(mounts_copy=True, judge_knows=True), seed=seed)
+    checker, voters = run(first_write_after_a_restart(mounts_copy=True, judge_knows=True), seed=seed)
     assert len(voters) == 1
-    assert judge.counts[Exemption.OLD_COPY.point] == 1
-    assert judge.violation is None
+    assert checker.counts[Exemption.OLD_COPY.point] == 1
+    assert checker.violation is None
 
 
 def test_the_same_answer_breaks_the_law_without_the_exemption():
-    judge, _ = run(first_write_after_a_restart(mounts_copy=True, judge_knows=False))
-    assert judge.violation.law == "T3"
+    checker, _ = run(first_write_after_a_restart(mounts_copy=True, judge_knows=False))
+    assert checker.violation.law == "T3"
 
 
 def test_a_founder_with_its_own_volume_serves_with_a_majority():
-    judge, voters = run(first_write_after_a_restart(mounts_copy=False, judge_knows=True))
+    checker, voters = run(first_write_after_a_restart(mounts_copy=False, judge_knows=True))
     assert len(voters) == 2
-    assert judge.counts[Exemption.OLD_COPY.point] == 0
-    assert judge.violation is None
+    assert checker.counts[Exemption.OLD_COPY.point] == 0
+    assert checker.violation is None

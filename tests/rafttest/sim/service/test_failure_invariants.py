@@ -9,7 +9,7 @@ from pyraft.host.replica.skipping.rules import Rules
 from pyraft.host.replica.skipping.skipper import Skipper
 from pyraft.host.snapshots.marks import Marks
 from pyraft.service.statemachine.machine import Machine
-from rafttest.sim.service.invariants import Judge
+from rafttest.sim.service.invariants import Checker
 from rafttest.sim.service.run import PartsRun, simulate_failing
 
 
@@ -65,8 +65,8 @@ BUGS = [
 @pytest.mark.extended
 def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
     plant(monkeypatch)
-    report = Judge.report  # another law may see the bug sooner
-    monkeypatch.setattr(Judge, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
+    report = Checker.report  # another law may see the bug sooner
+    monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
     runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 60)
     assert any(found is not None and found.law == law for found in (simulate_failing(one).violation for one in runs))
 

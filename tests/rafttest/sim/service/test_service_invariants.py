@@ -26,7 +26,7 @@ from pyraft.service.store.state import PartsState
 from pyraft.service.store.watch_feeds import Feeds
 from pyraft.service.tables import contention
 from pyraft.service.tables.attempt import Attempt, HotName
-from rafttest.sim.service.invariants import LAWS, Judge
+from rafttest.sim.service.invariants import LAWS, Checker
 from rafttest.sim.service.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
 
 
@@ -180,7 +180,7 @@ def snapshot_is_captured_when_it_is_encoded(patch):
 
 
 def sound_snapshot_raises_an_alarm(patch):
-    patch.setattr(Machine, "_judge", lambda *_: "the last snapshot changes the state")
+    patch.setattr(Machine, "_check_snapshot", lambda *_: "the last snapshot changes the state")
 
 
 def forget_reads(patch, keeps):
@@ -212,8 +212,8 @@ def reads_are_checked_only_at_the_commit(patch):
 
 
 def changes_after_many_reads_count_for_nothing(patch):
-    judge = Attempt._judge
-    patch.setattr(Attempt, "_judge", lambda self, changed: judge(self, []))
+    check_conflicts = Attempt._check_conflicts
+    patch.setattr(Attempt, "_check_conflicts", lambda self, changed: check_conflicts(self, []))
 
 
 def after_an_unknown_outcome(patch, react):
@@ -404,13 +404,13 @@ def test_a_law_of_reports_fails_for_a_planted_bug(law, plant, monkeypatch):
 
 
 def key_after_a_page_is_not_judged(patch):
-    judge = Attempt._judge
+    check_conflicts = Attempt._check_conflicts
 
     def judging(self, changed):
         ends = {span.last for span in self._ranges.spans}
-        return judge(self, [key for key in changed if key not in ends])
+        return check_conflicts(self, [key for key in changed if key not in ends])
 
-    patch.setattr(Attempt, "_judge", judging)
+    patch.setattr(Attempt, "_check_conflicts", judging)
 
 
 def batch_ends_with_its_first_answer(patch):
@@ -493,8 +493,8 @@ def test_each_law_has_a_planted_bug():
 @pytest.mark.extended
 def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
     plant(monkeypatch)
-    report = Judge.report  # another law may see the bug sooner
-    monkeypatch.setattr(Judge, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
+    report = Checker.report  # another law may see the bug sooner
+    monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
     runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 40)
     assert any(found is not None and found.law == law for found in (simulate_parts(one).violation for one in runs))
 
