@@ -161,7 +161,7 @@ def _signature(function: ast.FunctionDef, first: str) -> str:
     """For `inspect`, which understands no default but a literal; the others are "..."."""
     arguments = ast.parse(ast.unparse(function.args).join(("def f(", "): ..."))).body[0]
     if not isinstance(arguments, ast.FunctionDef):
-        raise TypeError(f"{function.name} is no function")
+        raise TypeError(f"{function.name} is not a function")
     given = arguments.args
     for one in (*given.posonlyargs, *given.args, *given.kwonlyargs):
         one.annotation = None

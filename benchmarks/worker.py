@@ -53,7 +53,7 @@ class Worker:
             case {"do": "drop"}:
                 self._drop()
                 return {}
-        raise ValueError(f"{request!r} is no request")
+        raise ValueError(f"{request!r} is not a request")
 
     def _prepare(self, workload: str, shape: dict[str, int]) -> Answer:
         make = self.workloads.get(workload)
@@ -84,7 +84,7 @@ class Worker:
         if bench is None:
             raise ValueError("nothing is prepared")
         if operations <= 0 or operations % bench.granularity() != 0:
-            raise ValueError(f"{operations} operations are no multiple of {bench.granularity()}")
+            raise ValueError(f"{operations} operations are not a multiple of {bench.granularity()}")
         bench.settle()
         messages, readies, wire_bytes = bench.messages, bench.readies, bench.wire_bytes
         paused_ns, paused_cpu_ns = bench.paused_ns, bench.paused_cpu_ns

@@ -27,4 +27,4 @@ def to_bytes(json_value: object) -> bytes:
                 return base64.b64decode(text, validate=True)
     except ValueError:
         pass
-    raise JsonBytesError('expected a string, or {"base64": "..."} for bytes that are no UTF-8')
+    raise JsonBytesError('expected a string, or {"base64": "..."} for bytes that are not UTF-8')

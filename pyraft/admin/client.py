@@ -471,7 +471,7 @@ class AdminClient:
         for node in status.nodes:
             if node.id == (id or status.asked[0]):
                 return node
-        raise RefusedError(f"node {id} is no member of any group", "no_node")
+        raise RefusedError(f"node {id} is not a member of any group", "no_node")
 
     async def snapshot(self, *, group: str | GroupSummary | None = None, node: int = 0) -> tuple[int, int]:
         """Make one node write a snapshot of a group.
@@ -492,7 +492,7 @@ class AdminClient:
         able = [one for one in found.replicas if one.admin and node in (0, one.node)]
         if not able:
             if node not in (*found.voters, *found.learners):
-                raise RefusedError(f"node {node} is no member", "no_node")
+                raise RefusedError(f"node {node} is not a member", "no_node")
             raise UnavailableError(f"the admin port of node {node} is not known or does not answer", "unreachable")
         query = {"group": found.name, "seconds": self._seconds}
         return able[0].node, int((await self._ask(able[0].admin, "POST /-/snapshot", dict[str, Any], query))["index"])

@@ -72,7 +72,7 @@ class PortGuard:
             raise AccessRefusedError(HTTPStatus.UNAUTHORIZED, f"{wanted} is needed")
         names = certificate_names(certificate)
         if names_a_node(names, self._node_name):
-            raise AccessRefusedError(HTTPStatus.FORBIDDEN, "the certificate of a node is no administrator's")
+            raise AccessRefusedError(HTTPStatus.FORBIDDEN, "the certificate of a node is not an administrator's")
         if not names & self._administrators:
             shown_names = ", ".join(sorted(names))[:200] or "no name"
             reason = f"the certificate is for {shown_names}: it needs an administrator's name among its subjectAltNames"

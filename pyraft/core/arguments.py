@@ -19,7 +19,7 @@ def check_config(config: Config) -> None:
 
 def check_change(change: AnyConfChange) -> ConfChangeV2:
     if not isinstance(change, (ConfChange, ConfChangeV2)):
-        raise TypeError(f"{change!r} is no membership change; expected a ConfChange or ConfChangeV2")
+        raise TypeError(f"{change!r} is not a membership change; expected a ConfChange or ConfChangeV2")
     if isinstance(change, ConfChange):
         _check_number("id", change.id)
     asked = change.as_v2()

@@ -133,7 +133,9 @@ async def _write(pieces: AsyncGenerator[bytes, None], file: BinaryIO) -> None:
 def verify(path: StrPath) -> Backup:
     """Read and check a whole archive, and return its description. Raises ArchiveError or OSError."""
     if is_list(path := as_path(path)):
-        raise ArchiveError("it is no archive, but the list of a set: give its directory, or one of its files *.backup")
+        raise ArchiveError(
+            "it is not an archive, but the list of a set: give its directory, or one of its files *.backup"
+        )
     with path.open("rb") as file:
         archive = Archive(file)
         for _ in archive.blocks():

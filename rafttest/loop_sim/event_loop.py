@@ -121,7 +121,7 @@ class ProgramLoop(ApplicationLoop):
         if error is not None and self.get_exception_handler() and not isinstance(error, self._expected_errors):
             name = f"{type(error).__name__}{line_of_error(error)}"
             self.report.note_unchecked(
-                f"The program's own exception handler has taken {name}, so that is no violation."
+                f"The program's own exception handler has taken {name}, so that is not a violation."
             )
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:

@@ -102,7 +102,7 @@ def member_of(kind: type[E]) -> Codec[E]:
     def decode(cursor: Cursor) -> E:
         position = cursor.number()
         if position >= len(members):
-            raise BadValueError(f"{position} is no {kind.__name__}")
+            raise BadValueError(f"{position} is not a valid {kind.__name__}")
         return members[position]
 
     return Codec(lambda member: varint(members.index(member)), decode, str)

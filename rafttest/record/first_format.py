@@ -69,7 +69,7 @@ _FLAGS: Final = ("lease_given_away", "applying_paused", "snapshot_in_progress", 
 def _snapshot_status(cursor: Cursor) -> SnapshotStatus:
     value = cursor.number()
     if value not in {status.value for status in SnapshotStatus}:
-        raise BadValueError(f"{value} is no SnapshotStatus")
+        raise BadValueError(f"{value} is not a SnapshotStatus")
     return SnapshotStatus(value)
 
 
@@ -114,7 +114,7 @@ def update_config(fields: Fields) -> None:
 def _role(cursor: Cursor) -> Role:
     value = cursor.signed()
     if not 0 <= value < len(Role):
-        raise BadValueError(f"{value} is no Role")
+        raise BadValueError(f"{value} is not a Role")
     return Role(value)
 
 

@@ -246,7 +246,7 @@ def parse_segment(path: str, data: bytes) -> Segment:
     if not records:
         raise DamagedRecordingError(path, min(pos, len(data)), "it ends before its header does")
     if records[0].kind is not RecordKind.HEADER:
-        raise DamagedRecordingError(path, len(MAGIC), "the first record is no header")
+        raise DamagedRecordingError(path, len(MAGIC), "the first record is not a header")
     return Segment(path, records[0].body, records[1:], torn, version)
 
 

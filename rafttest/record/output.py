@@ -213,7 +213,7 @@ def take(cursor: Cursor) -> list[str]:
     if form == Form.REFUSAL:
         name = cursor.text()
         if name not in _REFUSALS:
-            raise BadValueError(f"{name!r} is no refusal")
+            raise BadValueError(f"{name!r} is not a refusal")
         return [f"{name}: {_REFUSALS[name].value}"]
     if form == Form.ERROR:
         name, text = cursor.text(), cursor.text()
@@ -229,7 +229,7 @@ def _ready_lines(cursor: Cursor) -> list[str]:
     if flags & _SOFT:
         leader, role = cursor.number(), cursor.byte()
         if role >= len(Role):
-            raise BadValueError(f"{role} is no Role")
+            raise BadValueError(f"{role} is not a Role")
         lines.append(f"  {describe_soft_state(SoftState(leader, Role(role)))}")
     if flags & _HARD:
         lines.append(f"  HardState {describe_hard_state(HardState(cursor.number(), cursor.number(), cursor.number()))}")
@@ -263,7 +263,7 @@ def _answer_lines(cursor: Cursor) -> list[str]:
     for _ in range(cursor.count()):
         context, reason = cursor.blob(), cursor.number()
         if reason >= len(_REASONS):
-            raise BadValueError(f"{reason} is no ReadDropReason")
+            raise BadValueError(f"{reason} is not a ReadDropReason")
         lines.append(f"AbortedRead {quote(context)}: {_REASONS[reason].name}")
     for _ in range(cursor.count()):
         index = cursor.number()

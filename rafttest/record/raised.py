@@ -48,6 +48,6 @@ def named_error(recorded: str, text: str) -> Exception:
     if known is not None:
         return known(text)
     if not name.isidentifier() or (base and base not in _KNOWN):
-        raise BadValueError(f"{recorded!r} is no name of a class")
+        raise BadValueError(f"{recorded!r} is not the name of a class")
     strange: type[Exception] = type(name, (_KNOWN.get(base, StrangeError),), {})
     return strange(text)

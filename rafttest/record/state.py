@@ -171,7 +171,7 @@ def decode_config(fields: Fields, around: Surroundings) -> Config:
 
 def _option(value: int) -> ReadOnlyOption:
     if not 0 <= value < len(ReadOnlyOption):
-        raise BadValueError(f"{value} is no ReadOnlyOption")
+        raise BadValueError(f"{value} is not a ReadOnlyOption")
     return ReadOnlyOption(value)
 
 

@@ -161,7 +161,7 @@ class Cursor:
         is_learner, recent_active, flow_paused = self.flag(), self.flag(), self.flag()
         state = self.byte()
         if state >= len(ProgressState):
-            raise BadValueError(f"{state} is no ProgressState")
+            raise BadValueError(f"{state} is not a ProgressState")
         sent_commit, pending_snapshot = self.number(), self.number()
         capacity, max_bytes = self.number(), self.number()
         window = [(self.number(), self.number()) for _ in range(self.count())]
@@ -192,7 +192,7 @@ class Cursor:
             raise BadValueError("responses are nested too deep")
         kind = self.byte()
         if kind >= len(MessageType):
-            raise BadValueError(f"{kind} is no MessageType")
+            raise BadValueError(f"{kind} is not a MessageType")
         to, from_, term, log_term, index, commit = [self.signed() for _ in range(6)]
         reject, reject_hint, vote, context = self.flag(), self.signed(), self.signed(), self.blob()
         entries = [self._entry_by_field() for _ in range(self.count())]
@@ -210,7 +210,7 @@ class Cursor:
     def _entry_by_field(self) -> Entry:
         kind = self.byte()
         if kind >= len(EntryType):
-            raise BadValueError(f"{kind} is no EntryType")
+            raise BadValueError(f"{kind} is not an EntryType")
         return Entry(EntryType(kind), self.signed(), self.signed(), self.blob())
 
     def _snapshot_by_field(self) -> Snapshot:

@@ -48,7 +48,7 @@ def timeline_of_trace(path: str | os.PathLike[str]) -> Timeline:
     trace = read_trace(path)
     for directive in trace.directives:
         if directive.command.name not in COMMANDS:
-            detail = f"{directive.command.name!r} is no command of a cluster; only such traces can be viewed"
+            detail = f"{directive.command.name!r} is not a command of a cluster; only such traces can be viewed"
             raise MalformedTraceError(trace.path, directive.line, detail + suggest(directive.command.name, COMMANDS))
     if not trace.directives:
         raise MalformedTraceError(trace.path, 1, "there is no command in this file")

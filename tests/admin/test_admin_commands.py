@@ -75,7 +75,7 @@ def test_a_node_is_replaced_once_however_often_it_is_asked(tmp_path):
                 (("remove", "1,2", 4), "last voter"),
                 (("transfer", 3), "not a voter"),
                 (("upgrade",), "has no versions"),
-                (("snapshot", "--node=9"), "no member"),
+                (("snapshot", "--node=9"), "not a member"),
                 (("snapshot", "--group=other"), "has a group 'other'"),
                 (("backup", tmp_path), "not a regular file"),
                 (("backup", tmp_path / "no" / "b"), "no such directory"),

@@ -273,10 +273,10 @@ def test_a_proposal_may_be_as_large_as_the_limit() -> None:
 
 
 IMPOSSIBLE: dict[str, tuple[Any, type[Exception], str | None]] = {
-    "a number": (3, TypeError, told(r"^3 is no membership change; expected a ConfChange or ConfChangeV2$")),
-    "text": ("v3", TypeError, told("'v3' is no membership change")),
-    "a step": (ConfChangeSingle(ADD_NODE, 3), TypeError, told("is no membership change")),
-    "an entry": (Entry(), TypeError, told("is no membership change")),
+    "a number": (3, TypeError, told(r"^3 is not a membership change; expected a ConfChange or ConfChangeV2$")),
+    "text": ("v3", TypeError, told("'v3' is not a membership change")),
+    "a step": (ConfChangeSingle(ADD_NODE, 3), TypeError, told("is not a membership change")),
+    "an entry": (Entry(), TypeError, told("is not a membership change")),
     "id -1": (ConfChange(ADD_NODE, -1), ConfChangeError, r"^node id -1 is not in \[0, 2\^63\)$"),
     "id -1 in a list": (
         ConfChangeV2([ConfChangeSingle(ADD_NODE, 3), ConfChangeSingle(ADD_NODE, -1)]),

@@ -152,18 +152,18 @@ def _row(table: dict[str, object]) -> Row:
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"{value!r} is no text")
+        raise TypeError(f"{value!r} is not a string")
     return value
 
 
 def _list(value: object) -> list[object]:
     if not isinstance(value, list):
-        raise TypeError(f"{value!r} is no list")
+        raise TypeError(f"{value!r} is not a list")
     return value
 
 
 def _tables(value: object) -> list[dict[str, object]]:
     tables = [one for one in _list(value) if isinstance(one, dict)]
     if len(tables) != len(_list(value)):
-        raise TypeError(f"{value!r} is no list of edits")
+        raise TypeError(f"{value!r} is not a list of edits")
     return tables

@@ -186,7 +186,7 @@ def test_a_cluster_with_a_history(tmp_path, convert):
         late = ends["late"]
         directories = {id: node.data for id, node in nodes.nodes.items()}
         said = convert(*(path for id, path in directories.items() if id != late))
-        assert "node 4 is no member" in said
+        assert "node 4 is not a member" in said
         assert f"still in the cluster: node {late}" in said
         nodes.run(TODAY, *({1, 2, 3, 5} - {late}))
         asyncio.run(check_today(nodes, expected))

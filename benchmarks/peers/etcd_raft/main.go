@@ -131,7 +131,7 @@ func run(prepared bench, operations int) answer {
 		panic("nothing is prepared")
 	}
 	if operations <= 0 || operations%prepared.granularity() != 0 {
-		panic(fmt.Sprintf("%d operations are no multiple of %d", operations, prepared.granularity()))
+		panic(fmt.Sprintf("%d operations are not a multiple of %d", operations, prepared.granularity()))
 	}
 	prepared.settle()
 	before := *prepared.counted()

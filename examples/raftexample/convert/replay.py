@@ -106,7 +106,7 @@ def _apply(store: Store, entry: Entry, sessions: _Sessions) -> None:
     for command in _new_commands(entry.data, sessions):
         is_known = command[:1] in (b"\x01", b"\x02")
         if not is_known or store.apply([Request(entry.index, entry.term, command)])[0] == first_format.NONSENSE:
-            raise ValueError(f"entry {entry.index} is no command of a key-value store")
+            raise ValueError(f"entry {entry.index} is not a command of a key-value store")
 
 
 def _new_commands(data: bytes, sessions: _Sessions) -> Iterator[bytes]:

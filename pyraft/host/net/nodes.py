@@ -358,7 +358,7 @@ class NodeTable:
         if not hello.cluster_id and not mine.cluster_id and me != other:
             if self._admission is not None:
                 raise PeerRefusedError(Refusal.BUSY, f"node {me} is being admitted to a cluster")
-            text = f"{self._me.address} is no member either: nodes {low} and {high} both wait to be admitted by one"
+            text = f"{self._me.address} is not a member either: nodes {low} and {high} both wait to be admitted by one"
             raise PeerRefusedError(Refusal.WAITING, text)
         if hello.cluster_id and mine.cluster_id and hello.cluster_id != mine.cluster_id:
             both = f"nodes {low} and {high} are of two clusters that are both named {mine.cluster!a}"
@@ -422,7 +422,7 @@ class NodeTable:
         if known is None and not hello.cluster_id:
             self._tell_of_joiner(other)
             way = "the members add it if they have a quorum" if self._joiner_watchers else "add it at a member"
-            text = f"node {other.id} is no member of cluster {hello.cluster!a} yet: {way}"
+            text = f"node {other.id} is not a member of cluster {hello.cluster!a} yet: {way}"
             raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if known is not None:
             _check_history(known, other)

@@ -110,7 +110,7 @@ class Codec:
                 if not (found := difference(value, self.load(data), lost)):
                     for name in lost or ():
                         self.warn_once(
-                            name, f"the attribute {name} is no field, so a read of {key!r} will not return it"
+                            name, f"the attribute {name} is not a field, so a read of {key!r} will not return it"
                         )
                     return data
                 problem = problem or f"value{found}"

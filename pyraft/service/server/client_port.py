@@ -82,7 +82,7 @@ class Port:
             raise NotServedError("the cluster is new, and waits for its last initial member", may_still_happen=False)
         method = self._method_of(request)
         if method.is_query or method.is_internal:
-            raise RequestRefusedError("argument", f"{method.title} is no command for clients")
+            raise RequestRefusedError("argument", f"{method.title} is not a command for clients")
         if method.gives_token and not has_floor(self._machine, self._group.term):
             raise NotServedError("this node has only just begun to lead", may_still_happen=False)
         if method.name == _COMMIT:

@@ -97,4 +97,4 @@ def _why_fixed(cls: type[State], name: str, members: dict[str, Any]) -> str:
     if hasattr(type(member), "__set__") or cls.__struct_config__.dict:
         return ""
     kind = type(member).__name__ if type(member) in (bool, int, float, str, bytes) else "TYPE"
-    return f"self.{name}, which is no field. Annotate it in the class, without ClassVar: `{name}: {kind} = ...`"
+    return f"self.{name}, which is not a field. Annotate it in the class, without ClassVar: `{name}: {kind} = ...`"

@@ -51,7 +51,7 @@ async def _find_violation(site: Site, asked: Replica, green: list[Replica]) -> t
             is_listed = one.settings.advertise in member.node.settings.listed
             votes = one in running and one.id in members.voters
             if is_listed and not votes:
-                return "T9", f"{prefix} {member} lists {one}, which is no voter of its cluster"
+                return "T9", f"{prefix} {member} lists {one}, which is not a voter of its cluster"
             if votes and not is_listed:
                 return "T9", f"{prefix} {member} does not list the voter {one}"
     return None

@@ -32,7 +32,7 @@ def deliver_msgs(cluster: InteractionCluster, command: Command) -> None:
             for text in argument.values:
                 recipient = to_number(text)
                 if recipient in seen:
-                    raise CommandError(f"messages to {recipient} cannot be dropped: it is listed before")
+                    raise CommandError(f"node {recipient} is listed twice")
                 seen.add(recipient)
                 handled += _drop_for(cluster, recipient, wanted, count)
     if handled == 0:

@@ -100,13 +100,13 @@ MISTAKES = {
     "a joiner that nobody has added": Mistake(
         caller=identity(1, cluster_id=""),
         code=Refusal.NO_MEMBER,
-        says="node 1 is no member of cluster 'c' yet: add it at a member",
+        says="node 1 is not a member of cluster 'c' yet: add it at a member",
     ),
     "two joiners": Mistake(
         caller=identity(1, cluster_id=""),
         called=identity(2, cluster_id=""),
         code=Refusal.WAITING,
-        says="is no member either: nodes 1 and 2 both wait to be admitted",
+        says="is not a member either: nodes 1 and 2 both wait to be admitted",
     ),
 }
 

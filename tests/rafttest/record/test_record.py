@@ -515,7 +515,7 @@ def test_a_configuration_comes_back_as_it_was() -> None:
     ("change", "complaint"),
     [
         pytest.param({"election_tick": b"\x80\x80\x80\x80\x01"}, "election_tick", id="for ever"),
-        pytest.param({"read_only_option": b"\x08"}, "4 is no ReadOnlyOption", id="option"),
+        pytest.param({"read_only_option": b"\x08"}, "4 is not a ReadOnlyOption", id="option"),
         pytest.param({"pre_vote": b"\x07"}, "neither true nor false", id="switch"),
         pytest.param({"heartbeat_tick": b"\0"}, "heartbeat_tick", id="what Config refuses"),
         pytest.param({"heartbeat_tick": b"\1"}, "heartbeat_tick", id="negative"),

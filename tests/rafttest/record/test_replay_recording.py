@@ -302,7 +302,7 @@ def test_damage_is_told_from_a_torn_tail_also_after_large_records(tmp_path: Path
             b"RAFTREC\x04", "format 4; expected 3: replay it with the pyraft that wrote it", id="a newer format"
         ),
         pytest.param(b"add-nodes 3\n", "this is not a recording", id="a trace"),
-        pytest.param(MAGIC + Chain().record(bytes((RecordKind.ADVANCE,))), "is no header", id="no header"),
+        pytest.param(MAGIC + Chain().record(bytes((RecordKind.ADVANCE,))), "is not a header", id="no header"),
         pytest.param(MAGIC + Chain().record(bytes((RecordKind.HEADER,))), "its header: cut short", id="empty header"),
     ],
 )
@@ -324,11 +324,11 @@ def test_records_that_make_no_sense_are_damage(scenario: Path, tmp_path: Path) -
         (RecordKind.STEP_STORAGE_BY_NUMBER, b"\7\0\0", "answer 7 was never asked for"),
         (RecordKind.STEP, b"\3", "3 is not a valid form of a message"),
         (RecordKind.PROPOSE, b"\x7f", "127 values in 0 bytes"),
-        (RecordKind.REPORT_SNAPSHOT, b"\2\7\0\0", "7 is no SnapshotStatus"),
+        (RecordKind.REPORT_SNAPSHOT, b"\2\7\0\0", "7 is not a SnapshotStatus"),
         (RecordKind.TICK, b"\2\0\0\0", "1 bytes too many"),
         (RecordKind.TICK, b"\2\0\7", "7 is not a valid form of an output"),
         (RecordKind.TICK, b"\2\1\x09", "9 is not a known call"),
-        (RecordKind.TICK, b"\2\1\2\2\1\3a b\0\0", "'a b' is no name of a class"),
+        (RecordKind.TICK, b"\2\1\2\2\1\3a b\0\0", "'a b' is not the name of a class"),
         (RecordKind.TICK, b"\xff" * 11, "more than 64 bits"),
     ):
         path = write_segment(tmp_path / "odd.rec", segment.header, [*segment.records[:-1], Record(0, kind, body)])

@@ -40,11 +40,11 @@ def state(body, head="", options=""):
     ("made_of", "text"),
     [
         (["self.value += 1"], r"Counter\.f would fail at every call: it assigns self\.value.*`value: int = \.\.\.`"),
-        (["self.total, self.value = 1, 2"], r"self\.value, which is no field"),
+        (["self.total, self.value = 1, 2"], r"self\.value, which is not a field"),
         (["self.value += sum(self.total for _ in range(2))"], r"self\.value"),
         (["if self.total:;    raise ValueError;self.value = 1"], r"self\.value"),
         (["if self.total:;    self.value = 1;else:;    self.value = 2"], r"self\.value"),
-        (["for _ in self.rows:;    pass;self.totl = 1"], r"self\.totl, which is no field"),
+        (["for _ in self.rows:;    pass;self.totl = 1"], r"self\.totl, which is not a field"),
         (["self.LIMIT = 1"], "without ClassVar"),
         (["self.value = 1", "@migration(2);def f(self):"], r"self\.value"),
         (["self.last = 1", "@query;def f(self):"], r"self\.last"),

@@ -86,11 +86,11 @@ async def test_the_client_port_takes_only_commands_that_every_node_can_apply(raf
         items + b"\x90",
         app.schema.versions.request(2),
     ]:
-        with pytest.raises(ValueError, match=r"does not know|no command"):
+        with pytest.raises(ValueError, match=r"does not know|not a command"):
             await client.propose(data)
     with pytest.raises(ValueError, match="no query"):
         await client.read(add + b"\x91\xa1a")
-    with pytest.raises(ArgumentError, match="no command for clients"):
+    with pytest.raises(ArgumentError, match="not a command for clients"):
         await nodes.client().call(Shop.audit)
     with pytest.raises(VersionError, match="no method 'double'"):
         await nodes.client(app2).call(Shop2.double, "tea")

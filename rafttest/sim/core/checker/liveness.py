@@ -251,13 +251,15 @@ def recovery_is_impossible(view: View) -> str:
     if electable(view):
         return ""
     if not oracle.is_quorum(view.conf, running):
-        return f"{running} run, which is no quorum of {view.conf}"
+        return f"{running} run, which is not a quorum of {view.conf}"
     voters = [node for node in view.nodes if oracle.is_voter(view.conf, node.id)]
     best = max(voters, key=lambda node: (node.last_term, node.last))
     asked = [node for node in view.nodes if oracle.is_voter(best.conf, best.id) and oracle.is_voter(best.conf, node.id)]
     if oracle.is_quorum(best.conf, running) or any(node.commit >= view.conf_index for node in (*voters, *asked)):
         return ""
-    return f"{running} run, which is no quorum of {best.conf}, and no voter knows that {view.conf_index} is committed"
+    return (
+        f"{running} run, which is not a quorum of {best.conf}, and no voter knows that {view.conf_index} is committed"
+    )
 
 
 def electable(view: View) -> list[int]:

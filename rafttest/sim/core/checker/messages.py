@@ -74,7 +74,7 @@ class MessageChecker:
 
     def _check_invitation(self, n: int, life: Life, m: Message) -> None:
         if not oracle.is_voter(life.conf, m.to) and not oracle.is_voter(life.former_conf, m.to):
-            raise Violation("S13", f"node {n} invites {m.to} to campaign, which is no voter of {life.conf}")
+            raise Violation("S13", f"node {n} invites {m.to} to campaign, which is not a voter of {life.conf}")
         needed = life.invitable.get(m.to) if m.term == life.term else 0
         if needed is None:
             raise Violation("S13", f"node {n} invites {m.to} to campaign, and is not handing over to it")
