@@ -12,6 +12,7 @@ from pyraft.host import Secret
 from pyraft.host.runtime import peers
 
 
+@pytest.mark.slow
 def test_commands_find_the_secret_and_the_port_in_the_environment_of_a_node(tmp_path, monkeypatch):
     text, file = Secret.generate(), tmp_path / "secret"
     file.touch(0o600)

@@ -18,6 +18,7 @@ from pyraft.host.backup import verify, verify_all
 from pyraft.processes import free_ports
 
 
+@pytest.mark.slow
 def test_status_needs_one_address_and_no_quorum(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main") as nodes:

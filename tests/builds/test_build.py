@@ -24,6 +24,7 @@ def compiled_modules() -> list[str]:
     return runpy.run_path(str(SETUP))["MODULES"]
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_constants_of_compiled_modules_are_final() -> None:
     """Any other is looked up in the module's dict at each use, which takes over 100 instructions."""

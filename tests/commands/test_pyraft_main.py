@@ -17,6 +17,7 @@ def test_says_version_build_and_place(capsys: pytest.CaptureFixture[str]) -> Non
     assert ("pure Python" in line) != pyraft.COMPILED
 
 
+@pytest.mark.slow
 def test_is_a_command() -> None:
     done = subprocess.run([sys.executable, "-m", "pyraft"], capture_output=True, text=True, check=True)
     assert pyraft.__version__ in done.stdout

@@ -51,6 +51,7 @@ def now() -> float:
     return asyncio.get_running_loop().time()
 
 
+@pytest.mark.slow
 def test_a_lease_ends_with_its_steps_and_not_before() -> None:
     async def scenario() -> None:
         cluster = await LockCluster.open()

@@ -378,6 +378,7 @@ FRAMES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.booleans(), st.lists(FRAMES, max_size=6))
 def test_hostile_bytes_hurt_nobody(says_hello: bool, frames: list[bytes]) -> None:
     problems: list[dict[str, Any]] = []

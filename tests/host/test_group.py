@@ -311,6 +311,7 @@ def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
 # -- the disk
 
 
+@pytest.mark.slow
 def test_ticks_do_not_wait_for_the_disk() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -451,6 +452,7 @@ def test_large_entries_make_a_snapshot_due_by_their_bytes() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_follower_that_was_away_catches_up_by_snapshot() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
@@ -472,6 +474,7 @@ def test_a_follower_that_was_away_catches_up_by_snapshot() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_an_own_snapshot_does_not_follow_a_newer_one_to_the_disk() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
@@ -501,6 +504,7 @@ def test_an_own_snapshot_does_not_follow_a_newer_one_to_the_disk() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_reply_that_comes_in_a_snapshot_is_given() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)

@@ -36,6 +36,7 @@ def others(cluster: Cluster, *nodes: Node) -> list[Node]:
 # -- joining
 
 
+@pytest.mark.slow
 def test_a_new_member_learns_first_and_then_votes() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -58,6 +59,7 @@ def test_a_new_member_learns_first_and_then_votes() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_learner_that_lags_is_not_made_a_voter() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -85,6 +87,7 @@ def test_a_learner_that_lags_is_not_made_a_voter() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_under_constant_writes_a_learner_becomes_a_voter() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -104,6 +107,7 @@ def test_under_constant_writes_a_learner_becomes_a_voter() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_learner_stays_one_until_it_is_made_a_voter_and_a_voter_can_become_one() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -188,6 +192,7 @@ def test_a_learner_reports_a_leader_only_while_it_hears_one(options: GroupOption
     play(scenario, size=2)
 
 
+@pytest.mark.slow
 def test_who_joins_after_the_snapshot_gets_one_that_lists_it() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
@@ -320,6 +325,7 @@ def test_the_last_voter_cannot_be_removed() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_everybody_is_replaced_at_once() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -417,6 +423,7 @@ def test_who_waits_for_a_change_that_is_part_of_a_later_one_is_told_its_end() ->
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_change_that_is_done_ends_no_other() -> None:
     """Otherwise the first to ask is told that node 2 or 3 has left, and switches off a voter."""
 
@@ -608,6 +615,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_change_whose_end_was_not_seen_is_not_called_refused() -> None:
     """It is made and undone, and many others follow, while the node that has asked for it is cut off."""
 

@@ -40,6 +40,7 @@ from pyraft.host.log.interface import Record, Write
 from pyraft.host.net.limits import Limits
 
 
+@pytest.mark.slow
 def test_groups_share_a_host_and_nothing_else(tmp_path: Path) -> None:
     names = ("red", "green", "blue")
 
@@ -174,6 +175,7 @@ def test_a_node_that_left_one_group_is_heard_in_another_that_it_joined_unseen(re
     play(scenario, size=4)
 
 
+@pytest.mark.slow
 def test_a_node_that_left_all_groups_is_refused() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")

@@ -85,6 +85,7 @@ def test_members_and_removal_are_told() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_snapshots_and_the_end_are_told() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)

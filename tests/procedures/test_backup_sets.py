@@ -77,6 +77,7 @@ def test_a_set_without_a_list_is_restored_on_request(sets, tmp_path):
     assert "of the same group" in run(restoring(here, tmp_path / "other", "--unlisted")).text
 
 
+@pytest.mark.slow
 def test_groups_keep_their_voters_on_request(sets, tmp_path):
     assert "had the voter 2" in run(restoring(sets / "monday", tmp_path / "data-1", "--keep-voters")).text
     steps = []
@@ -109,6 +110,7 @@ def test_founders_of_different_backups_are_of_different_clusters(sets, tmp_path)
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.slow
 def test_a_backup_replaces_the_one_before_only_when_it_is_complete(sets, tmp_path):
     here = shutil.copytree(sets / "monday", tmp_path / "set")
     before = verify_all(here)

@@ -294,6 +294,7 @@ def test_looking_changes_no_byte(log, tmp_path):
     assert all("group line\\nend \\x1b[0m" in text and "\x1b" not in text for text in texts)
 
 
+@pytest.mark.slow
 def test_directories_that_do_not_belong_together_are_refused(tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})

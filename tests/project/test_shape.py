@@ -17,6 +17,7 @@ PACKAGES: Final = ("raftpb", "pyraft", "rafttest", "examples", "benchmarks")
 pytestmark = pytest.mark.checkout
 
 
+@pytest.mark.slow
 def test_no_module_imports_itself_on_any_way() -> None:
     """Imports within functions count, and so do those for types alone."""
     graph = grimp.build_graph(*PACKAGES, cache_dir=None)

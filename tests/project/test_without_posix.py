@@ -23,6 +23,7 @@ def command(module, *arguments, cwd=None):
     return run(f"runpy.run_module({module!r}, run_name='__main__')", *arguments, cwd=cwd)
 
 
+@pytest.mark.slow
 def test_the_core_is_imported():
     assert run("import pyraft, pyraft.aio, raftpb.pb, rafttest, rafttest.record").stderr == ""
 
@@ -36,6 +37,7 @@ def test_the_test_kit_runs(words, tmp_path):
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_the_host_says_what_it_needs():
     assert "pyraft.host needs a POSIX system" in run("import pyraft.host").stderr.splitlines()[-1]
 

@@ -158,6 +158,7 @@ def blocks(page):
     return [block.code for block in blocks_in(text, "python")]
 
 
+@pytest.mark.slow
 @quietly
 def test_the_programs_of_its_page_on_testing_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

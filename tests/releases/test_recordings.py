@@ -79,6 +79,7 @@ def test_both_outcomes_of_a_snapshot_are_read():
     assert seen == set(SnapshotStatus)
 
 
+@pytest.mark.slow
 def test_a_wrong_header_of_the_first_format_raises_nothing_but_recording_errors():
     segment, random, refused = read_segment(FILES[0]), Random(1), 0
     for _ in range(300):

@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from released_code import SEVENTH, run
 
 from rafttest.generate.random_script import random_script
 
 
+@pytest.mark.slow
 def test_a_released_seed_gives_the_same_script(tmp_path: Path) -> None:
     run(SEVENTH, "-m", "rafttest.generate", "--runs", 200, "--out", tmp_path)
     for seed in range(1, 201):

@@ -114,6 +114,7 @@ def test_a_class_that_others_cannot_import_is_not_passed_in_silence():
     run(start_cluster(Service(Local), 1, replay=False))
 
 
+@pytest.mark.slow
 def test_a_run_is_the_same_each_time_and_a_pause_costs_the_leadership():
     async def main():
         nodes = await start_cluster(app, replay=False)

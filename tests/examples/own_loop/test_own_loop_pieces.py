@@ -25,6 +25,7 @@ def assert_same_value(value):
     assert msgpack.decode(b"".join(encode_in_pieces(value))) == msgpack.decode(msgpack.encode(value))
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_pieces_decode_to_the_same_value(value):
     assert_same_value(value)

@@ -277,6 +277,7 @@ def test_some_commands_need_no_cluster(tmp_path: Path, capsys: pytest.CaptureFix
     assert "holds no data of a node" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_an_unknown_command_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     assert raftexample(["loacl"]) == 2
     assert capsys.readouterr().err.startswith("raftexample: there is no command loacl: expected one of serve, local, ")

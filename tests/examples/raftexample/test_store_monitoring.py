@@ -100,6 +100,7 @@ def test_figures_are_those_of_the_node(cluster: StoreCluster) -> None:
     assert value(requests, method="GET", path="/KEY", code="404") == 1
 
 
+@pytest.mark.slow
 def test_clients_cannot_make_labels(cluster: StoreCluster) -> None:
     get(cluster, 1, "/-/invented")
     get(cluster, 1, "/-/members/17")

@@ -72,6 +72,7 @@ def test_a_group_on_a_node_that_is_down_is_refused(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_groups_join_and_keys_are_written_and_scanned(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):

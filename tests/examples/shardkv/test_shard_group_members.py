@@ -6,6 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from virtual_cluster import Cluster, simulate
 
 from examples.shardkv.agent import Agent
@@ -13,6 +14,7 @@ from examples.shardkv.meta.cluster_map import ClusterMap, ShardGroup
 from pyraft.host import GroupOptions
 
 
+@pytest.mark.slow
 def test_a_change_that_was_held_up_does_not_undo_the_one_that_followed() -> None:
     """The second change has ended, and node 4, which never joined, has deleted its replica for good."""
 

@@ -265,6 +265,7 @@ def test_runs_and_snapshots_make_no_difference(log: Sequence[Registration | Batc
     assert in_runs.notebook.lines == one_by_one.notebook.lines
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 12), min_size=1, max_size=40), st.data())
 def test_every_request_is_applied_at_most_once(numbers: list[int], data: st.DataObject) -> None:
     """Two processes and two clients; each batch as it was made at some time, in any order, again and again."""

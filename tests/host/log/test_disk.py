@@ -319,6 +319,7 @@ def test_a_snapshot_of_another_log_replaces_it_and_is_a_commit(place: Place) -> 
     assert reopened(place)[1] == (9, 8, 2, [], (state, CONF), snapshot(8, term=2))
 
 
+@pytest.mark.slow
 def test_files_stay_small_under_endless_writes(tmp_path: Path) -> None:
     sizes: list[int] = []
     with closing(open_log(tmp_path)) as log:

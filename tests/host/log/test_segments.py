@@ -181,6 +181,7 @@ def cycles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cycles]:
         yield Cycles(log, tmp_path)
 
 
+@pytest.mark.slow
 def test_the_files_of_one_cycle_serve_the_next(cycles: Cycles, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(4):
         cycles.write(1000)
@@ -251,6 +252,7 @@ def test_entries_that_were_compacted_meanwhile_are_not_there(tmp_path: Path) -> 
         assert storage.entries(7, 9, 1 << 60) == entries(7, 8)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short")
 def test_entries_are_read_while_others_are_written(tmp_path: Path) -> None:
     """In another thread, while segments come and go."""
@@ -385,6 +387,7 @@ def test_no_flipped_bit_changes_what_is_found(node: Path, tmp_path: Path) -> Non
     assert refused > 140
 
 
+@pytest.mark.slow
 def test_a_torn_end_is_cut_and_overwritten(tmp_path: Path) -> None:
     """A process that is killed, or a machine that loses power, in the middle of its last write."""
     with closing(SegmentsPlace(tmp_path / "node").open()) as log:

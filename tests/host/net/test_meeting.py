@@ -421,6 +421,7 @@ class TestGroups:
 
 
 class TestLoad:
+    @pytest.mark.slow
     def test_ten_thousand_messages_of_one_turn_arrive_in_order(self) -> None:
         async def test() -> None:
             async with hosts(1, 2, limits=Limits(queued_messages=10_000)) as (one, two):

@@ -76,6 +76,7 @@ async def receive(wire: Wire, blocks: int) -> list[int]:
     return taken
 
 
+@pytest.mark.slow
 def test_a_transfer_that_was_cut_off_goes_on_where_it_was() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
@@ -151,6 +152,7 @@ async def wire_that_changes(target: str, at: int) -> AsyncIterator[str]:
         server.close()
 
 
+@pytest.mark.slow
 def test_a_byte_that_changes_on_its_way_is_found_and_its_block_sent_again() -> None:
     async def test() -> None:
         one, two = Host(1), Host(2)
@@ -244,6 +246,7 @@ def test_a_snapshot_may_become_unwanted_on_its_way() -> None:
     run(test())
 
 
+@pytest.mark.slow
 def test_a_newer_snapshot_takes_the_place_of_one_that_arrives() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two), intruder(two, Lane.SNAPSHOT, node=3) as wire:
@@ -258,6 +261,7 @@ def test_a_newer_snapshot_takes_the_place_of_one_that_arrives() -> None:
     run(test())
 
 
+@pytest.mark.slow
 def test_one_that_is_offered_again_while_it_is_finished_waits_for_that() -> None:
     """Otherwise the second would write into files that the first takes away."""
 

@@ -24,6 +24,7 @@ def authority() -> trustme.CA:
     return trustme.CA()
 
 
+@pytest.mark.slow
 def test_messages_and_snapshots_travel_encrypted(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
         one = Host(1, tls=files(tmp_path, "node-1", authority))

@@ -49,6 +49,7 @@ def incoming(me: Host) -> Incoming:
 
 
 class TestFrames:
+    @pytest.mark.slow
     @given(st.integers(0, 2**63 - 1), st.integers(0, 2**32 - 1), messages)
     def test_decoding_gives_back_what_was_encoded(self, group: int, founding: int, message: Message) -> None:
         frame = b"".join(encode_messages([pack_message(group, founding, encode_message(message))]))
@@ -351,6 +352,7 @@ class TestLoss:
 
         run(test())
 
+    @pytest.mark.slow
     def test_a_snapshot_over_the_limit_has_failed(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):

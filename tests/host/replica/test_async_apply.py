@@ -76,6 +76,7 @@ async def steady_writes(hosts):
     assert writer.cancel()
 
 
+@pytest.mark.slow
 def test_long_calls_cost_no_election_and_other_groups_go_on():
     async def scenario(hosts):
         await start(hosts, make=lambda: Waiting(4))
@@ -167,6 +168,7 @@ def test_a_wrapped_read_that_comes_just_before_a_call_does_not_see_half_of_it(wr
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_thread", [False, True])
 def test_steady_writes_starve_no_snapshot_backup_change_or_digest(in_thread):
     class Machine(Waiting):
@@ -211,6 +213,7 @@ def test_entries_that_waited_for_a_capture_count_toward_the_next_snapshot(in_thr
     play(scenario)
 
 
+@pytest.mark.slow
 def test_an_install_waits_for_the_running_call():
     async def scenario(hosts):
         await start(hosts, GroupOptions(catch_up_entries=0, slow_follower_bytes=0))
@@ -247,6 +250,7 @@ def test_closing_waits_for_the_running_call_and_begins_no_other():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_the_leader_learns_that_a_member_in_a_long_call_is_behind():
     async def scenario(hosts):
         await start(hosts)

@@ -25,6 +25,7 @@ async def timed(hosts: Hosts, id: int, after: float = 0.0) -> float:
     return hosts.loop.time() - began
 
 
+@pytest.mark.slow
 def test_writes_that_follow_each_other_take_one_append_and_one_answer_for_each_follower():
     async def scenario(hosts):
         await led_by_one(hosts)

@@ -192,6 +192,7 @@ def test_a_database_that_is_ahead_of_the_replay_is_no_difference(every, loses_po
     assert "differs" not in caplog.text
 
 
+@pytest.mark.slow
 def test_a_state_that_differs_after_the_replay_is_named():
     async def scenario(hosts):
         hosts.make_notebook = Digested
@@ -202,6 +203,7 @@ def test_a_state_that_differs_after_the_replay_is_named():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_replay_ends_a_difference_of_partial_digests_at_its_index(monkeypatch):
     monkeypatch.setattr("pyraft.host.replica.applier.EVERY", 4)
 

@@ -304,6 +304,7 @@ def test_an_answer_from_before_a_restart_serves_nobody() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_state_that_was_confirmed_lately_may_be_read_without_a_question() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -385,6 +386,7 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps", ["lease_reads", "promise_lease"])
 def test_a_follower_that_stood_still_keeps_its_promise(keeps: str) -> None:
     """The ticks that it missed were due before it heard the leader: they do not shorten what it promises then."""

@@ -164,6 +164,7 @@ def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_follower_that_makes_no_snapshots_removes_those_that_came_before() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
@@ -279,6 +280,7 @@ def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_member_whose_first_request_is_overtaken_by_snapshots_is_served():
     """Its registration is in the next snapshot, and each copy of it would make one more snapshot necessary."""
 

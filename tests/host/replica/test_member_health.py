@@ -51,6 +51,7 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("election_ticks", [10, 100], ids=["longer than an election timeout", "shorter"])
 @pytest.mark.parametrize("snapshot_seconds", [4, 8], ids=["a read outlasts it", "no read outlasts it"])
 def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_meanwhile(
@@ -124,6 +125,7 @@ def hold_up(hosts: Hosts, id: int):
     return driven.resume_applying
 
 
+@pytest.mark.slow
 def test_a_node_that_has_the_log_and_has_not_applied_it_is_not_made_leader():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
@@ -155,6 +157,7 @@ def test_a_node_that_is_behind_lets_another_follow_a_dead_leader(slow, other):
     play(scenario)
 
 
+@pytest.mark.slow
 def test_two_nodes_that_know_of_their_removal_do_not_pass_the_leadership_back_and_forth():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")

@@ -121,6 +121,7 @@ def test_a_leader_reports_a_proposal_that_it_drops() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_read_whose_answer_takes_several_timeouts_completes() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(request_seconds=30))
@@ -139,6 +140,7 @@ def test_a_read_whose_answer_takes_several_timeouts_completes() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_entries_go_once_to_a_follower_that_is_slow_to_answer_a_probe() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -156,6 +158,7 @@ def test_entries_go_once_to_a_follower_that_is_slow_to_answer_a_probe() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_leader_that_is_to_leave_serves_while_the_disk_of_its_heir_hangs() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -173,6 +176,7 @@ def test_a_leader_that_is_to_leave_serves_while_the_disk_of_its_heir_hangs() -> 
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_membership_change_on_slow_disks_costs_no_term() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(request_seconds=60))
@@ -236,6 +240,7 @@ async def overload_and_lose(hosts: Hosts):
     return group
 
 
+@pytest.mark.slow
 def test_a_group_that_was_overloaded_takes_a_batch_after_its_rest() -> None:
     async def scenario(hosts: Hosts) -> None:
         group = await overload_and_lose(hosts)
@@ -245,6 +250,7 @@ def test_a_group_that_was_overloaded_takes_a_batch_after_its_rest() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_requests_that_were_lost_take_no_room_once_later_ones_are_answered() -> None:
     async def scenario(hosts: Hosts) -> None:
         group = await overload_and_lose(hosts)
@@ -256,6 +262,7 @@ def test_requests_that_were_lost_take_no_room_once_later_ones_are_answered() -> 
     play(scenario)
 
 
+@pytest.mark.slow
 def test_data_of_another_group_is_no_heartbeat_of_a_leader_that_has_closed_this_one() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", "bulk")

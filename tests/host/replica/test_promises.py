@@ -27,6 +27,7 @@ async def has_lease(hosts: Hosts, id: int) -> bool:
     return hosts.loop.time() - began < 0.001
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", SHORTER.values(), ids=SHORTER)
 def test_a_leader_does_not_rely_on_shorter_promises(others: dict[str, Any]) -> None:
     async def scenario(hosts: Hosts) -> None:
@@ -67,6 +68,7 @@ def test_a_restart_with_other_options_does_not_shorten_a_promise(after: dict[str
     play(scenario)
 
 
+@pytest.mark.slow
 def test_the_lease_follows_a_rolling_change(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", options=GroupOptions(lease_reads=True))

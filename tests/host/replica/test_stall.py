@@ -135,6 +135,7 @@ def test_a_leader_gives_way_if_only_its_calls_are_too_slow(seconds):
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_leader_gives_way_during_a_long_capture_that_no_member_waits_for():
     async def scenario(hosts):
         (await start(hosts, Copied))[1].capture_seconds = 20
@@ -147,6 +148,7 @@ def test_a_leader_gives_way_during_a_long_capture_that_no_member_waits_for():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_leader_gives_way_during_a_long_save():
     async def scenario(hosts):
         (await start(hosts, Stored))[1].save_seconds = 20
@@ -156,6 +158,7 @@ def test_a_leader_gives_way_during_a_long_save():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_transfer_gets_a_client_its_reads_back_from_a_leader_whose_capture_hangs():
     async def scenario(hosts):
         async def read():
@@ -184,6 +187,7 @@ async def compact(hosts, machines):
         machine.captures, machine.capture_seconds = 0, 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [Copied, Stored, CopiedRows])
 def test_the_leader_stays_and_captures_once_for_a_new_member(make):
     async def scenario(hosts):
@@ -202,6 +206,7 @@ def test_the_leader_stays_and_captures_once_for_a_new_member(make):
     play(scenario)
 
 
+@pytest.mark.slow
 def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_down():
     async def scenario(hosts):
         machines = await start(hosts, Stored, SHORT_LOG)
@@ -221,6 +226,7 @@ def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bursts", [(16, 16), (12, 18)])
 def test_the_leader_stays_while_equal_members_work_off_a_queue_of_short_calls(bursts):
     async def scenario(hosts):

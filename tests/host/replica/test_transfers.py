@@ -25,6 +25,7 @@ def lose_invitations(hosts: Hosts) -> list[tuple[float, int]]:
     return tried
 
 
+@pytest.mark.slow
 def test_a_transfer_that_fails_is_repeated_later_and_later():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
@@ -50,6 +51,7 @@ def test_a_leader_that_must_go_does_not_wait_for_transfers_that_have_succeeded()
     play(scenario, size=2)
 
 
+@pytest.mark.slow
 def test_an_operator_does_not_wait_for_the_back_off():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")

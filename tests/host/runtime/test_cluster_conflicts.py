@@ -21,6 +21,7 @@ async def lengthen_list(hosts):
     hosts.founders = {id: address(id) for id in (1, 2, 3)}
 
 
+@pytest.mark.slow
 def test_new_founders_wait_while_a_listed_node_refuses_them():
     async def scenario(hosts: Hosts):
         await lengthen_list(hosts)
@@ -42,6 +43,7 @@ def test_new_founders_wait_while_a_listed_node_refuses_them():
     play(scenario, size=1)
 
 
+@pytest.mark.slow
 def test_nodes_that_have_had_a_leader_only_fail_the_check():
     async def scenario(hosts: Hosts):
         await lengthen_list(hosts)

@@ -109,6 +109,7 @@ def test_the_way_out_when_the_accuser_is_wrong() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_directory_of_an_earlier_cluster_does_not_stop_those_who_know_its_successor() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
@@ -141,6 +142,7 @@ def test_a_member_that_joined_later_is_believed() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_quorum_with_old_copies_serves_nothing() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
@@ -168,6 +170,7 @@ async def restart(hosts: Hosts, id: int) -> None:
     await asyncio.sleep(1)
 
 
+@pytest.mark.slow
 def test_an_old_copy_stays_refused_and_the_real_directory_is_admitted() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)

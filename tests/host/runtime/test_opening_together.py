@@ -123,6 +123,7 @@ def test_only_groups_that_may_have_files_look_for_leftovers(unreadable):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_during_a_backlog_of_openings_only_awaited_groups_elect(monkeypatch):
     monkeypatch.setattr("pyraft.host.host._LOADS", 1)
 
@@ -172,6 +173,7 @@ def test_a_client_is_served_during_a_backlog(call, size, monkeypatch):
     play(scenario, size)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -209,6 +211,7 @@ def test_a_campaign_whose_first_attempt_fails_finds_a_leader_during_a_backlog(mo
     play(scenario, size=2)
 
 
+@pytest.mark.slow
 def test_a_running_group_replaces_its_leader_during_a_backlog(monkeypatch):
     monkeypatch.setattr("pyraft.host.host._LOADS", 1)
 

@@ -33,6 +33,7 @@ async def prefer(hosts, priorities, name="main"):
     return await hosts.on(id, hosts.group(id, name).change(priorities=priorities))
 
 
+@pytest.mark.slow
 def test_the_preferred_node_leads_and_transfers_cease():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
@@ -109,6 +110,7 @@ def test_a_flapping_favourite_gets_the_leadership_a_few_times():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_no_transfer_during_a_membership_change_and_priorities_leave_with_their_nodes():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
@@ -124,6 +126,7 @@ def test_no_transfer_during_a_membership_change_and_priorities_leave_with_their_
     play(scenario)
 
 
+@pytest.mark.slow
 def test_lease_reads_see_every_write_while_the_leadership_moves():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", options=GroupOptions(lease_reads=True, promise_lease=True))
@@ -182,6 +185,7 @@ def test_a_node_that_does_not_know_priorities_prevents_them_or_is_refused(caplog
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_newcomer_that_does_not_know_priorities_gets_no_snapshot():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", options=GroupOptions(catch_up_entries=0))

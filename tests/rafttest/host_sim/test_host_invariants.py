@@ -518,6 +518,7 @@ def test_a_wrong_host_or_application_breaks_a_law(
     assert violation.law == law, violation
 
 
+@pytest.mark.slow
 def test_nothing_is_wrong_where_nothing_goes_wrong() -> None:
     assert run(1, options=CALM).violation is None
     assert run(1, options=IN_PROPORTION).violation is None

@@ -44,6 +44,7 @@ def test_what_is_slow_causes_no_election_and_no_copies(plan, terms, said, caplog
     assert said in caplog.text
 
 
+@pytest.mark.slow
 def test_the_law_notices_copies(monkeypatch) -> None:
     monkeypatch.setattr(retries.Retries, "on_ticks", lambda self, *_: self._send_again())
     assert run_plan(SLOW_DISKS).violation.law == "H21"

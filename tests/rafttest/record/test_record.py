@@ -89,6 +89,7 @@ def test_segments_have_a_least_length(tmp_path: Path) -> None:
 # -- the files
 
 
+@pytest.mark.slow
 def test_the_same_history_gives_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _, one = recorded_history(monkeypatch, tmp_path / "one", "asynchronous", 5, segment_bytes=4096)
     _, other = recorded_history(monkeypatch, tmp_path / "other", "asynchronous", 5, segment_bytes=4096)
@@ -127,6 +128,7 @@ def test_much_without_a_ready_does_not_stay_in_memory(tmp_path: Path) -> None:
     assert alone.files()[0].stat().st_size > 60_000
 
 
+@pytest.mark.slow
 def test_a_ring_of_segments_stays_within_its_size(tmp_path: Path) -> None:
     alone = Alone(tmp_path, segment_bytes=4096, total_bytes=20_000)
     (tmp_path / "node-2-00000001.rec").write_bytes(b"another node's")

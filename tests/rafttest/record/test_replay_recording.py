@@ -233,6 +233,7 @@ def test_answers_that_do_not_fit(change: str, tmp_path: Path) -> None:
 # -- torn tails and damage
 
 
+@pytest.mark.slow
 def test_a_tail_torn_at_any_byte_of_the_last_record_is_cut(scenario: Path) -> None:
     data = scenario.read_bytes()
     records = read_segment(scenario).records
@@ -352,12 +353,14 @@ def survives(segment: Callable[[], Segment]) -> None:
         return
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300))
 def test_any_bytes_are_a_typed_error_or_a_recording(data: bytes) -> None:
     survives(lambda: parse_segment("stranger", data))
     survives(lambda: parse_segment("stranger", MAGIC + data))
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_a_stranger_may_change_anything_and_put_right_the_checksums(files: list[Path], data: st.DataObject) -> None:
     segment = read_segment(data.draw(st.sampled_from(files[:4])))
@@ -419,6 +422,7 @@ def test_a_folder_that_replays_the_same(files: list[Path], capsys: pytest.Captur
     assert lines[-1].startswith(f"{len(files)} of {len(files)} segments replay the same, 0 differ, 0 damaged; ")
 
 
+@pytest.mark.slow
 def test_in_another_process(scenario: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(rafttest.__file__).parents[1]), "PYTHONHASHSEED": "77"}
     done = subprocess.run(

@@ -112,6 +112,7 @@ def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_pa
     assert (tmp_path / "2").read_text() == ".."
 
 
+@pytest.mark.slow
 def test_nobody_waits_for_seeds_when_the_time_is_over(tmp_path: Path) -> None:
     def run(seed: int) -> int:
         """The seed that begins first ends at once; the others only when they are let go."""

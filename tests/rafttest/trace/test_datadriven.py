@@ -293,6 +293,7 @@ def test_a_changed_character_is_always_seen(lines: list[str], data: st.DataObjec
         assert significant_lines(other) != significant_lines(output)
 
 
+@pytest.mark.slow
 @given(st.lists(line_text), st.lists(st.sampled_from(["INFO a", "  WARN b", "DEBUG c  "])), st.randoms())
 def test_log_lines_and_spaces_at_the_end_are_never_seen(lines: list[str], log: list[str], random: object) -> None:
     del random

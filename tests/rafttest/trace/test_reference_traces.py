@@ -21,6 +21,7 @@ def test_trace(path: Path) -> None:
     assert result.matches(), str(result)
 
 
+@pytest.mark.slow
 def test_a_changed_character_of_a_trace_is_always_seen() -> None:
     """One character of each expected block, here and there, replaced by what it is not."""
     for path in FILES:

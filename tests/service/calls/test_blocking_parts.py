@@ -101,6 +101,7 @@ def test_keys_and_a_watch(client):
     assert [(one.key, one.is_deleted) for one in changes] == [("k/a", True), ("k/b", False), ("k/b", True)]
 
 
+@pytest.mark.slow
 def test_threads_of_two_clients_hold_a_lock_one_at_a_time(node, client):
     def add(client):
         with client.lock("count", ttl=60) as lock:

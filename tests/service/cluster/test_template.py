@@ -154,6 +154,7 @@ def test_a_crash_after_each_write_of_the_founding(victim, loses_power):
     assert next(write for write in count(1) if not run(crashes_at(write))) > 5
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_probe_in_the_midst_of_the_founding_changes_nothing():
     cluster = Replicas(APP, 3, QUICK)
@@ -231,6 +232,7 @@ async def test_a_new_cluster_waits_until_a_surviving_learner_stops_and_leaves_it
     assert learner.state(Shop).stock == {"tea": 3}
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_wrong_advertised_address_is_named_and_nothing_is_founded():
     cluster = Replicas(APP, 3, QUICK)
@@ -404,6 +406,7 @@ async def test_a_volume_returns_that_was_replaced_before_it_had_a_log():
     await check_waits(cluster[2], "refuses this volume", "has been removed")
 
 
+@pytest.mark.slow
 @virtual
 async def test_recovery_is_not_advised_during_an_election():
     cluster = await founded()

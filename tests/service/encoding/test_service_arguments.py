@@ -200,6 +200,7 @@ async def test_a_command_whose_result_is_too_long_for_a_client_is_not_served_but
     assert caught.value.may_still_happen
 
 
+@pytest.mark.slow
 async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
     node = (await raft_cluster(Service(Bank), size=1, replay=False))[1]
     await node.call(Bank.open, "a")

@@ -68,6 +68,7 @@ async def is_free(caller, name="a"):
 # -- watches
 
 
+@pytest.mark.slow
 @either
 def test_idle_watches_do_no_work_for_other_keys_and_do_not_poll(pick, monkeypatch):
     looks = count_calls(monkeypatch, history.History, "since")
@@ -157,6 +158,7 @@ def test_a_waiting_client_follows_the_leader(how, monkeypatch):
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_a_waiting_client_gets_a_change_without_a_pause():
     async def test(nodes):
         watch = await begun(nodes.client().kv, "mine")
@@ -169,6 +171,7 @@ def test_a_waiting_client_gets_a_change_without_a_pause():
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_a_deposed_leader_lets_its_waiting_clients_go(monkeypatch):
     monkeypatch.setattr(client_port, "_HOLD_SECONDS", 25)
 
@@ -240,6 +243,7 @@ def test_a_slow_watch_is_bounded_and_takes_nothing_from_a_quiet_one(monkeypatch)
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_an_answer_with_changes_is_bounded_in_bytes():
     async def test(nodes):
         client = nodes.client()
@@ -251,6 +255,7 @@ def test_an_answer_with_changes_is_bounded_in_bytes():
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_a_client_polls_a_node_that_holds_no_reads_and_cuts_pages_itself(monkeypatch):
     def refuse(*_):
         raise ValueError("expected a request that this node knows")
@@ -300,6 +305,7 @@ def test_pages_have_each_key_once_and_end_at_their_limit_or_size(pick, monkeypat
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_too_many_items_for_a_client_are_refused_before_they_are_built(monkeypatch):
     monkeypatch.setattr(client_port, "MAX_ANSWER_BYTES", 4000)
     answers = count_calls(monkeypatch, Machine, "answer")
@@ -315,6 +321,7 @@ def test_too_many_items_for_a_client_are_refused_before_they_are_built(monkeypat
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_large_listings_on_a_node_leave_time_between_them(monkeypatch):
     answers = count_calls(monkeypatch, Machine, "answer")
 
@@ -327,6 +334,7 @@ def test_large_listings_on_a_node_leave_time_between_them(monkeypatch):
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_slow_reads_of_a_client_leave_the_leader_its_turns(monkeypatch):
     answer = Machine.answer
 

@@ -234,6 +234,7 @@ def test_an_interruption_is_logged_with_its_task_and_the_way_out(kind, caplog):
     assert "interrupt=False" in said
 
 
+@pytest.mark.slow
 @either
 @pytest.mark.parametrize("caller", ["service", "node", "client"])
 def test_a_task_that_wants_no_interruption_learns_of_the_loss_by_check_and_at_the_end(kind, caller, caplog):
@@ -284,6 +285,7 @@ def test_a_task_inside_the_block_does_not_wait_for_itself(enter):
     on_node(test)
 
 
+@pytest.mark.slow
 def test_a_lock_that_has_waited_for_a_quorum_names_that_cause(caplog):
     async def main():
         nodes = await start_cluster(Service(), size=3, replay=False)

@@ -145,6 +145,7 @@ def test_a_mock_of_a_service_has_settings():
     assert hasattr(mock.Mock(spec=Service), "settings")
 
 
+@pytest.mark.slow
 def test_tasks_and_jobs_that_come_after_the_start_run_once_where_they_belong():
     app, events = Service(), []
 

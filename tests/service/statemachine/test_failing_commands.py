@@ -194,6 +194,7 @@ def test_no_force_gives_up_an_absent_voter():
     run(test())
 
 
+@pytest.mark.slow
 def test_a_corrected_program_on_one_member_has_it_run():
     async def test():
         nodes = await start()
@@ -207,6 +208,7 @@ def test_a_corrected_program_on_one_member_has_it_run():
     run(test())
 
 
+@pytest.mark.slow
 def test_a_member_that_was_down_and_has_a_corrected_program_runs_it():
     async def test():
         nodes = await start()
@@ -220,6 +222,7 @@ def test_a_member_that_was_down_and_has_a_corrected_program_runs_it():
     run(test())
 
 
+@pytest.mark.slow
 def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
     async def test():
         nodes = await start(CORRECT)
@@ -326,6 +329,7 @@ def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed
     run(test(), seed=seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["node", "client", "changed", "state"])
 def test_no_reader_sees_half_of_a_call(way):
     """The leader is held up, and then applies a large entry, lets the readers in, and applies the call, in one step."""

@@ -45,6 +45,7 @@ async def test_calls_keep_their_types_and_are_seen_everywhere_at_once(raft_clust
         assert [await other.call(Shop.count, "tea") for other in everyone] == [number] * 3
 
 
+@pytest.mark.slow
 async def test_a_declared_exception_reaches_the_caller_and_stops_nobody(raft_cluster):
     _, everyone = await callers(raft_cluster)
     await everyone[0].call(Shop.add, "tea")
@@ -58,6 +59,7 @@ async def test_a_declared_exception_reaches_the_caller_and_stops_nobody(raft_clu
             await caller.call(Shop.count, "milk")
 
 
+@pytest.mark.slow
 async def test_wrong_arguments_do_not_reach_the_log(raft_cluster):
     nodes, everyone = await callers(raft_cluster)
     applied = everyone[0].node.group.status().applied
@@ -72,6 +74,7 @@ async def test_wrong_arguments_do_not_reach_the_log(raft_cluster):
     assert (await nodes.leader()).node.group.status().applied == applied
 
 
+@pytest.mark.slow
 async def test_the_client_port_takes_only_commands_that_every_node_can_apply(raft_cluster):
     nodes = await raft_cluster(app)
     add, items = (app.schema.find(method).head for method in (Shop.add, Shop.items))
@@ -131,6 +134,7 @@ def nested(levels):
     return value
 
 
+@pytest.mark.slow
 async def test_a_value_that_a_deeper_stack_could_not_decode_is_refused(raft_cluster):
     service = Service(Notes)
     nodes = await raft_cluster(service, replay=False)
@@ -149,6 +153,7 @@ async def test_a_value_that_a_deeper_stack_could_not_decode_is_refused(raft_clus
             await client.propose(service.schema.find(Notes.add).head + b"\x91\x81\xa1x" + b"\x91" * 500 + b"\0")
 
 
+@pytest.mark.slow
 async def test_a_number_that_cannot_be_compared_stops_no_digest(raft_cluster):
     nodes = await raft_cluster(Service(Notes), replay=False)
     await nodes[1].call(Notes.add, Note(price=Decimal("sNaN")))
@@ -200,6 +205,7 @@ async def test_a_command_is_applied_once_while_leaders_fail(raft_cluster, fault)
         assert await leader.call(Shop.count, "tea") == 10 * turn + 10
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_cut_off_answers_no_query(raft_cluster):
     nodes = await raft_cluster(app)
     old = await nodes.leader()
@@ -323,6 +329,7 @@ async def test_a_new_cluster_begins_at_its_newest_version(raft_cluster):
     assert await nodes.client().call(Shop2.double, "tea") == 2
 
 
+@pytest.mark.slow
 async def test_tasks_run_while_their_node_runs_or_leads(raft_cluster, caplog):
     service, leading, starts = Service(Shop), {}, []
 

@@ -344,6 +344,7 @@ async def test_no_new_value_of_a_large_enum_passes_also_while_an_old_member_is_d
     await nodes[1].call(ship, codes[-1])
 
 
+@pytest.mark.slow
 async def test_a_member_that_goes_back_closes_the_gate_again(raft_cluster):
     (old, _, _), (new, ship, codes) = with_codes(2), with_codes(3)
     nodes = await raft_cluster(new, replay=False)
@@ -387,6 +388,7 @@ async def test_a_program_does_not_replay_a_call_with_another_meaning(raft_cluste
     assert await node.call(new_add, 0) > 31
 
 
+@pytest.mark.slow
 async def test_a_call_waits_while_members_disagree_about_its_default(raft_cluster):
     (old, add), (new, _) = with_parameters(FIRST), with_parameters("count: int, price: int = 2, note: str = ''")
     nodes = await raft_cluster(old, replay=False)

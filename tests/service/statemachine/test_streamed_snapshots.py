@@ -42,6 +42,7 @@ def check_is_as_msgspec_writes(machine, values):
     assert (loaded.digest(), loaded.capture()()) == (machine.digest(), data)
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.text(max_size=300), st.sampled_from([0, 255, 256, 65_535, 65_536]).map(bytes), max_size=20),
     st.sampled_from([1, 120, 250, 65_530, 2**32 - 5, 2**52]),

@@ -164,6 +164,7 @@ async def _first(watch, count):
         yield await anext(watch)
 
 
+@pytest.mark.slow
 def test_without_a_lease_nothing_is_proposed_and_the_group_rests():
     async def test(nodes):
         leader = await nodes.leader()
@@ -201,6 +202,7 @@ def test_a_watch_has_every_change_of_its_prefix_or_says_that_history_is_gone(pic
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_a_watch_on_a_node_that_is_cut_off_says_so_and_goes_on_later():
     async def test(nodes):
         watch = nodes[1].node.kv.watch(after=await nodes[1].kv.set("a", 0) - 1)
@@ -261,6 +263,7 @@ def test_waiting_ends_with_its_timeout_and_leaves_no_token_behind(pick):
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_a_holder_that_is_cut_off_is_interrupted_before_the_next_begins():
     async def test(nodes):
         events = []

@@ -218,6 +218,7 @@ def test_many_keys_expire_in_slices_and_locks_do_not_wait_for_them(monkeypatch):
     assert len(parts.scan("")[1]) == 45
 
 
+@pytest.mark.slow
 def test_the_leader_does_not_pause_between_slices(monkeypatch):
     monkeypatch.setattr(state, "AT_ONCE", 2)
 
@@ -263,6 +264,7 @@ def draw_call(random, parts):
     )
 
 
+@pytest.mark.slow
 def test_level_1_has_the_results_snapshots_and_digests_of_its_release():
     random, parts, whole = Random(1), PartsState(), blake2b(digest_size=8)
     for _ in range(3000):

@@ -514,6 +514,7 @@ def test_the_port_refuses_a_commit_beyond_the_limits():
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_any_commit_is_applied_whole_or_changes_nothing(monkeypatch):
     monkeypatch.setattr(state, "MAX_BYTES", 1000)
     parts, random, outcomes = at_level_2(), Random(1), set()

@@ -136,6 +136,7 @@ CHANGES = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(CHANGES, min_size=1, max_size=6))
 def test_the_oracle_and_the_core_agree_about_changes(changes: list[ConfChangeV2]) -> None:
     """They share no code. What is impossible for one is for the other."""

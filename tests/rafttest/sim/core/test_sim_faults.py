@@ -281,6 +281,7 @@ def test_a_disk_that_has_failed_fails_until_the_next_start(access: str) -> None:
     assert not fails(disk)
 
 
+@pytest.mark.slow
 def test_a_core_whose_storage_failed_is_dead_and_a_start_heals_it() -> None:
     """The run demands at each failure that all later calls raise NodeFailedError."""
     result = run(1, options=quiet(ticks=200, intervals={"propose": 1, "compact": 4, "lag": 10, "read_fails": 6}))

@@ -47,6 +47,7 @@ def test_a_write_that_was_only_proposed_is_not_acknowledged(monkeypatch: pytest.
     assert laws_broken() == {"S20"}
 
 
+@pytest.mark.slow
 def test_without_sessions_a_repeated_request_has_two_effects(monkeypatch: pytest.MonkeyPatch) -> None:
     def take(self: Machine, request: KvRequest, index: int) -> bool:
         self.values[request.key] = (request.value, index)

@@ -62,6 +62,7 @@ async def first_write_after_a_restart(*, mounts_copy, judge_knows):
     return checker, voters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_an_old_copy_of_the_founder_serves_alone_and_is_exempted(seed):
     checker, voters = run(first_write_after_a_restart(mounts_copy=True, judge_knows=True), seed=seed)
@@ -70,11 +71,13 @@ def test_an_old_copy_of_the_founder_serves_alone_and_is_exempted(seed):
     assert checker.violation is None
 
 
+@pytest.mark.slow
 def test_the_same_answer_breaks_the_law_without_the_exemption():
     checker, _ = run(first_write_after_a_restart(mounts_copy=True, judge_knows=False))
     assert checker.violation.law == "T3"
 
 
+@pytest.mark.slow
 def test_a_founder_with_its_own_volume_serves_with_a_majority():
     checker, voters = run(first_write_after_a_restart(mounts_copy=False, judge_knows=True))
     assert len(voters) == 2
