@@ -190,7 +190,7 @@ def test_a_profile_has_the_functions_of_the_host_and_the_syncs_of_a_write(checko
 @needs_nodes
 def test_many_groups_serve_after_each_step(monkeypatch, capsys):
     monkeypatch.setattr(many_groups, "_IDLE_SECONDS", 2.0)
-    result = many_groups.measure(imported_build(), 6, patience=60)
+    result = many_groups.measure(imported_build(), 6, timeout=60)
     assert list(result.steps) == ["start", "kill", "return", "restart"]
     assert 0 < int(re.search(r"(\d+) frames a second", capsys.readouterr().out)[1]) <= 40
 
@@ -205,7 +205,7 @@ def test_an_admin_port_that_fails_at_once_does_not_count_as_fast(error, monkeypa
 
     monkeypatch.setattr(many_groups, "ask", ask)
     with pytest.raises(error, match="no answer"):
-        many_groups.measure(imported_build(), 6, patience=60)
+        many_groups.measure(imported_build(), 6, timeout=60)
 
 
 @pytest.mark.long

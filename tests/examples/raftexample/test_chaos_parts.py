@@ -13,7 +13,7 @@ from store_node import run
 from waiting import until
 
 from examples.raftexample.chaos.links import Links
-from examples.raftexample.chaos.rivals import Contest, Read, State, Write, judge
+from examples.raftexample.chaos.rivals import Contest, Read, State, Write, check_contest
 from examples.raftexample.chaos.timeline import COLOURS, Timeline
 from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
 from pyraft.host.net.nodes import Hello, Node
@@ -144,7 +144,7 @@ class TestRivals:
         ],
     )
     def test_what_could_have_happened(self, contest: Contest, is_right: bool) -> None:
-        assert (judge(contest) == "") == is_right
+        assert (check_contest(contest) == "") == is_right
 
 
 class TestTimeline:
