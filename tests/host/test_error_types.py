@@ -31,6 +31,11 @@ def test_the_code_decides_and_not_the_text(code: RefusalCode, text: bytes) -> No
     assert pickle.loads(pickle.dumps(error)).code == code
 
 
+def test_an_unserved_request_keeps_its_fields_through_pickle() -> None:
+    error = pickle.loads(pickle.dumps(NotServedError("no leader", may_still_happen=True)))
+    assert (type(error), error.may_still_happen) == (NotServedError, True)
+
+
 def test_applied_and_unknown_group_in_other_words() -> None:
     error = decode_refused(Code.APPLIED, b"in other words", is_proposal=True)
     assert isinstance(error, NotServedError)

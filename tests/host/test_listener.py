@@ -113,6 +113,24 @@ def test_snapshots_and_the_end_are_told() -> None:
     simulate(scenario())
 
 
+def test_members_that_arrive_in_a_snapshot_are_reported() -> None:
+    async def scenario() -> None:
+        cluster = await Cluster.open(options=FEW)
+        follower, leader = await cluster.follower(), await cluster.leader()
+        await cluster.crash(follower.id)
+        await leader.group.change(learners={4: address(4)})
+        for _ in range(60):
+            await leader.group.propose(b"x")
+        follower = await cluster.start(follower.id)
+        await cluster.until(lambda: 4 in follower.group.members.ids)
+        events = heard(follower.events)
+        installed = [one[0] for one in events].index("snapshot_installed")
+        assert events[installed - 1] == ("members", [1, 2, 3, 4])
+        await cluster.end()
+
+    simulate(scenario())
+
+
 def test_an_exception_of_a_listener_is_logged_and_changes_nothing(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()

@@ -47,9 +47,9 @@ def test_each_row_is_planted_or_says_why_not() -> None:
 
 
 def is_defined(test):
-    file, _, name = test.partition("::")
-    function = re.escape(name.partition("[")[0])
-    pattern = rf"^(?:(?:async )?def {function}\(|{function} = )"
+    file, *_, name = test.partition("[")[0].split("::")
+    function = re.escape(name)
+    pattern = rf"^ *(?:(?:async )?def {function}\(|{function} = )"
     return (TESTS / file).is_file() and re.search(pattern, text_of(TESTS / file), re.MULTILINE)
 
 

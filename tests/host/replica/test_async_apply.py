@@ -267,6 +267,21 @@ def test_the_leader_learns_that_a_member_in_a_long_call_is_behind():
     play(scenario)
 
 
+def test_a_preferred_voter_does_not_get_the_leadership_while_it_is_behind():
+    async def scenario(hosts):
+        await start(hosts)
+        machine = await hold_in_a_call(hosts, 2)
+        await hosts.until(lambda: hosts.group(1).why_unfit(2))
+        term = hosts.group(1).term
+        await hosts.on(1, hosts.group(1).change(priorities={2: 1}))
+        await asyncio.sleep(10)
+        assert (hosts.group(1).leader, hosts.group(1).term) == (1, term)
+        machine.gate.set()
+        await hosts.until(lambda: hosts.group(1).leader == 2)
+
+    play(scenario)
+
+
 def test_a_call_that_hangs_is_named_by_errors_and_by_the_status():
     async def scenario(hosts):
         await start(hosts)

@@ -352,7 +352,8 @@ def test_a_leader_with_a_lease_asks_nobody() -> None:
 
 
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
-def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
+@pytest.mark.parametrize("has_write_in_flight", [False, True])
+def test_a_leader_that_stood_still_has_no_lease(asks: str, has_write_in_flight: bool) -> None:
     """It has to take the ticks that it missed before it takes reads (`pyraft.core.lease`), and all of them."""
 
     async def scenario() -> None:
@@ -362,6 +363,8 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
         await asyncio.sleep(1.0)
         leader.is_held_up = True
         cluster.cut = {leader.id}
+        if has_write_in_flight:
+            leader.group.submit(b"late")
         successor = await cluster.leader()
         await successor.group.propose(b"new")
         cluster.sent.clear()
@@ -380,7 +383,7 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
             leader.is_held_up = False
             cluster.cut = set()
             await reading
-            assert leader.notebook.lines == [b"old", b"new"]
+            assert leader.notebook.lines in ([b"old", b"new"], [b"old", b"new", *[b"late"] * has_write_in_flight])
         await cluster.end()
 
     simulate(scenario())

@@ -104,6 +104,26 @@ def test_a_new_voter_without_a_promise_ends_the_lease_and_a_learner_does_not() -
     play(scenario)
 
 
+def test_an_outgoing_voter_without_a_promise_prevents_the_lease() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        for id in (1, 2, 4):
+            await hosts.start(id, "main", options=LONG)
+        await hosts.start(3, "main")
+        await hosts.lead(1)
+        group = hosts.group(1)
+        await hosts.on(1, group.change(learners={4: address(4)}))
+        for id in (2, 3, 4):  # They answer heartbeats, but take long to store the end of the change.
+            hosts.disks[id].slow_seconds = 2.0
+        changing = hosts.on(1, group.change(add={4: ""}, remove=[3]))
+        await hosts.until(lambda: group.members.is_joint)
+        assert not await has_lease(hosts, 1)
+        assert group.members.is_joint
+        await changing
+        assert await has_lease(hosts, 1)
+
+    play(scenario)
+
+
 def test_the_longest_promise_can_be_stored_and_a_start_that_waits_for_it_says_so(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
