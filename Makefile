@@ -12,15 +12,18 @@ TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5
 MARKS ?= not slow and not long
+TESTS ?=
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
 PARALLEL := --numprocesses $(shell expr $(JOBS) + 1) --dist loadfile --no-loadscope-reorder
+# Quick tests hardly wait, and each process has to collect them all.
+QUICK := $(PARALLEL) --numprocesses $(JOBS) --hypothesis-profile=sample
 
 # Tests start hundreds of processes, and planted bugs get a copy of the source each. None should compile it all again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: chaos docs generate interpreters demo test test-long check coverage replay reference etcd-traces power-loss interop leases proto wheel dist compiled bench soak mutants clean help
+.PHONY: chaos docs generate interpreters demo test test-core test-long check coverage replay reference etcd-traces power-loss interop leases proto wheel dist compiled bench soak mutants clean help
 
 help:  ## print this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -45,8 +48,12 @@ demo: $(VENV)/.runs  ## a replicated store that survives the loss of its leader;
 	@$(PY) -m examples.raftexample.demo
 	@$(PY) -m rafttest replay $(TRACES)
 
-test: $(VENV)/.ready  ## the quick tests of every part, in under two minutes
-	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m '$(MARKS)'
+test-core: $(VENV)/.ready  ## the quick tests of the core, and the traces, in half a minute
+	@$(PY) -m pytest $(QUICK) -m '$(MARKS)' tests/core tests/raftpb tests/aio
+	@$(PY) -m rafttest replay $(TRACES)
+
+test: $(VENV)/.ready  ## the quick tests of every part, in about two minutes
+	@$(PY) -m pytest $(QUICK) -m '$(MARKS)' $(TESTS)
 
 test-long: $(VENV)/.ready  ## the slow and the long tests, all random histories, and each simulator for SIM_MINUTES
 	@$(PY) -m pytest $(PARALLEL) -m 'slow or long or histories or hypothesis'

@@ -58,10 +58,16 @@ _SAMPLED: Final = 3
 """With the profile `sample`, one in so many cases of a test with the mark `histories` runs."""
 
 
+def pytest_collection() -> None:
+    """Collecting tests leaves little garbage, and the garbage collector would take a third of its time."""
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
     """Let the garbage collector leave the tests themselves alone, and come less often: a sixth of the time was its."""
     gc.collect()
     gc.freeze()
+    gc.enable()
     gc.set_threshold(50_000, 20, 10)
 
 
