@@ -81,7 +81,7 @@ def test_no_test_is_skipped_because_of_the_build():
     [
         "sim --seed 3",
         "sim-host --seed 2 --until 40",
-        "sim-host --seed 17 --until 40",
+        pytest.param("sim-host --seed 17 --until 40", marks=pytest.mark.extended),
         "sim-host --parts --seed 1",
         "sim-host --replicas --seed 1",
     ],

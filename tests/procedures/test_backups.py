@@ -173,7 +173,7 @@ def contents(directory):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("log", LOGS)
+@pytest.mark.parametrize("log", [LOGS[0], *(pytest.param(log, marks=pytest.mark.extended) for log in LOGS[1:])])
 @pytest.mark.parametrize("name", ["restore", "recover", "migrate-log"])
 def test_a_command_that_is_killed_at_any_write_can_be_repeated(name, log, tmp_path):
     async def scenario(cluster):

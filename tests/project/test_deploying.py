@@ -54,13 +54,14 @@ def test_the_manifest_survives_emptied_pods_scaling_a_rotation_and_a_lost_quorum
     pods = deploy(Kubernetes)
     with pods.load():
         pods.wait_for_the_worker()
-        for number in range(3):
+        for number in range(3 if IS_EXTENDED else 1):
             pods.wait_for_the_budget(number)
             (pods.stop if number == 1 else pods.kill)(number)
             pods.empty(number)
             pods.start(number)
         pods.wait_until_ready()
-        grow_and_shrink(pods)
+        if IS_EXTENDED:
+            grow_and_shrink(pods)
         rotate(pods)
     recover(pods)
     lose_all_and_restore(pods)

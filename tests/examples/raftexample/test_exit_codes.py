@@ -83,7 +83,9 @@ def test_a_name_that_is_unknown_may_be_known_later(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("blocks", [0, 2, 5])
+@pytest.mark.parametrize(
+    "blocks", [pytest.param(0, marks=pytest.mark.extended), 2, pytest.param(5, marks=pytest.mark.extended)]
+)
 @pytest.mark.parametrize("log", ["sqlite", "segments", "rocksdb"])
 def test_a_start_on_a_full_disk_ends_with_74(tmp_path, monkeypatch, log, blocks):
     if log == "rocksdb":

@@ -42,6 +42,7 @@ def test_any_node_takes_any_request_and_nothing_is_lost_when_all_are_killed(tmp_
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_fourth_node_joins_and_another_leaves(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:

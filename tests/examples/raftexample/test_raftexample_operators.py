@@ -24,6 +24,7 @@ def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) ->
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_all_nodes_come_back_at_other_addresses(tmp_path: Path) -> None:
     """By `--cluster`; the guide of tests/examples/raftexample/test_operating_the_store.py has `--join`."""
 
@@ -46,6 +47,7 @@ def test_all_nodes_come_back_at_other_addresses(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_founders_may_spell_the_addresses_differently(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
@@ -64,6 +66,7 @@ def test_founders_may_spell_the_addresses_differently(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
@@ -83,6 +86,7 @@ def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> N
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_joiner_that_was_started_as_a_founder_is_told_what_to_do(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
@@ -109,6 +113,7 @@ def test_a_joiner_that_was_started_as_a_founder_is_told_what_to_do(tmp_path: Pat
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_member_that_was_away_and_a_newcomer_follow_a_leader_they_have_not_heard_of(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:

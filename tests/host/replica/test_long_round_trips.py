@@ -8,6 +8,7 @@ from virtual_hosts import play
 from pyraft.host import GroupOptions
 
 
+@pytest.mark.histories
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("at_start", [True, False])

@@ -82,6 +82,7 @@ def test_a_client_is_served_while_the_apply_of_the_leader_is_stuck() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_seed_is_one_history_in_every_process() -> None:
     def hashes(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}

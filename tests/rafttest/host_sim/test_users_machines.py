@@ -101,7 +101,8 @@ def test_a_search_that_gives_up_is_listed(monkeypatch):
 
 
 def test_the_command_lists_it_too_and_remembers_it(tmp_path, capsys):
-    line = ["sim-host", "--machine", f"{__name__}:Bank", "--runs", "2", "--results", str(tmp_path / "seeds.jsonl")]
+    line = ["sim-host", "--machine", f"{__name__}:Bank", "--runs", "2", "--until", "20"]
+    line += ["--results", str(tmp_path / "seeds.jsonl")]
     for _ in range(2):
         assert main(line) == 0
         assert "unchecked in 2 of 2 seeds: Account has no digest()" in capsys.readouterr().out

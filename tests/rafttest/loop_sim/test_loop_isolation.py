@@ -37,7 +37,7 @@ pytestmark = pytest.mark.long
 HERE = Path(__file__).parent
 
 
-@pytest.mark.parametrize("program", [Tutorial, OwnIo])
+@pytest.mark.parametrize("program", [pytest.param(Tutorial, marks=pytest.mark.extended), OwnIo])
 def test_a_seed_is_one_history_in_every_process_and_build(program):
     trace_hash = run(2, program=program(), seconds=4).trace_hash
     assert run(3, program=program(), seconds=4).trace_hash != trace_hash

@@ -21,7 +21,8 @@ from pyraft.service.statemachine.protocol_versions import LEVELS
 sys.path.append(str(Path(__file__).parents[2] / "releases"))
 from released_code import start
 
-DRAWN = settings(max_examples=200, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+EXAMPLES = settings().max_examples * 10 // 3  # 200 by default, and fewer in `.ci/run`
+DRAWN = settings(max_examples=EXAMPLES, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 CHANGED = object()
 
 

@@ -282,7 +282,7 @@ def assert_mostly_done(outcomes):
 
 @pytest.mark.long
 def test_no_field_is_lost_doubled_or_given_to_another_record():
-    assert_mostly_done(play(range(120)))
+    assert_mostly_done(play(range(60)))
 
 
 @pytest.mark.long

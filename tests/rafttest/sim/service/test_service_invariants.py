@@ -500,6 +500,7 @@ def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_command_finds_nothing_and_a_seed_is_the_same_run_in_another_process():
     result = simulate(PartsRun(3, until=30))
     assert result.violation is None
