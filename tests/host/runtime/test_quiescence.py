@@ -202,7 +202,7 @@ def test_only_who_has_everything_rests(tmp_path: Path) -> None:
             await nodes.group(1).propose(b"first")
             leader = await nodes.leader()
             follower = nodes.group(leader % 3 + 1)
-            await until(lambda: follower.driver.log.is_settled and not len(follower.driver.requests.outbox))
+            await until(lambda: follower.driver.is_idle(nodes.group(leader).status().applied))
             number, term, last = follower.driver.group, follower.term, follower.status().applied
             routing = nodes.hosts[leader % 3 + 1]._routing
 
