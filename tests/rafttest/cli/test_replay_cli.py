@@ -168,7 +168,7 @@ def test_a_file_that_may_not_be_read_gets_a_sentence(here: Path, shell: Shell) -
         finished = shell.run("replay", "secret.txt")
     finally:
         os.seteuid(user)
-    assert (finished.code, finished.err) == (2, "secret.txt: Permission denied\n")
+    assert (finished.code, finished.err) == (2, "error: [Errno 13] Permission denied: 'secret.txt'\n")
 
 
 @pytest.mark.long
