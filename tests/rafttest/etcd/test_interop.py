@@ -220,7 +220,7 @@ def test_a_group_that_does_not_write_read_or_hear_breaks_the_law_of_liveness(
     monkeypatch.setattr(made, what, lambda *_: made.wire.clear() if what == "deliver" else None)
     with pytest.raises(InvariantError) as caught:
         come_to_rest(made)
-    assert caught.value.law == "liveness"
+    assert caught.value.invariant == "liveness"
 
 
 def test_an_error_of_this_library_breaks_the_law_of_health_and_names_the_event(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -232,7 +232,7 @@ def test_an_error_of_this_library_breaks_the_law_of_health_and_names_the_event(m
     monkeypatch.setattr(made.peers[2], "tick", dies)
     with pytest.raises(InvariantError, match="node 2 died: ZeroDivisionError: a leader that dies") as caught:
         made.tick_all()
-    assert caught.value.law == "health"
+    assert caught.value.invariant == "health"
     assert made.recent[-1].startswith("tick 2: ZeroDivisionError")
 
 
@@ -392,7 +392,7 @@ def a_panic(made: Checker) -> None:
 def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Checker], None]) -> None:
     with pytest.raises(InvariantError) as caught:
         history(checker())
-    assert caught.value.law == law
+    assert caught.value.invariant == law
 
 
 def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:

@@ -205,7 +205,7 @@ def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
 
         class Broken:
             class violation:
-                law = "H1"
+                invariant = "H1"
 
         options = one.options()
         return Broken if "crash" in options.faults and options.seconds >= 2.0 else Result

@@ -325,7 +325,7 @@ def test_records_that_make_no_sense_are_damage(scenario: Path, tmp_path: Path) -
         (RecordKind.STEP_STORAGE_BY_NUMBER, b"\7\0\0", "answer 7 was never asked for"),
         (RecordKind.STEP, b"\3", "3 is not a valid form of a message"),
         (RecordKind.PROPOSE, b"\x7f", "127 values in 0 bytes"),
-        (RecordKind.REPORT_SNAPSHOT, b"\2\7\0\0", "7 is not a SnapshotStatus"),
+        (RecordKind.REPORT_SNAPSHOT, b"\2\7\0\0", "7 is not a valid SnapshotStatus"),
         (RecordKind.TICK, b"\2\0\0\0", "1 bytes too many"),
         (RecordKind.TICK, b"\2\0\7", "7 is not a valid form of an output"),
         (RecordKind.TICK, b"\2\1\x09", "9 is not a known call"),

@@ -237,7 +237,7 @@ def test_an_idle_cluster_may_send_heartbeats() -> None:
 
 
 def test_without_a_quorum_no_leader_is_owed() -> None:
-    assert "no quorum" in prove_end(GONE_HALF, NO_LEADER, everybody_runs=False)
+    assert "not a quorum" in prove_end(GONE_HALF, NO_LEADER, everybody_runs=False)
 
 
 def after_removal(*running: int, knowing: tuple[int, ...]) -> View:
