@@ -155,13 +155,14 @@ def test_a_member_that_was_mended_is_soon_ready(is_quiet, is_partial):
     play(scenario)
 
 
-def test_a_rollout_of_a_new_digest_version_keeps_all_ready_and_comparing_goes_on():
+def test_a_rollout_of_a_new_digest_version_keeps_all_ready_and_comparing_goes_on(caplog):
     async def scenario(hosts: Hosts) -> None:
         await found(hosts, "aaa")
         for id, flavour, out in [(3, "b", []), (2, "b", []), (1, "c", [1])]:
             await start(hosts, id, flavour, digest_version=1)
             await asyncio.sleep(10)
             assert await not_ready(hosts) == out
+            assert ("differs from this one's" in caplog.text) == bool(out)
 
     play(scenario)
 
