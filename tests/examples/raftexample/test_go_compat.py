@@ -109,6 +109,7 @@ def test_a_node_removes_itself_and_the_other_one_goes_on(tmp_path, leads):
             go.start(id, 2)
         assert go.curl(1, "PUT", "/my-key", "foo")[0] == 204
         assert go.curl(1, "POST", f"/-/transfer?to={1 if leads else 2}")[0] == 200
-        assert go.curl(1, "DELETE", "/1")[0] == 204
+        # A node can hear of its removal before it applies it. It then answers 503, and the repetition with 410.
+        assert go.curl(1, "DELETE", "/1")[0] in (204, 410)
         assert cluster.wait(1, 60) == 0
         assert go.curl(2, "PUT", "/my-key", "bar")[0] == 204
