@@ -127,8 +127,8 @@ class Overview:
         headers = {"Authorization": token} if token else {}
         scheme = "https://" if token and is_secret else "http"
         others = [member for member in members if member["id"] != self._host.node]
-        reply = await asyncio.gather(*(self._ask(member, headers, scheme, group.name) for member in others))
-        nodes = {member["id"]: node for member, node in zip(others, reply, strict=True)}
+        replies = await asyncio.gather(*(self._ask(member, headers, scheme, group.name) for member in others))
+        nodes = {member["id"]: node for member, node in zip(others, replies, strict=True)}
         nodes[self._host.node] = self._own(group)
         return {
             "cluster": self._host.options.cluster,

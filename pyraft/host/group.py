@@ -708,13 +708,13 @@ class Group:
 
     def _check_addresses(self, wish: Wish, members: Members) -> None:
         """Raise ChangeRefusedError if a new member has the address of another current or joining member."""
-        messages = {
+        added = {
             id: address for id, address in {**wish.add, **wish.learners}.items() if id not in members.ids and address
         }
         goal = members.goal or Goal(frozenset())
         coming = {id: address for id, address in goal.addresses.items() if id in goal.voters | goal.learners}
-        taken = {id: self._addresses(id).address for id in members.ids} | {**coming, **messages}
-        for id, address in messages.items():
+        taken = {id: self._addresses(id).address for id in members.ids} | {**coming, **added}
+        for id, address in added.items():
             for other in sorted(taken.keys() - wish.remove - {id}):
                 if taken[other] == address:
                     raise ChangeRefusedError(f"member {other} is at {address} already")
