@@ -16,9 +16,10 @@ TESTS ?=
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
-PARALLEL := --numprocesses $(shell expr $(JOBS) + 1) --dist loadfile --no-loadscope-reorder
+BY_FILE := --dist loadfile --no-loadscope-reorder
+PARALLEL := --numprocesses $(shell expr $(JOBS) + 1) $(BY_FILE)
 # Quick tests hardly wait, and each process has to collect them all.
-QUICK := $(PARALLEL) --numprocesses $(JOBS) --hypothesis-profile=sample
+QUICK := --numprocesses $(JOBS) $(BY_FILE) --hypothesis-profile=sample
 
 # Tests start hundreds of processes, and planted bugs get a copy of the source each. None should compile it all again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -93,7 +93,8 @@ def convert(directories: Sequence[Path], *, accept_loss: bool = False) -> None:
                 _write(old, cluster, Record(cluster.id, source.node, sorted(members.urls), old.sequence))
             else:
                 _say(
-                    f"{step} {old.path} is left out: node {old.node} is not a member. Do not start it with these files"
+                    f"{step} {old.path} is left out: node {old.node} is not a member. "
+                    "Do not start it with this directory"
                 )
     _say(f"converted {len(store)} keys; no old file has changed")
     if store.size > store.max_bytes:
