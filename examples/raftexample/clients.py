@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import resource
 import socket
 import ssl
 from collections.abc import Callable, Mapping
@@ -20,7 +19,7 @@ from aiohttp.http_parser import RawRequestMessage
 from yarl import URL
 
 from pyraft.admin import HttpPort, join_address
-from pyraft.host.support import QuietLog
+from pyraft.host.support import QuietLog, open_files_limit
 
 logger = logging.getLogger(__name__)
 
@@ -36,8 +35,7 @@ def affordable_clients() -> int:
 
     With TLS, asyncio needs 256 KiB per connection.
     """
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _MAX_CLIENTS if limit == resource.RLIM_INFINITY else max(1, min(_MAX_CLIENTS, limit // 2))
+    return max(1, min(_MAX_CLIENTS, open_files_limit() // 2))
 
 
 class ClientListener(HttpPort):
@@ -45,7 +43,7 @@ class ClientListener(HttpPort):
 
     def __init__(self, most: int, idle_seconds: float, tls: ssl.SSLContext | None = None) -> None:
         """Accept up to `most` connections, and close those that are idle for `idle_seconds`."""
-        super().__init__(most, idle_seconds, tls, read_seconds=_READ_SECONDS, logger=logger)
+        super().__init__(most, idle_seconds, tls, read_seconds=_READ_SECONDS, logger=logger, is_for_clients=True)
 
     async def start(self, connect: Callable[[], web.RequestHandler], host: str, port: int) -> tuple[str, int]:
         """Start listening, and return (address, port). `connect` creates an `HttpConnection`. Raises OSError."""

@@ -35,7 +35,7 @@ from pyraft.host import (
     serve_clients,
     tune_garbage_collector,
 )
-from pyraft.host.support import QuietLog, is_of_disk, report_crash
+from pyraft.host.support import QuietLog, is_of_disk, raise_open_files_limit, report_crash
 from pyraft.user_input import printable
 
 from . import logs
@@ -360,6 +360,7 @@ def _is_of_address(error: BaseException) -> bool:
 
 def serve(arguments: list[str]) -> int:
     """Run a node and return the exit status."""
+    raise_open_files_limit()  # first, because the default of --max-clients depends on the limit
     options = parse(arguments)
     logs.begin(options.log_level, options.log_format, options.id)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

@@ -130,7 +130,7 @@ async def serve(node: Node, listen: str) -> web.AppRunner:
     places = {place: family for family, _, _, _, place in found}
     is_public = not all(is_loopback(str(place[0])) for place in places)
     access = Access(None, f"http://{listen}", is_public=is_public, option="--http")
-    port = HttpPort(logger=logger)
+    port = HttpPort(logger=logger, is_for_clients=True)
     app = web.Application(middlewares=[check])
     app.add_routes([web.get("/", show), web.get("/map", show_map), web.get("/metrics", metrics.serve)])
     runner = await port.setup(app)

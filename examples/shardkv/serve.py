@@ -14,6 +14,7 @@ from importlib import import_module
 from typing import Final
 
 from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop, tune_garbage_collector
+from pyraft.host.support import raise_open_files_limit
 from pyraft.user_input import argument, escape_record, printable, typed_list, typed_members, typed_path, typed_text
 
 from . import certificates, exits, open_ports, settings
@@ -25,6 +26,8 @@ CLUSTER = "1=127.0.0.1:9301,2=127.0.0.1:9302,3=127.0.0.1:9303"
 SERVERS = "127.0.0.1:8301,127.0.0.1:8302,127.0.0.1:8303"
 
 _GRACE_SECONDS: Final = 1.0
+_OPEN_FILES: Final = 10_240
+"""A node needs file descriptors for each group and each client. This is the most that every macOS grants."""
 _USE_CTL: Final = "the map decides the members: use `shardkv ctl members` or `shardkv ctl replace`"
 
 
@@ -32,6 +35,7 @@ def main(arguments: list[str]) -> int:
     """Run a node until a signal or a failure; return the exit status."""
     parser = _parser()
     given = parser.parse_args(arguments)
+    raise_open_files_limit(_OPEN_FILES)
     for address, module in ((given.grpc, ".rpc.service"), (given.http or given.admin, ".page")):
         if address:
             import_module(module, __package__)  # a missing extra is reported before the node starts

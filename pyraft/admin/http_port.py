@@ -6,6 +6,7 @@ established connections, because each needs a file descriptor and a node without
 - A connection is unauthenticated (a *stranger*) until one of its requests passes the access check (`admit`). Strangers
   get the slots that authenticated connections leave free, but always at least a few. Beyond that, the stranger that has
   been idle longest is closed.
+- TLS handshakes may use the free slots too, so that a client that opens its whole pool at once is served.
 - An idle authenticated connection is evicted only for another authenticated one. If all are busy, new ones wait.
 - Connections that are idle, or do not read their responses, are closed after a timeout.
 """
@@ -29,6 +30,8 @@ from pyraft.host.support import QuietLog, TcpServer, abort, report_crash
 
 _SPARE: Final = 64
 """The most extra slots for unauthenticated connections on a full port. A new caller needs one to present its token."""
+_MAX_HANDSHAKES: Final = 512
+"""The most free slots that TLS handshakes may use. This bounds the memory that silent connections take."""
 _SWEEP_SECONDS: Final = 1.0
 _CLOSE_SECONDS: Final = 1.0
 MAX_UNREAD_BYTES: Final = 256 << 20
@@ -46,11 +49,13 @@ class HttpPort:
         *,
         read_seconds: float = 300.0,
         logger: logging.Logger | None = None,
+        is_for_clients: bool = False,
     ) -> None:
         """Allow up to `most` connections, plus a few unauthenticated ones when the port is full.
 
         A connection is closed if it sends no request for `idle_seconds`, or reads nothing of a pending response for
-        `read_seconds`.
+        `read_seconds`. With `is_for_clients`, a new connection is closed at once if it has one of the process's last
+        file descriptors, which the log needs.
         """
         self._clock = asyncio.get_running_loop().time
         self._most = most
@@ -58,6 +63,7 @@ class HttpPort:
         self._idle_seconds = idle_seconds
         self._read_seconds = read_seconds
         self._tls = tls
+        self._is_for_clients = is_for_clients
         self._logger = logger or logging.getLogger("pyraft.admin")
         self._log = QuietLog(self._logger)
         self.is_leaving = False
@@ -107,7 +113,16 @@ class HttpPort:
         Raises:
             OSError: The address cannot be bound.
         """
-        server = TcpServer(family, place, self._make, self._tls, self._log, is_one_family=True)
+        server = TcpServer(
+            family,
+            place,
+            self._make,
+            self._tls,
+            self._log,
+            is_one_family=True,
+            is_for_clients=self._is_for_clients,
+            handshake_room=self._handshake_room,
+        )
         self._servers.append(server)
         if self._sweeping is None:
             self._sweeping = asyncio.create_task(self._sweep(), name="clients that are silent, or do not read")
@@ -210,6 +225,9 @@ class HttpPort:
         self._strangers.pop(connection, None)
         if self._is_full:
             self._pause_if_full()
+
+    def _handshake_room(self) -> int:
+        return min(_MAX_HANDSHAKES, self._most + self._spare - len(self._ends))
 
     def _first_idle(self, connections: Mapping[object, float]) -> object | None:
         return next((one for one in connections if one not in self._busy), None)

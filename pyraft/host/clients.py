@@ -31,7 +31,7 @@ from pyraft.host.net.local_client import Answer, LocalClient
 from pyraft.host.net.nodes import PeerRefusedError, Refusal
 from pyraft.host.net.open_ports import CLIENT, OpenPort, note_port_without_tls
 from pyraft.host.net.refusals import encode_refused
-from pyraft.host.net.tcp import TcpStreams
+from pyraft.host.net.tcp import ClientPortStreams
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.options import ClientLimits, GroupOptions
 
@@ -201,7 +201,7 @@ class ClientServer(ClientPort):
         forks.own(self)
         if self._closing is not None and not self._closing.done():
             await outlive(self._closing)
-        streams = TcpStreams(tls, self.limits.network, system=self._system, log=self.log)
+        streams = ClientPortStreams(tls, self.limits.network, system=self._system, log=self.log)
         self.address = await self._acceptor.start(listen, streams)
         self._node_name = tls.node_name if tls is not None else ""
         if tls is None:

@@ -26,7 +26,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
-from pyraft.host.base import forks
+from pyraft.host.base import forks, open_files
 from pyraft.host.durable_connection import StateConnection
 from pyraft.host.durable_settings import Query
 from pyraft.host.durable_warnings import ReplicaWarnings
@@ -345,9 +345,20 @@ class SqliteStateMachine(ABC):
         self._database.close()
 
 
+@contextmanager
+def _naming_open_files_limit() -> Iterator[None]:
+    """Add the way out to SQLite's error, if it cannot open a file and the process is short of file descriptors."""
+    try:
+        yield
+    except sqlite3.OperationalError as error:
+        error.args = (open_files.with_advice(error),)
+        raise
+
+
 class _Database:
     """An open database, and the index of its write-ahead log."""
 
+    @_naming_open_files_limit()
     def __init__(self, path: Path, machine: SqliteStateMachine, before: StateConnection | None = None) -> None:
         self.path = path
         self._checkpointing = threading.Lock()
@@ -507,7 +518,7 @@ class _Capture:
             # the first read fixes the transaction's view
             self._connection.execute("SELECT data FROM pyraft_saved").fetchone()
         except sqlite3.OperationalError as error:  # perhaps there is no file descriptor left
-            raise OSError(f"the state cannot be copied: {error}") from error
+            raise OSError(f"the state cannot be copied: {open_files.with_advice(error)}") from error
 
     def write(self, writer: SnapshotWriter) -> None:
         try:
@@ -517,7 +528,7 @@ class _Capture:
                 target.execute("PRAGMA journal_mode=DELETE")
             writer.move(_FILE, self._copy)
         except sqlite3.OperationalError as error:
-            raise OSError(f"the state cannot be copied: {error}") from error
+            raise OSError(f"the state cannot be copied: {open_files.with_advice(error)}") from error
         finally:
             _remove(self._copy)
 
@@ -527,7 +538,7 @@ class _Capture:
         try:
             yield self._connection
         except sqlite3.OperationalError as error:
-            raise OSError(f"the state cannot be read: {error}") from error
+            raise OSError(f"the state cannot be read: {open_files.with_advice(error)}") from error
 
     def _copy_pages(self, target: sqlite3.Connection, writer: SnapshotWriter) -> None:
         steps = count(1)

@@ -9,6 +9,7 @@ crc32                                                 zlib's checksum, faster wi
 FailedRequestError, open_store                        only for `pyraft.service`: skip a command, read a directory's id
 differing_from, quorum_against                        the members whose states have diverged, by their announcements
 disk_space                                            the free and needed bytes of a host's disk
+open_files_limit, raise_open_files_limit              read the limit on open files; raise it in a program's `main`
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    the wire format between nodes (docs/contributing/wire.md)
 """
@@ -16,6 +17,7 @@ HELLO_BYTES, decode_hello, split_frame, Kind, Lane    the wire format between no
 from pyraft.host.base.announcements import differing_from, quorum_against
 from pyraft.host.base.checksum import crc32
 from pyraft.host.base.figures import LATE_MILLISECONDS
+from pyraft.host.base.open_files import open_files_limit, raise_open_files_limit
 from pyraft.host.base.workers import outlive
 from pyraft.host.errors import FailedRequestError
 from pyraft.host.host import disk_space
@@ -47,9 +49,11 @@ __all__ = [
     "is_loopback",
     "is_of_disk",
     "kind_of",
+    "open_files_limit",
     "open_store",
     "outlive",
     "quorum_against",
+    "raise_open_files_limit",
     "refuse_traces",
     "report_crash",
     "split_frame",

@@ -11,6 +11,7 @@ import sys
 from typing import Any, Final
 
 from pyraft.host import GroupError, new_event_loop, tune_garbage_collector
+from pyraft.host.support import raise_open_files_limit
 from pyraft.service.service import Service, end_process
 from pyraft.user_input import printable
 
@@ -24,6 +25,7 @@ def serve(name: str | None, log_level: str) -> int:
 
     Raises ValueError if there is no such service, and the errors of `Service.start`.
     """
+    raise_open_files_limit()
     service = Service() if name is None else find_service(name)
     logging.basicConfig(level=log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

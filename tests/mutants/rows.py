@@ -65,6 +65,7 @@ FILES: Final = (
     "kit.toml",
     "async_apply.toml",
     "restarts.toml",
+    "ports.toml",
 )
 
 

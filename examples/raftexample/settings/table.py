@@ -93,7 +93,7 @@ class Settings:
         metadata=_about(number(0, 65535), "PORT", "port for programs with pyraft.host.Client (default: none)"),
     )
     max_clients: int = field(
-        default=affordable_clients(),
+        default_factory=affordable_clients,
         metadata=_about(
             number(1, 1 << 20),
             "N",

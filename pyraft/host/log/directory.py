@@ -36,7 +36,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.base import forks
+from pyraft.host.base import forks, open_files
 from pyraft.host.log import format_1
 from pyraft.host.log.file_owner import give_to_owner
 from pyraft.host.log.watch import FileWatch
@@ -115,7 +115,8 @@ def raise_as_system_error(error: Exception, path: Path | str) -> None:
     """Re-raise `error` as OSError if it comes from SQLite, or from rocksdict, which raises plain Exception."""
     if isinstance(error, sqlite3.Error) or type(error) is Exception:
         name = getattr(error, "sqlite_errorname", "")
-        raise OSError(errno_of(error) or errno.EIO, f"{error} ({name})" if name else str(error), str(path)) from error
+        text = open_files.with_advice(error)
+        raise OSError(errno_of(error) or errno.EIO, f"{text} ({name})" if name else text, str(path)) from error
 
 
 @contextlib.contextmanager
@@ -486,7 +487,7 @@ def refuse_inherited(path: Path) -> None:
 def unusable(path: Path, error: Exception) -> DataDirectoryError:
     """Return the error for a log that cannot be opened or read."""
     way_out = f"Check the disk, its space and the permissions; if the file is damaged: {MEMBER_IS_LOST}"
-    return DataDirectoryError(path, f"cannot be opened: {error}", way_out)
+    return DataDirectoryError(path, f"cannot be opened: {open_files.with_advice(error)}", way_out)
 
 
 def damaged(path: Path, problem: str) -> DataDirectoryError:

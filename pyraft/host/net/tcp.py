@@ -6,10 +6,10 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from pyraft.host.base import forks
+from pyraft.host.base import forks, open_files
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
 from pyraft.host.net.limits import Limits
@@ -32,6 +32,8 @@ class TcpStreams:
     Raises:
         OSError: The files in `tls` are missing, or do not match each other.
     """
+
+    _is_for_clients = False
 
     def __init__(
         self,
@@ -100,7 +102,14 @@ class TcpStreams:
         family, place = min(targets, key=lambda target: target[0] != socket.AF_INET)
         try:
             server = TcpServer(
-                family, place, protocol_factory, self._server_context, self._log, self._limits, self._system
+                family,
+                place,
+                protocol_factory,
+                self._server_context,
+                self._log,
+                self._limits,
+                self._system,
+                is_for_clients=self._is_for_clients,
             )
         except OSError as error:
             raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}") from error
@@ -115,11 +124,21 @@ class TcpStreams:
         return server
 
 
+class ClientPortStreams(TcpStreams):
+    """The `TcpStreams` of a client port, whose connections leave the process's last file descriptors to the log."""
+
+    _is_for_clients = True
+
+
 class TcpServer:
     """A server on one address from `getaddrinfo`, used for all ports of a node, including HTTP. Raises OSError.
 
     A connection has `limits.handshake_seconds` from its accept to finish the TLS handshake. With `limits.handshakes` in
     progress, the oldest is dropped. A forked child keeps none of the sockets. With `is_one_family`, `::` is IPv6 only.
+
+    If `handshake_room` returns a number above `limits.handshakes`, that many handshakes may be in progress, as long as
+    the process has file descriptors to spare. With `is_for_clients`, a new connection is closed at once if it has one
+    of the last descriptors, which the log needs.
     """
 
     def __init__(
@@ -133,6 +152,8 @@ class TcpServer:
         system: System | None = None,
         *,
         is_one_family: bool = False,
+        is_for_clients: bool = False,
+        handshake_room: Callable[[], int] | None = None,
     ) -> None:
         listening = (system or System()).make_socket(family)
         try:
@@ -153,6 +174,8 @@ class TcpServer:
         self._context = context
         self._limits = limits
         self._log = log
+        self._is_for_clients = is_for_clients
+        self._handshake_room = handshake_room
         self._is_paused = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
@@ -202,23 +225,35 @@ class TcpServer:
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
             return False
         except OSError as error:  # out of file descriptors: pause to avoid a busy loop
-            self._log.warn(0, f"cannot accept a connection: {error}")
+            self._log.warn(0, f"cannot accept a connection: {open_files.with_advice(error)}")
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._socket)
             loop.call_later(_ACCEPT_AGAIN_SECONDS, self._listen)
             return False
+        if self._context is not None:
+            self._make_room_for_handshake(end)
+        if self._is_for_clients and open_files.has_reserved_descriptor(end):
+            end.close()
+            self._log.warn(0, f"a client was refused, to keep file descriptors for the log: {open_files.ADVICE}")
+            return True
         end.setblocking(False)
-        if self._context is not None and len(self._opening) >= self._limits.handshakes:
-            oldest = next(iter(self._opening))
-            del self._opening[oldest]  # remove it now: cancelling takes a few loop iterations
-            asyncio.get_running_loop().call_soon(oldest.cancel)  # let it start first, so that it closes its socket
-            self._log.warn(0, "a connection was given up: its handshake is not complete, and others wait")
         task = asyncio.ensure_future(self._open(end, str(place[0])))
         self._tasks.add(task)
         self._opening[task] = None
         task.add_done_callback(self._forget)
         task.add_done_callback(report_crash)
         return True
+
+    def _make_room_for_handshake(self, end: socket.socket) -> None:
+        """Drop the oldest handshakes, until that of the new connection `end` is within the limit."""
+        most = self._limits.handshakes
+        if self._handshake_room is not None and open_files.are_plentiful(end):
+            most = max(most, self._handshake_room())
+        while len(self._opening) >= most:
+            oldest = next(iter(self._opening))
+            del self._opening[oldest]  # remove it now: cancelling takes a few loop iterations
+            asyncio.get_running_loop().call_soon(oldest.cancel)  # let it start first, so that it closes its socket
+            self._log.warn(0, "a connection was given up: its handshake is not complete, and others wait")
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

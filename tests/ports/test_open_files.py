@@ -1,0 +1,233 @@
+"""Ports serve a burst of clients, and keep within the process's limit on open files."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import socket
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+
+import pytest
+from each_port import TOKEN, opened, trusting
+from real_hosts import free_addresses
+from waiting import blocking_until, until
+
+from examples.raftexample.settings import parse
+from pyraft.admin import http_port
+from pyraft.host import Limits, SqliteStateMachine, new_event_loop
+from pyraft.host.support import TcpServer, open_files_limit, raise_open_files_limit
+
+HARD = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+HANDSHAKES = Limits().handshakes
+HTTPS = ["admin, TLS", "raftexample, TLS"]
+
+pytestmark = pytest.mark.skipif(0 <= HARD < 2048, reason="the hard limit on open files is below 2,048")
+
+
+@pytest.fixture(autouse=True)
+def patient_http_ports(monkeypatch):
+    """No handshake times out, however slow the machine is."""
+    monkeypatch.setattr(http_port, "TcpServer", partial(TcpServer, limits=Limits(handshake_seconds=600)))
+
+
+def run(scenario):
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        runner.run(asyncio.wait_for(scenario, 30))
+
+
+@contextmanager
+def soft_limit(count):
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (count, HARD))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, before)
+
+
+@contextmanager
+def descriptors_left(count):
+    """Use up all of 1,024 file descriptors, except for the last `count`."""
+    with soft_limit(1024), ExitStack() as stack:
+        while (descriptor := os.open(os.devnull, os.O_RDONLY)) < 1024 - count:
+            stack.callback(os.close, descriptor)
+        os.close(descriptor)
+        yield
+
+
+def sockets(stack, count):
+    ends = [stack.enter_context(socket.socket()) for _ in range(count)]
+    for end in ends:
+        end.setblocking(False)
+    return ends
+
+
+async def connect(port, *ends):
+    """Connect each socket, say nothing, and return once the port holds the last one."""
+    for end in ends:
+        await asyncio.get_running_loop().sock_connect(end, ("127.0.0.1", port.number))
+        for _ in range(8):  # lets the port close a handshake that it has dropped
+            await asyncio.sleep(0)
+    await until(lambda: ends[-1].getsockname()[1] in port.sockets())
+
+
+def is_open(end):
+    try:
+        return end.recv(1) != b""
+    except BlockingIOError:
+        return True
+    except ConnectionResetError:
+        return False
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", HTTPS)
+def test_a_pool_of_tls_connections_that_opens_at_once_is_served(tmp_path, name):
+    async def get(port, end):
+        reader, writer = await asyncio.open_connection(sock=end.dup(), ssl=trusting(), server_hostname="")
+        try:
+            path = port.url.split("/", 3)[3]
+            writer.write(f"GET /{path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode())
+            return (await reader.readline()).split()[1]
+        finally:
+            writer.transport.abort()
+
+    async def scenario():
+        async with opened(name, tmp_path) as port:
+            with soft_limit(1024), ExitStack() as stack:
+                ends = sockets(stack, 100)
+                await connect(port, *ends)
+                assert await asyncio.gather(*(get(port, end) for end in ends)) == [b"200"] * 100
+
+    run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("limit", "cap", "kept"), [(1023, 512, HANDSHAKES), (1024, 512, 128 + 32 - 1), (1024, 100, 100)]
+)
+def test_silent_connections_get_the_free_slots_only_under_the_usual_limit(tmp_path, monkeypatch, limit, cap, kept):
+    monkeypatch.setattr(http_port, "_MAX_HANDSHAKES", cap)
+
+    async def scenario():
+        async with opened("admin, TLS", tmp_path) as port:  # one caller is connected
+            with soft_limit(limit), ExitStack() as stack:
+                ends = sockets(stack, 170)
+                await connect(port, *ends)
+                await until(lambda: not any(map(is_open, ends[:-kept])))
+                assert all(map(is_open, ends[-kept:]))
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_further_handshakes_give_way_when_descriptors_run_short(tmp_path):
+    async def scenario():
+        async with opened("admin, TLS", tmp_path) as port:
+            with soft_limit(1024), ExitStack() as stack:
+                *early, late = ends = sockets(stack, 101)
+                await connect(port, *early)
+                with descriptors_left(32):
+                    await connect(port, late)
+                await until(lambda: not any(map(is_open, ends[:-HANDSHAKES])))
+                assert all(map(is_open, ends[-HANDSHAKES:]))
+
+    run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["client", "client, TLS", "raftexample", "raftexample, TLS", "shardkv page"])
+def test_a_client_port_leaves_the_last_descriptors_to_the_log(tmp_path, caplog, name):
+    async def scenario():
+        async with opened(name, tmp_path) as port:
+            with ExitStack() as stack:
+                refused, later = sockets(stack, 2)
+                with descriptors_left(32):
+                    await asyncio.get_running_loop().sock_connect(refused, ("127.0.0.1", port.number))
+                    await until(lambda: not is_open(refused))
+                    assert "ulimit -n" in caplog.text
+                    await port.call()
+                with descriptors_left(40):
+                    await connect(port, later)
+
+    run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["node", "admin"])
+def test_nodes_and_operators_may_use_the_last_descriptors(tmp_path, name):
+    async def scenario():
+        async with opened(name, tmp_path) as port:
+            with ExitStack() as stack:
+                (end,) = sockets(stack, 1)
+                with descriptors_left(32):
+                    await connect(port, end)
+
+    run(scenario())
+
+
+class Notes(SqliteStateMachine):
+    def apply_request(self, connection, request):
+        return b""
+
+
+def test_a_database_that_cannot_be_opened_names_the_limit_only_if_that_is_near(tmp_path):
+    class Attaching(Notes):
+        def set_up_connection(self, connection):
+            connection.execute("ATTACH ? AS other", [str(tmp_path / "missing" / "other.db")])
+
+    with pytest.raises(sqlite3.OperationalError, match="unable to open") as raised:
+        Attaching(tmp_path / "attaching")
+    assert "ulimit" not in str(raised.value)
+
+    texts = []
+    for left in range(1, 6):
+        with descriptors_left(left), suppress(OSError):  # an OSError says "Too many open files" by itself
+            try:
+                Notes(tmp_path / str(left)).close()
+            except sqlite3.OperationalError as error:
+                texts.append(str(error))
+    assert texts
+    assert all("ulimit -n" in text for text in texts)
+
+
+def test_the_limit_is_raised_but_never_lowered():
+    with soft_limit(256):
+        raise_open_files_limit()
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) == (1024, HARD)
+        raise_open_files_limit(512)
+        assert open_files_limit() == 1024
+
+
+def test_the_default_of_max_clients_follows_the_current_limit():
+    with soft_limit(600):
+        assert parse([]).max_clients == 300
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="this system does not show another process's limits")
+@pytest.mark.parametrize(
+    ("module", "raised"), [("pyraft", 1024), ("examples.raftexample", 1024), ("examples.shardkv", 2048)]
+)
+def test_serve_raises_the_soft_limit_within_the_hard_limit(tmp_path, module, raised):
+    peer, clients, admin = free_addresses(3)
+    arguments = {
+        "pyraft": [],
+        "examples.raftexample": [f"--cluster=http://{peer}", "--port=0", f"--data-dir={tmp_path}"],
+        "examples.shardkv": [
+            *("--id=1", f"--cluster=1={peer}", f"--servers={clients}", f"--listen={clients}", f"--data-dir={tmp_path}")
+        ],
+    }[module]
+    settings = {"DATA_DIR": tmp_path, "LISTEN": peer, "CLIENT_LISTEN": clients, "ADMIN_LISTEN": admin}
+    environment = os.environ | {f"PYRAFT_{name}": str(value) for name, value in settings.items()}
+    limited = ["sh", "-c", 'ulimit -Sn 256; ulimit -Hn 2048; exec "$@"', "sh"]
+    with subprocess.Popen([*limited, sys.executable, "-m", module, "serve", *arguments], env=environment) as node:
+        try:
+            blocking_until(lambda: resource.prlimit(node.pid, resource.RLIMIT_NOFILE) == (raised, 2048))
+        finally:
+            node.kill()
