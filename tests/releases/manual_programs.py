@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from manuals import blocks_of, fences_of, text_of
-from released_code import FIFTH, FIRST, FOURTH, NEWEST, SECOND, SIXTH, THIRD
+from released_code import FIFTH, FIRST, FOURTH, NEWEST, SECOND, SEVENTH, SIXTH, THIRD
 
 
 @dataclass
@@ -64,8 +64,9 @@ _PAGES_IN_STEPS = {
         *("admin", "changing-a-model", "commands", "contributing/simulators", "differences", "event-loops"),
         *("guide/testing-with-traces", "host", "jobs", "keys", "locks", "members", "membership", "reads", "recording"),
         *("simulator", "snapshots", "state-machines", "streams", "tables", "testing-a-service", "testing", "threads"),
-        "guide/simulating-your-loop",
+        *("guide/simulating-your-loop", "reference/loop-simulator"),
     ),
+    SEVENTH: ("event-loops",),
     SIXTH: ("simulator", "state-machines"),
     FIFTH: (
         *("changing-a-model", "commands", "event-loops", "host", "jobs", "keys", "locks", "members", "other-libraries"),
@@ -159,7 +160,7 @@ PROGRAMS = [
         saved={"data.py": 0, "shop.py": 1, "web.py": 2},
         prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
     ),
-    Program(NEWEST, "docs/guide/simulating-your-loop.md", after=_QUEUE, prints="True False\n"),
+    Program(NEWEST, "docs/guide/simulating-your-loop.md", (0,), after=_QUEUE, prints="True False\n"),
     Program(NEWEST, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
     Program(NEWEST, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
     Program(NEWEST, "docs/security.md"),

@@ -11,7 +11,20 @@ from pathlib import Path
 
 import pytest
 from api import EXCUSES, complaints
-from released_code import FIFTH, FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, SEVENTH, SIXTH, THIRD, source_of
+from released_code import (
+    EIGHTH,
+    FIFTH,
+    FIRST,
+    FOURTH,
+    RELEASES,
+    REPOSITORY,
+    ROOT,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    source_of,
+)
 
 PAGE = (ROOT / "docs/api/index.md").read_text()
 ROWS = [
@@ -150,6 +163,13 @@ PLANTED = [
         "class Node(",
         f"{SEVENTH}: examples.own_loop.test_simulation.Simulated: removed",
     ),
+    (
+        "rafttest/loop_sim/program.py",
+        "promotes_learners: bool",
+        "promotes: bool",
+        f"{EIGHTH}: rafttest.loop_sim.Program.promotes_learners",
+    ),
+    ("rafttest/cli/compare.py", '"--restarts"', '"--crashes"', f"{EIGHTH}: rafttest compare --restarts: flag removed"),
     (
         "pyraft/core/config.py",
         "max_inflight_bytes: int | None = None",

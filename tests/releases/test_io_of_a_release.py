@@ -11,7 +11,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from released_code import FIFTH, FOURTH, NEWEST, SIXTH, TODAY, cases_since, extended, run, since, start, variant
+from released_code import EIGHTH, FIFTH, FOURTH, NEWEST, SIXTH, TODAY, cases_since, extended, run, since, start, variant
 
 from pyraft.host import Secret
 from pyraft.io import SqliteStorage, StorageDamagedError, StorageMismatchError
@@ -42,14 +42,15 @@ def snapshot_of(size):
         pytest.param((FIFTH, 3 << 20, 1), id="format-2-snapshot-file"),
         *(variant(one, (one, 256 << 10, 0), id=f"{one}-inline") for one in since(SIXTH)),
         *(variant(one, (one, 3 << 20, 1), id=f"{one}-snapshot-file") for one in since(SIXTH)),
+        *(variant(one, (one, 3 << 20, 1, "pieces"), id=f"{one}-snapshot-in-pieces") for one in since(EIGHTH)),
     ],
 )
 def written(request, tmp_path_factory):
     """The folder with a closed log and a killed one, and the snapshot that both have."""
-    release, size, files = request.param
+    release, size, files, *flags = request.param
     folder = tmp_path_factory.mktemp("io")
     for how in ("close", "kill"):
-        run(release, PROGRAMS / "io_file.py", folder / how / "log.db", how, size)
+        run(release, PROGRAMS / "io_file.py", folder / how / "log.db", how, size, *flags)
         assert len(list(folder.glob(f"{how}/log.db-snapshot-*"))) == files
     return folder, snapshot_of(size)
 

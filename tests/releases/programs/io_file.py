@@ -1,6 +1,8 @@
 """Runs from ca95568 on, and writes a log of `pyraft.io` that test_io_of_a_release.py knows.
 
-io_file.py FILE close|kill SNAPSHOT_BYTES
+io_file.py FILE close|kill SNAPSHOT_BYTES [pieces]
+
+From 975be01 on, `pieces` passes the snapshot as an iterator.
 """
 
 import os
@@ -28,7 +30,10 @@ if hasattr(log, "claim"):
     log.claim(1, "orders")
 save([Entry(EntryType.EntryNormal, 1, 1, b"replaced by the leader's snapshot")], HardState(1, 1, 0))
 save(entries(2, 6, 12), HardState(2, 2, 10), Snapshot(b"received", SnapshotMetadata(ConfState((1, 2)), 5, 2)))
-log.keep_snapshot(9, ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True), Random(1).randbytes(int(sys.argv[3])), keep=2)
+state = Random(1).randbytes(int(sys.argv[3]))
+pieces = (state[start : start + 50_000] for start in range(0, len(state), 50_000))
+data = pieces if "pieces" in sys.argv[4:] else state
+log.keep_snapshot(9, ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True), data, keep=2)
 save(entries(2, 13, 40))
 save(entries(3, 20, 30), HardState(3, 2, 25))
 save(hard_state=HardState(2**40, 2**63 - 1, 25))
