@@ -46,6 +46,9 @@ _UNBUFFERED: Final = {"X-Accel-Buffering": "no"}
 
 _QUIET_SECONDS: Final = 5.0
 """After this much silence, a watch does a linearizable read and sends a line without changes."""
+_MAX_UNTOLD_SHARE: Final = 1 / 8
+"""A watch also sends its position once changes to other keys fill this share of the history's limits. Otherwise, a
+burst of writes could push the client's last revision out of the history, and the client could not resume."""
 _WRITE_SECONDS: Final = 10.0
 """Timeout for a client to accept one write."""
 _PAUSE_SECONDS: Final = 0.01
@@ -62,7 +65,8 @@ class Watches:
         self._connections: set[object] = set()
         """The open connections that have a watch. A watch ends once its connection is not among them."""
         self._streaming: set[_Watch] = set()
-        self._changed = asyncio.Event()
+        self._waiting: dict[object, asyncio.Event] = {}
+        """By connection, the events of the watches that wait for a change."""
         self._is_closed = False
         self.note_answer: Callable[[int], None] = lambda _: None
         """Called with the number of bytes that a watch is about to send."""
@@ -73,16 +77,16 @@ class Watches:
         return len(self._connections)
 
     def wake(self) -> None:
-        """Wake all watches to check for new changes."""
-        if self._connections:
-            self._changed.set()
-            self._changed = asyncio.Event()
+        """Wake the watches that wait for a change."""
+        for woken in self._waiting.values():
+            woken.set()
+        self._waiting.clear()
 
     def release(self, connection: object) -> None:
         """End the watch of a closed connection, if it has one, and stop counting it."""
-        if connection in self._connections:
-            self.wake()
-            self._connections.remove(connection)
+        self._connections.discard(connection)
+        if woken := self._waiting.get(connection):
+            woken.set()
 
     def _keep(self, forgotten: Sequence[Event]) -> None:
         for watch in self._streaming:
@@ -143,7 +147,6 @@ class Watches:
         while watch.since <= watch.until and connection in self._connections:
             if self._is_closed:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
-            changed = self._changed
             has_moved = await watch.show_next(self._store)
             if has_moved:
                 await asyncio.sleep(_PAUSE_SECONDS)
@@ -151,7 +154,17 @@ class Watches:
                 await self._group.read()
                 await watch.send_position()
             elif not has_moved:
-                await _wait(changed)
+                await self._wait(connection)
+
+    async def _wait(self, connection: object) -> None:
+        """Return once there is a change or `connection` is closed, or after _QUIET_SECONDS."""
+        woken = self._waiting[connection] = asyncio.Event()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_QUIET_SECONDS):
+                    await woken.wait()
+        finally:
+            self._waiting.pop(connection, None)
 
 
 def _first(events: Sequence[Event], until: int) -> Sequence[Event]:
@@ -165,11 +178,9 @@ def _first(events: Sequence[Event], until: int) -> Sequence[Event]:
     return events
 
 
-async def _wait(changed: asyncio.Event) -> None:
-    """Return once there is a change, or after _QUIET_SECONDS."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_QUIET_SECONDS):
-            await changed.wait()
+def _share_of_history(events: Sequence[Event]) -> float:
+    """Return how much of the history `events` fill, by number or by size. 1 stands for the history's limit."""
+    return max(len(events) / MAX_EVENTS, sum(len(key) + len(value or b"") for _, key, value in events) / MAX_BYTES)
 
 
 class _Watch:
@@ -193,6 +204,10 @@ class _Watch:
         """Changes under the prefix that the history has dropped, for revisions `since` to `_unread` - 1."""
         self._unread = since
         """The next revision to be read from the history."""
+        self._told = since - 1
+        """The revision of the last line sent, after which the client would resume."""
+        self._untold_share = 0.0
+        """The share of the history that the changes read after revision `_told` fill."""
         self._prefix = prefix
         self._note_answer = note_answer
 
@@ -202,17 +217,19 @@ class _Watch:
             return
         unread = forgotten[bisect_left(forgotten, (self._unread,)) :]
         kept = self._kept + [event for event in unread if event[0] <= self.until and event[1].startswith(self._prefix)]
-        if len(kept) <= MAX_EVENTS and sum(len(key) + len(value or b"") for _, key, value in kept) <= MAX_BYTES:
+        if _share_of_history(kept) <= 1:
             self._kept, self._unread = kept, min(forgotten[-1][0], self.until) + 1
 
     async def show_next(self, store: Store) -> bool:
-        """Send the next changes below the prefix; return False if there is no new revision. Raises as `send`, and
-        HistoryLostError.
+        """Send the next changes below the prefix, and the position if the client needs a newer one to resume from.
+
+        Return False if there is no new revision. Raises as `send`, and HistoryLostError.
         """
+        is_overtaken = self._unread != self.since  # the history has dropped revision `since`
         if self._kept:
             events = _first(self._kept, self.until)
             self._kept = self._kept[len(events) :]
-        elif self._unread == self.since:
+        elif not is_overtaken:
             events = _first(store.changes(self.since, MAX_CHANGES), self.until)
             if not events:
                 return False
@@ -222,11 +239,17 @@ class _Watch:
         self.since = self._kept[0][0] if self._kept else self._unread
         if shown := [event for event in events if event[1].startswith(self._prefix)]:
             await self._write([_encode_revision(tuple(some)) for _, some in groupby(shown, key=itemgetter(0))])
+            self._told, self._untold_share = shown[-1][0], 0.0
+        if self._told < self.since - 1:
+            self._untold_share += _share_of_history(events[bisect_left(events, (self._told + 1,)) :])
+            if is_overtaken or self._untold_share >= _MAX_UNTOLD_SHARE:
+                await self.send_position()
         return True
 
     async def send_position(self) -> None:
         """Send a line without changes, to report the watch's position."""
-        await self.send({"revision": self.since - 1, "changes": []})
+        self._told, self._untold_share = self.since - 1, 0.0
+        await self.send({"revision": self._told, "changes": []})
 
     async def send(self, line: dict[str, object]) -> None:
         """Send a line. Raises OSError, TimeoutError if the client does not take it."""
