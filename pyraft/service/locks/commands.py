@@ -31,6 +31,8 @@ class Outcome:
     def __init__(self) -> None:
         self.ending = Ending.UNTOLD
         self.error = ""
+        self.ended_at = 0
+        """The time of day at which the outcome was first sent, so that retries do not make the run look longer."""
 
     def tell(self, error: BaseException | None) -> None:
         """Record the exception that ended the run, or None for success."""
@@ -91,8 +93,9 @@ class NotingCalls:
         if outcome is None or outcome.ending is Ending.UNTOLD:
             await call(PartsState.release, name, token)
         else:
+            outcome.ended_at = outcome.ended_at or _time_of_day()
             await self._either(
-                lambda: call(PartsState.end_turn, name, token, _time_of_day(), outcome.ending, outcome.error),
+                lambda: call(PartsState.end_turn, name, token, outcome.ended_at, outcome.ending, outcome.error),
                 lambda: call(PartsState.release, name, token),
                 may_try=False,
             )

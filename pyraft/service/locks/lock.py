@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
-from pyraft.host import HostError, NotServedError
+from pyraft.host import HostError, NotServedError, SessionExpiredError
 from pyraft.service.calls.callers import Caller
 from pyraft.service.calls.lease_time import milliseconds
 from pyraft.service.calls.long_poll import wait_for
@@ -35,13 +35,16 @@ MIN_TTL: Final = 0.1
 MAY_BE_APPLIED: Final = "what its block has sent may have been applied"
 _RELEASE_SECONDS: Final = 1.0
 """How long a finished block or a cancelled waiter waits for the release, which then continues in the background."""
+_FIRST_PAUSE_SECONDS: Final = 0.1
+_LONGEST_PAUSE_SECONDS: Final = 2.0
+"""The pause before a failed release is sent again doubles from the first to the longest."""
 _CLOSE_SECONDS: Final = 2.0
 _CLOSED: Final = "the client is closed, or the node is stopping"
 
 
 @dataclass(slots=True)
 class _Use:
-    """A task that waits for a lock, or holds it. `interrupt` makes it give up."""
+    """A task that waits for a lock, holds it, or retries its release. `interrupt` makes it give up."""
 
     task: asyncio.Task[Any] | None
     interrupt: Callable[[], object]
@@ -85,13 +88,14 @@ class Locks:
         """By event loop and lock name, the local caller that holds or is acquiring the lock."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._unfinished: dict[asyncio.Future[Any], _Use | None] = {}
-        """The futures that `close` waits for: one per use of a lock, and the release tasks (mapped to None)."""
+        """The futures that `close` waits for: one per `_Use`, and the first attempts at releases (mapped to None)."""
         self.is_closed = False
 
     async def close(self, caller: asyncio.Task[Any] | None) -> None:
         """Interrupt this event loop's waiters and holders, and wait briefly for their releases.
 
-        A lock is released only after its block ends, so a lock held by the task `caller` is left to expire.
+        A lock is released only after its block ends, so a lock held by the task `caller` is left to expire. So is a
+        lock whose release has failed: its retries are cancelled.
         """
         self.is_closed = True
         for use in self._unfinished_here().values():
@@ -155,7 +159,7 @@ class Locks:
                 async with _interrupted(held, renewal, owner, interrupt):
                     yield held
             finally:
-                await self._leave(held, renewal, outcome)
+                await self._leave(held, ttl, renewal, outcome)
 
     @asynccontextmanager
     async def join(self, name: str, ttl: float) -> AsyncIterator[None]:
@@ -170,19 +174,19 @@ class Locks:
             yield
         finally:
             if not renewal.get_loop().is_closed():
-                self._give_up(held, renewal)
+                self._give_up(held, ttl, renewal)
 
     def _end_use(self, end: asyncio.Future[None]) -> None:
         del self._unfinished[end]
         if not end.get_loop().is_closed():
             end.set_result(None)
 
-    async def _leave(self, held: Held, renewal: asyncio.Task[None], outcome: Outcome | None) -> None:
+    async def _leave(self, held: Held, ttl: float, renewal: asyncio.Task[None], outcome: Outcome | None) -> None:
         """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
         if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
             return
         wait_seconds = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.seconds_left)
-        release = self._give_up(held, renewal, outcome)
+        release = self._give_up(held, ttl, renewal, outcome)
         if wait_seconds > 0:
             await asyncio.wait([release], timeout=wait_seconds)
 
@@ -215,9 +219,9 @@ class Locks:
                 if await self._becomes_first(held, place):
                     return held, renewal
             except (Exception, asyncio.CancelledError):
-                await asyncio.wait([self._give_up(held, renewal)], timeout=_RELEASE_SECONDS)
+                await asyncio.wait([self._give_up(held, ttl, renewal)], timeout=_RELEASE_SECONDS)
                 raise
-            await asyncio.wait([self._give_up(held, renewal)])
+            await asyncio.wait([self._give_up(held, ttl, renewal)])
             if not has_warned:
                 logger.warning(
                     "lock %r: no answer within its ttl of %s s; trying again. The service may have been unreachable, "
@@ -233,7 +237,8 @@ class Locks:
         try:
             return await asyncio.shield(asking)
         except asyncio.CancelledError:
-            await asyncio.wait([self._start_release(self._release_unwanted(name, asking))], timeout=_RELEASE_SECONDS)
+            release = self._start_release(self._release_unwanted(name, ttl, asking))
+            await asyncio.wait([release], timeout=_RELEASE_SECONDS)
             raise
 
     async def _becomes_first(self, held: Held, place: Place) -> bool:
@@ -250,19 +255,43 @@ class Locks:
 
         await keep_renewed(held, renew, RELIED_ON * ttl, (HostError,))
 
-    def _give_up(self, held: Held, renewal: asyncio.Task[None], outcome: Outcome | None = None) -> asyncio.Task[None]:
+    def _give_up(
+        self, held: Held, ttl: float, renewal: asyncio.Task[None], outcome: Outcome | None = None
+    ) -> asyncio.Task[None]:
         """Stop renewing; return the task that releases the token."""
         renewal.cancel()
         held.until = 0.0
-        return self._start_release(self._release(held.name, held.token, outcome))
+        return self._start_release(self._release(held.name, held.token, ttl, outcome))
 
-    async def _release(self, name: str, token: int, outcome: Outcome | None = None) -> None:
-        with suppress(HostError):  # on failure, the lock expires with its lease
+    async def _release(self, name: str, token: int, ttl: float, outcome: Outcome | None = None) -> None:
+        """Release a token. If that fails, as it does on a busy node, retry in a task for which no caller waits."""
+        lease_end = now() + ttl  # not `held.until`: the lease outlasts that, and a renewal may be in flight
+        if not await self._try_release(name, token, outcome) and not self.is_closed:
+            retries = asyncio.create_task(self._retry_release(name, token, outcome, lease_end))
+            self._unfinished[retries] = _Use(retries, retries.cancel)
+            retries.add_done_callback(self._unfinished.pop)
+
+    async def _retry_release(self, name: str, token: int, outcome: Outcome | None, lease_end: float) -> None:
+        pause = _FIRST_PAUSE_SECONDS
+        while now() + pause < lease_end:
+            await asyncio.sleep(pause)
+            if await self._try_release(name, token, outcome):
+                return
+            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+
+    async def _try_release(self, name: str, token: int, outcome: Outcome | None) -> bool:
+        """Send a release once; return False if it should be sent again. Releasing a token twice does no harm."""
+        try:
             await self.calls.release(name, token, outcome)
+        except (NotServedError, SessionExpiredError):
+            return False
+        except HostError:  # A retry would fail too, as on a removed node. The lock expires with its lease.
+            pass
+        return True
 
-    async def _release_unwanted(self, name: str, asking: asyncio.Task[tuple[int, Place]]) -> None:
+    async def _release_unwanted(self, name: str, ttl: float, asking: asyncio.Task[tuple[int, Place]]) -> None:
         with suppress(HostError):
-            await self._release(name, (await asking)[0])
+            await self._release(name, (await asking)[0], ttl)
 
     def _start_release(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

@@ -1,0 +1,169 @@
+"""A release that a busy node refuses is retried in the background, until the lease ends or the locks are closed."""
+
+import asyncio
+import math
+from contextlib import suppress
+from itertools import pairwise
+
+import pytest
+
+from pyraft.host import GroupOptions, NotServedError, RemovedError, SessionExpiredError
+from pyraft.service import LockTimeoutError, Service
+from pyraft.service.store.state import PartsState
+from rafttest.service import run, start_cluster
+
+TTL = 300
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+def busy():
+    return NotServedError("too many requests wait", may_still_happen=False)
+
+
+class Refusals:
+    """Makes the releases of `client` fail for `seconds`, and records when each was sent, with its arguments."""
+
+    def __init__(self, client, seconds=math.inf, error=busy):
+        self.times, self.arguments = [], []
+        call, end = client.call, now() + seconds
+
+        async def refusing(method, *arguments):
+            if method in (PartsState.release, PartsState.end_turn):
+                self.times.append(now())
+                self.arguments.append(arguments)
+                if now() < end:
+                    raise error()
+            return await call(method, *arguments)
+
+        client.call = refusing
+
+
+def on_node(test, options=None):
+    async def main():
+        await test(await start_cluster(Service(), size=1, options=options, replay=False))
+
+    run(main())
+
+
+async def is_free(client, name):
+    with suppress(LockTimeoutError):
+        async with client.lock(name, timeout=0):
+            return True
+    return False
+
+
+@pytest.mark.slow
+def test_locks_are_freed_when_more_blocks_end_than_the_node_admits_requests():
+    names = [f"row-{number}" for number in range(40)]
+
+    async def hold_all(node):
+        done, holders = asyncio.Event(), []
+
+        async def hold(name, inside):
+            async with node.lock(name, ttl=TTL):
+                inside.set()
+                await done.wait()
+
+        for name in names:
+            holders.append(asyncio.create_task(hold(name, inside := asyncio.Event())))
+            await inside.wait()
+        done.set()
+        await asyncio.gather(*holders)
+
+    async def test(nodes):
+        await nodes[1].run(hold_all(nodes[1].node))
+        await asyncio.sleep(10)
+        client = nodes.client()
+        assert [name for name in names if not await is_free(client, name)] == []
+
+    on_node(test, GroupOptions(max_requests=8))
+
+
+async def end_a_block(client, _):
+    async with client.lock("job:a", ttl=TTL):
+        pass
+
+
+async def end_a_turn(client, _):
+    async with client.turn("a", every=1, ttl=TTL):
+        pass
+
+
+async def time_out_in_the_queue(client, rival):
+    async with rival.lock("job:a"):
+        with pytest.raises(LockTimeoutError):
+            async with client.lock("job:a", ttl=TTL, timeout=1):
+                pass
+
+
+async def cancel_before_the_token_arrives(client, rival):
+    asking = asyncio.create_task(end_a_block(client, rival))
+    await asyncio.sleep(0)
+    asking.cancel()
+    await asyncio.wait([asking])
+
+
+@pytest.mark.parametrize("give_up", [end_a_block, end_a_turn, time_out_in_the_queue, cancel_before_the_token_arrives])
+def test_a_refused_release_is_retried_while_its_caller_goes_on(give_up):
+    async def test(nodes):
+        client, rival, begin = nodes.client(), nodes.client(), now()
+        refusals = Refusals(client, seconds=10)
+        await give_up(client, rival)
+        assert now() - refusals.times[0] < 0.5
+        assert not await is_free(rival, "job:a")
+        await asyncio.sleep(20)
+        assert await is_free(rival, "job:a")
+        assert sum(time >= begin + 10 for time in refusals.times) == 1
+        assert len(set(refusals.arguments)) == 1, "a retry does not change the time at which a turn ended"
+
+    on_node(test)
+
+
+def test_retries_back_off_and_end_with_the_lease():
+    async def test(nodes):
+        client = nodes.client()
+        refusals = Refusals(client)
+        async with client.lock("a", ttl=10):
+            pass
+        await asyncio.sleep(60)
+        pauses = [later - earlier for earlier, later in pairwise(refusals.times)]
+        assert pauses == pytest.approx([0.1, 0.2, 0.4, 0.8, 1.6, 2, 2, 2], abs=0.01)
+
+    on_node(test)
+
+
+@pytest.mark.parametrize(("error", "is_retried"), [(SessionExpiredError, True), (RemovedError, False)])
+def test_a_release_is_retried_only_if_that_can_succeed(error, is_retried):
+    async def test(nodes):
+        client = nodes.client()
+        refusals = Refusals(client, error=error)
+        await end_a_block(client, None)
+        await asyncio.sleep(1)
+        assert (len(refusals.times) > 1) == is_retried
+
+    on_node(test)
+
+
+@pytest.mark.parametrize("has_block_ended", [True, False])
+def test_closing_neither_waits_for_retries_nor_leaves_any(has_block_ended):
+    async def test(nodes):
+        client = nodes.client()
+        refusals = Refusals(client)
+
+        async def hold():
+            async with client.lock("a", ttl=TTL):
+                await asyncio.sleep(1 if has_block_ended else TTL)
+
+        holder = asyncio.create_task(hold())
+        await asyncio.sleep(5)
+        begin = now()
+        await client.close()
+        assert now() - begin < 0.1
+        sent = len(refusals.times)
+        await asyncio.gather(holder, asyncio.sleep(10), return_exceptions=True)
+        assert len(refusals.times) == sent > 0
+
+    on_node(test)
