@@ -76,6 +76,8 @@ class Waiters:
                 wake()
 
     def _has_answer(self, query: str, arguments: tuple[Any, ...]) -> bool:
+        if query == "changes" and self._feeds.is_stale(arguments[1]):
+            return True
         try:
             return _HAS_ANSWER[query](self._state(), *arguments)
         except HistoryLostError:

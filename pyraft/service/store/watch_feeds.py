@@ -2,7 +2,8 @@
 
 All keys share one history, so writes to other keys can evict the events that a watch needs. Each watched prefix
 therefore gets its own buffer, called a feed. For a watch that moves here from another node, the node remembers which
-keys were recently evicted from the history: if none has the prefix, the watch has missed nothing.
+keys were recently evicted from the history: if none has the prefix, the watch has missed nothing. That memory is
+bounded too, so a waiting watch gets a newer position before the nodes forget what has happened since its last one.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class _Span(NamedTuple):
 
 class Feeds:
     """The per-prefix change buffers (feeds) of a node. `on_change` is called with a feed's prefix on each new
-    change.
+    change, and when positions may have become stale.
     """
 
     def __init__(self, keys: Keyspace, on_change: Callable[[bytes], None]) -> None:
@@ -70,6 +71,11 @@ class Feeds:
         self._span_bytes = 0
         self._known_from = keys.history.oldest
         """First revision from which every change is recorded, either in `_spans` or in the history."""
+        self._mark = self._stale_before = 0
+        """A mark is the last evicted revision each time an eighth of MAX_FORGOTTEN_BYTES has been added to `_spans`.
+        These are the latest mark and the one before it.
+        """
+        self._bytes_since_mark = 0
 
     def move_to(self, keys: Keyspace) -> None:
         """Switch to the keyspace restored from a snapshot. Reset the feeds if its history does not reach back to the
@@ -124,6 +130,10 @@ class Feeds:
             raise HistoryLostError(history.oldest)
         return history, max(after + 1, history.oldest)
 
+    def is_stale(self, after: int) -> bool:
+        """Return True if a watch at revision `after` needs a newer position, to be able to resume on another node."""
+        return after < self._stale_before
+
     def _open(self, prefix: bytes) -> _Feed:
         feed = _Feed(self._keys.revision + 1)
         if self._own_bytes < MAX_FEED_BYTES:
@@ -155,6 +165,11 @@ class Feeds:
             oldest = self._spans.popleft()
             self._span_bytes -= oldest.size
             self._known_from = oldest.last + 1
+        self._bytes_since_mark += size
+        if self._bytes_since_mark >= MAX_FORGOTTEN_BYTES // 8:
+            self._stale_before, self._mark, self._bytes_since_mark = self._mark, events[-1][0], 0
+            for prefix in self._feeds:
+                self._on_change(prefix)
 
     def _may_have_forgotten(self, prefix: bytes, after: int) -> bool:
         return after + 1 < self._known_from or any(
