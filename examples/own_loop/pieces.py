@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from msgspec import msgpack
 
 _PIECE_BYTES: Final = 256 << 10
-_MAX_ITEMS: Final = 4096
 _ARRAY_32: Final = b"\xdd"
 _MAP_32: Final = b"\xdf"
 
@@ -22,18 +21,21 @@ def encode_in_pieces(value: object) -> Iterator[bytes]:
             yield from encode_in_pieces(part)
     elif isinstance(value, list):
         yield _ARRAY_32 + len(value).to_bytes(4)
-        yield from _encode_items(list, iter(value))
+        yield from _encode_items(value)
     elif isinstance(value, dict):
         yield _MAP_32 + len(value).to_bytes(4)
-        yield from _encode_items(dict, iter(value.items()))
+        yield from _encode_items(chain.from_iterable(value.items()))
     else:
         yield msgpack.encode(value)
 
 
-def _encode_items(kind: type, items: Iterator[object]) -> Iterator[bytes]:
-    count = 1
-    while run := kind(islice(items, count)):
-        encoded = msgpack.encode(run)
-        header_bytes = 1 if len(run) < 16 else 3
-        yield encoded[header_bytes:]
-        count = min(2 * count, 1 + count * _PIECE_BYTES // len(encoded), _MAX_ITEMS)
+def _encode_items(items: Iterable[object]) -> Iterator[bytes]:
+    """Yield the items in pieces of about `_PIECE_BYTES`. A piece for each item would be six times slower."""
+    encode_into = msgpack.Encoder().encode_into
+    buffer = bytearray()
+    for item in items:
+        encode_into(item, buffer, -1)  # The offset -1 appends.
+        if len(buffer) >= _PIECE_BYTES:
+            yield bytes(buffer)
+            buffer.clear()
+    yield bytes(buffer)

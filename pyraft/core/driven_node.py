@@ -17,6 +17,7 @@ from pyraft.core.async_writes import pop_request
 from pyraft.core.duties import Duties, check_not_async
 from pyraft.core.errors import ConfChangeError, MisuseError, SnapshotUnavailableError, StepError
 from pyraft.core.guard import Waker
+from pyraft.core.log_reader import snapshot_without_waiting
 from pyraft.core.log_write import LogWrite
 from pyraft.core.memory_storage import MemoryStorage
 from pyraft.core.node_like import NodeProxy
@@ -556,8 +557,8 @@ class DrivenNode(Waker):
         """
         if self._unlisted:
             try:
-                stored = self._raw.storage.snapshot().metadata.conf_state
-            except SnapshotUnavailableError:  # a snapshot is being made
+                stored = snapshot_without_waiting(self._raw.storage).metadata.conf_state
+            except SnapshotUnavailableError:  # a snapshot is being made or read
                 return self._is_snapshot_requested
             self._unlisted = [id for id in self._unlisted if _lists(self.conf_state, id) and not _lists(stored, id)]
         return self._is_snapshot_requested or len(self._unlisted) != 0

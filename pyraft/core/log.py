@@ -157,10 +157,10 @@ class RaftLog:
         return stored + limited_slice(unstable.entries, 0, hi - unstable.base, room)
 
     def snapshot(self) -> Snapshot | None:
-        """The snapshot to send to a follower that is too far behind; None while one is being made."""
+        """The snapshot to send to a follower that is too far behind; None while one is being made or read."""
         if self.unstable.snapshot is not None:
             return self.unstable.snapshot
-        return self.reader.snapshot_or_none()
+        return self.reader.snapshot_to_send()
 
     def find_conflict_by_term(self, index: u64, term: u64) -> tuple[u64, u64]:
         """Return (index, term) of the last position at or below `index` whose term is at most `term`.

@@ -47,6 +47,10 @@ class LogReader:
         """The most recent snapshot, or None while one is being made."""
         raise NotImplementedError
 
+    def snapshot_to_send(self) -> Snapshot | None:
+        """Like `snapshot_or_none`, but also None while the snapshot is being read. Only a leader can ask again."""
+        return self.snapshot_or_none()
+
 
 @final
 class StorageAdapter(LogReader):
@@ -100,12 +104,31 @@ class StorageAdapter(LogReader):
 
     def snapshot_or_none(self) -> Snapshot | None:
         try:
-            snapshot: object = self._storage.snapshot()
+            return _checked_snapshot(self._storage.snapshot())
         except SnapshotUnavailableError:
             return None
-        if not isinstance(snapshot, Snapshot):
-            raise StorageError(f"Storage.snapshot() gave {snapshot!r}; expected a Snapshot, an empty one at first")
-        return snapshot
+
+    def snapshot_to_send(self) -> Snapshot | None:
+        try:
+            return _checked_snapshot(snapshot_without_waiting(self._storage))
+        except SnapshotUnavailableError:
+            return None
+
+
+def snapshot_without_waiting(storage: Any) -> Any:
+    """Call the storage's optional method of this name, or else its `snapshot`.
+
+    Only the class counts, so that a wrapper with a `snapshot` of its own and a `__getattr__` is not bypassed.
+    """
+    if hasattr(type(storage), "snapshot_without_waiting"):
+        return storage.snapshot_without_waiting()
+    return storage.snapshot()
+
+
+def _checked_snapshot(snapshot: object) -> Snapshot:
+    if not isinstance(snapshot, Snapshot):
+        raise StorageError(f"Storage.snapshot() gave {snapshot!r}; expected a Snapshot, an empty one at first")
+    return snapshot
 
 
 def _checked(call: str, value: object) -> u64:

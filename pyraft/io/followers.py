@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from pyraft import NO_LIMIT, Progress, ProgressState
-from pyraft.host.snapshots.policy import needed_from
+from pyraft import NO_LIMIT, Progress, ProgressState, Storage
+from pyraft.host.snapshots.policy import LOG_PER_SNAPSHOT, SLOW_FOLLOWER_BYTES, SnapshotPolicy, needed_from
 
 
 class Followers:
@@ -13,16 +13,29 @@ class Followers:
 
     An application's own loop reports a snapshot as finished once it is sent, not once it has arrived. Until the
     follower has restored the snapshot, it may be silent and look dead.
+
+    Entries are retained while they are smaller, and so cheaper to send, than the snapshot. With frequent snapshots that
+    is too little: the next one deletes what a follower needs after restoring the last, again and again. So for a
+    follower that is catching up, the log may grow as long as it does with the default `log_per_snapshot`.
     """
 
-    def __init__(self) -> None:
-        self.needed_from = NO_LIMIT
+    def __init__(self, log_per_snapshot: float) -> None:
+        self._catching_up_factor = 1 + max(0, LOG_PER_SNAPSHOT - log_per_snapshot)
+        self._needed_from = NO_LIMIT
         """The lowest index that a follower still needs; NO_LIMIT if there is no such follower."""
+        self._catching_up_from = NO_LIMIT
+        """The same, among the followers that are live or were given a snapshot, and whose entries the log still has."""
         self._sent: dict[int, int] = {}
-        """By follower id, the index of a sent snapshot that the follower has not acknowledged."""
+        """By follower id, the index of a snapshot that the follower seems to have been sent, and has not confirmed."""
+        self._given: set[int] = set()
+        """The indexes of the snapshots that the core has really taken. An absent member is probed at one, too."""
+
+    def note_given(self, snapshot_index: int) -> None:
+        """Record that the core has taken the snapshot at this index for a follower."""
+        self._given.add(snapshot_index)
 
     def note(self, progress: Mapping[int, Progress], me: int, snapshot_index: int, first_index: int) -> None:
-        """Update `needed_from` from the `progress` of node `me`, given its log's snapshot index and first index."""
+        """Record the `progress` of node `me`, given its log's snapshot index and first index."""
         sent = {}
         for id, one in progress.items():
             is_receiving = one.state is ProgressState.StateSnapshot
@@ -31,4 +44,26 @@ class Followers:
             if (is_receiving or was_sent) and one.match < index and first_index <= index + 1:
                 sent[id] = index
         self._sent = sent
-        self.needed_from = min([needed_from(progress, me, NO_LIMIT - 1), *(index + 1 for index in sent.values())])
+        self._given = {index for index in self._given if first_index <= index + 1}
+
+        live = [needed_from({id: one}, me, NO_LIMIT - 1) for id, one in progress.items()]
+        restoring = [index + 1 for index in sent.values() if index in self._given]
+        self._needed_from = min([*live, *(index + 1 for index in sent.values())], default=NO_LIMIT)
+        self._catching_up_from = min((index for index in live + restoring if index >= first_index), default=NO_LIMIT)
+
+    def compaction_index(self, log: Storage, index: int, size: int, keep: int) -> int:
+        """Return up to where `log` can be compacted after a snapshot of `size` bytes at `index`; 0 for nowhere.
+
+        This uses up what `note` has recorded.
+        """
+
+        def retaining(needed: int, max_bytes: float) -> int:
+            policy = SnapshotPolicy(catch_up_entries=keep, slow_follower_bytes=max(SLOW_FOLLOWER_BYTES, int(max_bytes)))
+            return max(policy.search_compaction(log, index, needed), default=0)
+
+        needed, self._needed_from = self._needed_from, NO_LIMIT
+        catching_up, self._catching_up_from = self._catching_up_from, NO_LIMIT
+        compact_to = retaining(needed, size)
+        if catching_up <= compact_to and self._catching_up_factor > 1:
+            return retaining(catching_up, self._catching_up_factor * size)
+        return compact_to

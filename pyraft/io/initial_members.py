@@ -17,6 +17,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyraft import RaftError, Storage
+from pyraft.io.storage import SqliteStorage
 from raftpb import ConfState, DecodeError, Entry, EntryType, decode_conf_change
 
 _ID: Final = Struct("!Q")
@@ -89,7 +90,7 @@ def _from_snapshot(storage: Storage) -> InitialMembers:
     compacted = storage.first_index() - 1
     if compacted > _MAX_MEMBERS or storage.term(compacted) != 1:  # Avoids reading a large snapshot.
         return InitialMembers()
-    made = storage.snapshot().metadata
+    made = storage.snapshot_metadata() if isinstance(storage, SqliteStorage) else storage.snapshot().metadata
     voters = made.conf_state.voters
     if made.term != 1 or made.index != len(voters) or made.conf_state != ConfState(voters):
         return InitialMembers()

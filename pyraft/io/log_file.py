@@ -36,9 +36,9 @@ class NoSpaceError(StorageError):
 class LogFile:
     """The database and snapshot files of a `SqliteStorage`. Call `open` first.
 
-    One thread at a time may write or close; other threads may call `store`, `store_pieces` and `remove_unused`. A
-    failed write raises OSError or DataDirectoryError, after which only `close` may be called. `name_snapshot` and
-    `compact` may also raise NoSpaceError, after which the file remains usable.
+    One thread at a time may write or close; other threads may call `store`, `store_pieces`, `load` and
+    `remove_unused`. A failed write raises OSError or DataDirectoryError, after which only `close` may be called.
+    `name_snapshot` and `compact` may also raise NoSpaceError, after which the file remains usable.
     """
 
     def __init__(self, path: Path) -> None:
@@ -154,7 +154,7 @@ class LogFile:
         return self._snapshots.store_pieces(pieces)
 
     def load(self, reference: bytes) -> bytes:
-        """Read the data of the current snapshot. Raises OSError and DataDirectoryError, and the file remains usable."""
+        """Read the data of a snapshot. Raises OSError and DataDirectoryError, and the file remains usable."""
         return self._snapshots.load(reference)
 
     def name_snapshot(self, hard_state: HardState, named: Snapshot, compact_to: int) -> None:
@@ -241,6 +241,10 @@ class NoFile:
         """Join the pieces in memory."""
         data = b"".join(pieces)
         return StoredData(b"", len(data), data)
+
+    def load(self, reference: bytes) -> bytes:
+        """Never called, because the data of every snapshot stays in memory."""
+        raise NotImplementedError
 
     def _ignore(self, *args: object, **options: object) -> None:
         pass

@@ -33,6 +33,9 @@ logger = logging.getLogger("pyraft.io")
 INLINE_BYTES: Final = 256 << 10
 """Snapshots up to this size go into the log itself, where they delay a `save` no more than a batch of entries."""
 
+_JOINED_BYTES: Final = 256 << 10
+"""Smaller pieces are joined up to this size before they are written."""
+
 _STEP_BYTES: Final = 4 << 20
 """How much of a file is written, or freed, between two syncs. A sync of the log may have to wait for one step."""
 
@@ -79,7 +82,7 @@ class SnapshotFiles:
         head = bytearray()
         for piece in pieces:
             if len(head) + len(piece) > INLINE_BYTES:
-                return self._store_in_file(chain([bytes(head), piece], pieces))
+                return self._store_in_file(_joined(chain([bytes(head), piece], pieces)))
             head += piece
         return StoredData(_INLINE + head, len(head), bytes(head))
 
@@ -133,6 +136,20 @@ class SnapshotFiles:
     def _existing_numbers(self) -> list[int]:
         pattern = re.compile(re.escape(self._prefix) + "([1-9][0-9]{0,17})")
         return [int(match[1]) for name in self._disk.names("") if (match := pattern.fullmatch(name))]
+
+
+def _joined(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Join small pieces. Each system call gives up the GIL, and a thread then waits for a busy loop to return it."""
+    buffer = bytearray()
+    for piece in pieces:
+        if len(buffer) + len(piece) > _JOINED_BYTES:
+            yield bytes(buffer)
+            buffer.clear()
+        if len(piece) >= _JOINED_BYTES:
+            yield piece
+        else:
+            buffer += piece
+    yield bytes(buffer)
 
 
 def remove(path: Path, *, in_steps: bool = False) -> None:

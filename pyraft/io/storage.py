@@ -7,6 +7,7 @@ import math
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from inspect import GEN_CLOSED, getgeneratorstate, isgenerator
 from itertools import pairwise
 from threading import Lock
 from typing import Final, Protocol, Self
@@ -25,9 +26,10 @@ from pyraft import (
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_type
 from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.snapshots.policy import LOG_PER_SNAPSHOT, SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
+from pyraft.host.snapshots.policy import LOG_PER_SNAPSHOT, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
 from pyraft.io.errors import StorageMismatchError
 from pyraft.io.followers import Followers
+from pyraft.io.latest_snapshot import LatestSnapshot, Submit
 from pyraft.io.log_file import LogFile, NoFile, NoSpaceError
 from pyraft.io.nodes import AnyNode, applied_of, status_of
 from pyraft.io.owner import Owner
@@ -101,8 +103,11 @@ class SqliteStorage:
         self._hard_state = stored.hard_state
         self._log = _log_after(stored.compacted, stored.compacted_term)
         self._log.append(stored.entries)
-        self._set_snapshot(stored.snapshot)
-        self._followers = Followers()
+        self._snapshot = LatestSnapshot(stored.snapshot, self._file.load, self._writing)
+        self._count_from_snapshot()
+        self._followers = Followers(log_per_snapshot)
+        self._begun_at = 0
+        """The index of the last snapshot that the application has begun to make."""
         self._asked_for: tuple[int, ConfState] | None = None
         """The applied index and the configuration when `needs_snapshot` last returned True."""
         forks.own(self)
@@ -205,9 +210,9 @@ class SqliteStorage:
             self._check_fit(snapshot, entries)
             hard_state = self._hard_state if ready.hard_state is None else ready.hard_state
             _check_promises_kept(self._hard_state, hard_state)
-            hard_state = _covering(hard_state, self._snapshot if snapshot is None else snapshot)
+            hard_state = _covering(hard_state, (self._snapshot if snapshot is None else snapshot).metadata)
             with self._stopping_on_error():
-                must_sync = getattr(ready, "must_sync", True) or self._commits_membership_change(hard_state)
+                must_sync = getattr(ready, "must_sync", True) or self.commits_membership_change(hard_state)
                 if snapshot is not None:
                     self._file.replace(hard_state, snapshot, entries)
                 elif entries or must_sync or not defer_commit:
@@ -217,22 +222,12 @@ class SqliteStorage:
                 with self._reading:
                     if snapshot is not None:
                         self._log = _log_after(snapshot.metadata.index, snapshot.metadata.term)
-                        self._set_snapshot(snapshot)
+                        self._snapshot.set(snapshot)
+                        self._count_from_snapshot()
                     self._log.append(entries)
                     self._hard_state = hard_state
         if snapshot is not None:
             self._file.remove_unused()
-
-    def _commits_membership_change(self, hard_state: HardState) -> bool:
-        """Return True if `hard_state` newly commits a stored membership change.
-
-        A node that forgets such a commit restarts with the old voters, and may wait for ever for one that has left.
-        """
-        with self._reading:
-            first = max(self._hard_state.commit + 1, self._log.first_index())
-            last = min(hard_state.commit, self._log.last_index())
-            committed = self._log.entries(first, last + 1, NO_LIMIT) if first <= last else []
-        return any(entry.type is not ENTRY_NORMAL for entry in committed)
 
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
         """Return True if it is time to make a snapshot. Call it after `advance()` or `ReadyLoop.run()`.
@@ -264,14 +259,13 @@ class SqliteStorage:
             return False
         last = self._snapshot.metadata
         if isinstance(every, Unset):
-            stored = self._snapshot_data
             # A subclass may keep the data elsewhere, and return it from `snapshot`.
-            size = stored.size if stored.in_memory is None else len(self.snapshot().data)
+            size = len(self.snapshot().data) if self._snapshot.is_in_memory else self._snapshot.size
             is_long = self._snapshot_policy.is_log_long(index - last.index, self._bytes_since_snapshot(index), size)
         else:
             is_long = index - last.index >= every
         has_same_members = conf_state == last.conf_state or _sets(conf_state) == _sets(last.conf_state)
-        if not is_long and has_same_members and not self._snapshot_damage:
+        if not is_long and has_same_members and not self._snapshot.is_damaged:
             return False
         # Record the followers and members here, because `keep_snapshot` has no access to the node.
         self._note_followers(node)
@@ -334,6 +328,7 @@ class SqliteStorage:
             raise MisuseError(f"entry {index} is applied, but not in {self._path}; call save(ready) for every Ready")
         if self._can_snapshot_at(index):
             self._note_followers(node)
+            self._begun_at = index
 
         def store(data: bytes | Iterator[bytes], keep: int = 0) -> None:
             if self._can_snapshot_at(index):
@@ -356,15 +351,16 @@ class SqliteStorage:
         Args:
             index: The index of the last entry that was applied to the state.
             conf_state: The members at that index.
-            data: The encoded state, or an iterator of its pieces. Each piece is written as it comes, and a large
+            data: The encoded state, or an iterator of its pieces. The pieces are written as they come, and a large
                 snapshot then stays on the disk until `snapshot` is called. An exception from the iterator leaves the
-                previous snapshot in place.
+                previous snapshot in place. Make a new iterator for each attempt.
             keep: How many of the covered entries to retain, even if no follower needs them.
 
         Raises:
             UnavailableError: `index` is beyond the end of the log.
             SnapshotOutOfDateError: The storage already has a newer snapshot.
-            ValueError: `conf_state` differs from the members that `needs_snapshot` saw at this index.
+            ValueError: `conf_state` differs from the members that `needs_snapshot` saw at this index, or `data` is a
+                generator that was used before.
             StorageError: The write has failed. If the snapshot did not fit on the disk, or only the separate file of a
                 large one could not be written, the storage keeps the previous snapshot and remains usable.
 
@@ -385,15 +381,19 @@ class SqliteStorage:
             with self._writing:
                 self._check_not_older(index)
                 metadata = SnapshotMetadata(conf_state, index, self.term(index))
+            self._begun_at = index
             stored = self._store_data(data)
             compact_to = self._compact_to(index, stored.size, keep)
+            is_awaited = self._snapshot.is_awaited
             try:
-                self._name_snapshot(Snapshot(stored.in_memory or b"", metadata), stored, compact_to)
+                self._name_snapshot(metadata, stored, compact_to)
             finally:
                 self._file.remove_unused(in_steps=stored.in_memory is None)
             while self.first_index() <= compact_to:
                 self._let_save_pass()
                 self._compact_step(compact_to)
+            if is_awaited:  # No newer snapshot can overtake this read, so the waiting follower is sure to get one.
+                self._snapshot.read_ahead()
 
     # -- the steps of a snapshot; between any two, `save` may write entries or a newer snapshot
 
@@ -401,7 +401,7 @@ class SqliteStorage:
         """Return True if a snapshot at `index` would be newer than the stored one, or would replace a damaged one."""
         self._check()
         stored = self._snapshot.metadata.index
-        return index > stored or (index == stored and bool(self._snapshot_damage))
+        return index > stored or (index == stored and self._snapshot.is_damaged)
 
     def _note_followers(self, node: AnyNode) -> None:
         status = status_of(node)
@@ -409,6 +409,8 @@ class SqliteStorage:
 
     def _store_data(self, data: bytes | Iterator[bytes]) -> StoredData:
         """Store a snapshot's data durably. The log does not refer to it yet."""
+        if isgenerator(data) and getgeneratorstate(data) == GEN_CLOSED:
+            raise ValueError("data is a generator that was used before; make a new one for each attempt")
         try:
             if isinstance(data, Iterator):
                 return self._file.store_pieces(map(_checked_piece, data))
@@ -416,32 +418,32 @@ class SqliteStorage:
             return StoredData(self._file.store(data), len(data), data)
         except OSError as error:
             raise StorageError(f"no snapshot was stored beside {self._path}; the log is unchanged: {error}") from error
+        finally:
+            if isgenerator(data):
+                data.close()  # Otherwise a second attempt would store its remaining pieces as the whole snapshot.
 
     def _compact_to(self, index: int, size: int, keep: int) -> int:
         """Return up to where the log can be compacted after a snapshot of `size` bytes at `index`; 0 for nowhere."""
-        # Keep entries for a slow follower as long as they are smaller, and so cheaper to send, than the snapshot.
-        slow_follower_bytes = max(SLOW_FOLLOWER_BYTES, size)
-        policy = SnapshotPolicy(catch_up_entries=keep, slow_follower_bytes=slow_follower_bytes)
-        needed, self._followers.needed_from = self._followers.needed_from, NO_LIMIT
         try:
-            return max(policy.search_compaction(self, index, needed), default=0)
+            return self._followers.compaction_index(self, index, size, keep)
         except CompactedError:  # a snapshot from the leader has replaced the log
             return 0
 
-    def _name_snapshot(self, snapshot: Snapshot, data: StoredData, compact_to: int) -> None:
-        """Record `snapshot` in the log and do the first compaction step, unless a newer snapshot has arrived."""
+    def _name_snapshot(self, metadata: SnapshotMetadata, data: StoredData, compact_to: int) -> None:
+        """Record a snapshot in the log and do the first compaction step, unless a newer snapshot has arrived."""
         with self._writing:
             self._check()
-            if snapshot.metadata.index < self._snapshot.metadata.index:
+            if metadata.index < self._snapshot.metadata.index:
                 self._file.discard(data.reference)
                 return
-            hard_state = _covering(self._hard_state, snapshot)
+            hard_state = _covering(self._hard_state, metadata)
             step = self._end_of_step(compact_to)
             with self._stopping_on_error():
-                self._file.name_snapshot(hard_state, Snapshot(data.reference, snapshot.metadata), step)
+                self._file.name_snapshot(hard_state, Snapshot(data.reference, metadata), step)
                 with self._reading:
                     self._hard_state = hard_state
-                    self._set_snapshot(snapshot, data)
+                    self._snapshot.set_stored(metadata, data)
+                    self._count_from_snapshot()
                     self._forget(step)
 
     def _compact_step(self, compact_to: int) -> None:
@@ -463,13 +465,8 @@ class SqliteStorage:
         if index >= self._log.first_index():
             self._log.compact(index)
 
-    def _set_snapshot(self, snapshot: Snapshot, data: StoredData | None = None) -> None:
-        self._snapshot = snapshot
-        """The latest snapshot. It lacks its data while that is only on the disk."""
-        self._snapshot_data = data or StoredData(b"", len(snapshot.data), snapshot.data)
-        self._snapshot_damage = ""
-        """Why that data cannot be read; empty if no read has failed."""
-        self._counted_to = snapshot.metadata.index
+    def _count_from_snapshot(self) -> None:
+        self._counted_to = self._snapshot.metadata.index
         self._counted_bytes = 0
         """The size of the entries after the snapshot, up to `_counted_to`."""
 
@@ -588,31 +585,58 @@ class SqliteStorage:
             SnapshotUnavailableError: That read has failed. `needs_snapshot` then asks for a new snapshot.
         """
         self._check()
-        with self._reading:
-            if self._snapshot_data.in_memory is not None:
-                return self._snapshot
-        with self._writing:  # No newer snapshot may remove the file meanwhile.
-            self._check()
-            if self._snapshot_data.in_memory is None and not self._snapshot_damage:
-                self._read_snapshot()
-            if self._snapshot_damage:
-                raise SnapshotUnavailableError(self._snapshot_damage)
-            return self._snapshot
+        return self._snapshot.read()
 
-    def _read_snapshot(self) -> None:
-        """Read the snapshot's data. A failure stops nothing, since the application's state can replace the file."""
-        assert isinstance(self._file, LogFile)
-        try:
-            data = self._file.load(self._snapshot_data.reference)
-        except (OSError, DataDirectoryError) as error:
-            cause = f"{error.path} {error.problem}" if isinstance(error, DataDirectoryError) else str(error)
-            advice = "Make a new snapshot before you stop this node"
-            self._snapshot_damage = f"the snapshot cannot be read: {cause}. {advice}"
-            logger.error("%s", self._snapshot_damage)
-        else:
-            with self._reading:
-                self._snapshot = Snapshot(data, self._snapshot.metadata)
-                self._snapshot_data = StoredData(self._snapshot_data.reference, len(data), data)
+    def snapshot_without_waiting(self) -> Snapshot:
+        """Return `snapshot()` to a leader that wants to send it, unless a thread is still reading the file.
+
+        Raises:
+            SnapshotUnavailableError: The file is being read, or is damaged. The leader asks again.
+        """
+        self._check()
+        if self._snapshot.read_in_background():
+            raise SnapshotUnavailableError("the snapshot is being read")
+        self._followers.note_given(self._snapshot.metadata.index)
+        return self.snapshot()
+
+    # -- for a transport
+
+    def read_snapshots_with(self, submit: Submit | None) -> None:
+        """Have a thread read the snapshot's file when a follower needs it, so that your loop does not wait.
+
+        `Transport` calls this method for you. The leader sends the snapshot up to one heartbeat after the read.
+
+        Args:
+            submit: A function that starts a job in a thread and returns its future, or None to read in the loop.
+
+        Example:
+            ```python
+            storage.read_snapshots_with(ThreadPoolExecutor(max_workers=1).submit)
+            ```
+        """
+        if submit is not None and not callable(submit):
+            raise TypeError(f"submit is {submit!r:.60}; expected a function, such as the submit of a pool, or None")
+        self._snapshot.submit = submit
+
+    def snapshot_metadata(self) -> SnapshotMetadata:
+        """Return the index, the term and the members of the most recent snapshot, without reading its data."""
+        self._check()
+        return self._snapshot.metadata
+
+    def has_begun_snapshot_after(self, index: int) -> bool:
+        """Return True if you have begun a snapshot that is newer than the one at `index`, finished or not."""
+        return self._begun_at > index
+
+    def commits_membership_change(self, hard_state: HardState) -> bool:
+        """Return True if saving `hard_state` would newly commit a stored membership change.
+
+        A node that forgets such a commit restarts with the old voters, and may wait for ever for one that has left.
+        """
+        with self._reading:
+            first = max(self._hard_state.commit + 1, self._log.first_index())
+            last = min(hard_state.commit, self._log.last_index())
+            committed = self._log.entries(first, last + 1, NO_LIMIT) if first <= last else []
+        return any(entry.type is not ENTRY_NORMAL for entry in committed)
 
 
 def _checked_piece(piece: object) -> bytes:
@@ -634,9 +658,9 @@ def _check_promises_kept(stored: HardState, new: HardState) -> None:
         raise ValueError(f"{new} would take back the term or the vote of {stored}; save every Ready, in order")
 
 
-def _covering(state: HardState, snapshot: Snapshot) -> HardState:
+def _covering(state: HardState, snapshot: SnapshotMetadata) -> HardState:
     """Raise the commit index of `state` to the snapshot's index, which can be ahead with asynchronous writes."""
-    index = snapshot.metadata.index
+    index = snapshot.index
     return state if state.commit >= index or state.is_empty() else HardState(state.term, state.vote, index)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Final, Self
@@ -37,7 +38,7 @@ from pyraft.io.joining import joined
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
-from raftpb import Message, MessageType
+from raftpb import Message, MessageType, Snapshot
 from raftpb.enums import ENTRY_NORMAL, MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_READ_INDEX, MSG_VOTE_RESP
 
 _LIMITS: Final = Limits(snapshot_bytes=2**30)
@@ -166,6 +167,10 @@ class Transport:
             raise
         self._limit_entries()
         self._is_started = True
+        if isinstance(self._storage, SqliteStorage) and not self._is_closed:
+            # The application may fill the default pool. This one starts its thread on demand, and ends it when dropped.
+            pool = ThreadPoolExecutor(1, thread_name_prefix="pyraft-snapshot-reader")
+            self._storage.read_snapshots_with(partial(asyncio.get_running_loop().run_in_executor, pool))
 
     async def close(self) -> None:
         """Close the listening port and all connections, and discard unsent messages.
@@ -186,6 +191,8 @@ class Transport:
         """Stop sending messages, and end the `readies()` and `wait()` loops."""
         if self._is_started and not self._is_closed:
             self._raw.max_entry_size = self._max_entry_size
+            if isinstance(self._storage, SqliteStorage):
+                self._storage.read_snapshots_with(None)
         self._is_closed = True
         self.wake()
         for timeout in self._ready_timeouts:
@@ -265,9 +272,8 @@ class Transport:
         for m in self._held.put_before(messages):
             if self._is_closed:
                 self._report(m, False)
-            elif _would_be_ignored(m):
-                text = f"node {m.to} waits for a snapshot that lists it; make one after each membership change"
-                self._network.log.warn(m.to, text)
+            elif m.snapshot is not None and _would_ignore(m.to, m.snapshot):
+                self._warn_of_outdated_snapshot(m.to, m.snapshot)
                 self._report(m, False)
             else:
                 self._network.send(m)
@@ -277,7 +283,7 @@ class Transport:
 
         A leader's appends leave first, so that its followers write to their disks while it writes to its own (thesis
         §10.2.1). All other messages leave after the save. So do the appends if the Ready changes the term or the vote,
-        or has a snapshot. Apply the entries and call `advance()` after this call has returned.
+        has a snapshot, or commits a membership change. Apply the entries and call `advance()` after this call returns.
 
         If the save fails or is cancelled, `readies()` ends, and the transport sends no further message. Close it and
         stop the node then. The Ready may or may not be on disk, since a thread finishes a save that was cancelled.
@@ -313,12 +319,12 @@ class Transport:
         messages = ready.messages
         save = partial(storage.save, defer_commit=True) if defer_commit else storage.save
         try:
+            is_early = any(m.type is MSG_APP for m in messages) and _may_send_appends_early(storage, ready)
             if defer_commit and any(entry.type is not ENTRY_NORMAL for entry in ready.committed_entries):
                 self._held.flush()  # A membership change may end the connection, or this node's leadership.
-            elif defer_commit and not ready.must_sync and messages and not self._is_traced:
+            elif defer_commit and is_early and not ready.must_sync and not self._is_traced:
                 messages = self._held.hold(messages)
-            appends = [m for m in messages if m.type is MSG_APP]
-            if appends and self._may_send_appends_early(ready):
+            if is_early and (appends := [m for m in messages if m.type is MSG_APP]):
                 messages = [m for m in messages if m.type is not MSG_APP]
                 self._send_now(appends)
             if in_thread:
@@ -331,21 +337,15 @@ class Transport:
         if messages:
             self._send_now(messages)
 
-    def _may_send_appends_early(self, ready: Ready) -> bool:
-        """Return True if appends may be sent before the save: `ready` has no snapshot and no new term or vote.
-
-        A leader whose term is not on disk could win that term again after a crash, and send different entries.
-        """
-        if ready.snapshot is not None:
-            return False
-        if ready.hard_state is None:
-            return True
-        saved, _ = self._storage.initial_state()
-        return (ready.hard_state.term, ready.hard_state.vote) == (saved.term, saved.vote)
-
     def _send_now(self, messages: list[Message]) -> None:
         self.send(messages)
         self._network.flush()
+
+    def _warn_of_outdated_snapshot(self, peer: int, snapshot: Snapshot) -> None:
+        storage = self._storage
+        if not (isinstance(storage, SqliteStorage) and storage.has_begun_snapshot_after(snapshot.metadata.index)):
+            text = f"node {peer} waits for a snapshot that lists it; make one after each membership change"
+            self._network.log.warn(peer, text)
 
     def _is_unsaved(self, m: Message) -> bool:
         is_vote = m.type is MSG_VOTE_RESP
@@ -538,16 +538,26 @@ class Transport:
         self.wake()
 
 
-def _would_be_ignored(m: Message) -> bool:
-    """Return True if `m` has a snapshot that does not list its receiver, who would ignore it.
+def _may_send_appends_early(storage: SqliteStorage, ready: Ready) -> bool:
+    """Return True if the appends of `ready` may be sent before it is saved.
 
-    Sending such a snapshot would only delay a usable one.
+    A leader whose term is not on disk could win that term again after a crash, and send different entries. A removed
+    node leaves when it hears of the commit, so a leader that then forgot the commit could wait for its vote for ever.
     """
-    if m.snapshot is None:
+    if ready.snapshot is not None:
         return False
-    state = m.snapshot.metadata.conf_state
+    if ready.hard_state is None:
+        return True
+    saved, _ = storage.initial_state()
+    has_same_vote = (ready.hard_state.term, ready.hard_state.vote) == (saved.term, saved.vote)
+    return has_same_vote and not storage.commits_membership_change(ready.hard_state)
+
+
+def _would_ignore(receiver: int, snapshot: Snapshot) -> bool:
+    """Return True if `snapshot` does not list its receiver. Sending it would only delay a usable one."""
+    state = snapshot.metadata.conf_state
     members = (*state.voters, *state.learners, *state.voters_outgoing)
-    return bool(members) and m.to not in members
+    return bool(members) and receiver not in members
 
 
 def _check_asyncio() -> None:

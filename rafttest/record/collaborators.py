@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from pyraft import Logger, RandomSource, Storage, TraceEvent, TraceLogger
+from pyraft.core.log_reader import snapshot_without_waiting
 from raftpb.message import ConfState, Entry, HardState, Snapshot
 from rafttest.record import calls
 from rafttest.record.calls import Question
@@ -105,6 +106,11 @@ class RecordingStorage:
 
     def snapshot(self) -> Snapshot:
         return self._ask(calls.SNAPSHOT, self.recorded_storage.snapshot)
+
+    def snapshot_without_waiting(self) -> Snapshot:
+        """Record the result as that of `snapshot`, which a replay calls in its place."""
+        snapshot: Snapshot = self._ask(calls.SNAPSHOT, lambda: snapshot_without_waiting(self.recorded_storage))
+        return snapshot
 
 
 class RecordingRandom:

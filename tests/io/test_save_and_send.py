@@ -9,7 +9,17 @@ import pytest
 from pyraft import Config, MemoryStorage, MisuseError, Peer, RawNode, Ready, StorageError
 from pyraft.host.base.system import System
 from pyraft.io import SqliteStorage, Transport
-from raftpb import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata, encode_message
+from raftpb import (
+    ConfState,
+    Entry,
+    EntryType,
+    HardState,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+    encode_message,
+)
 from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork
 
@@ -37,6 +47,7 @@ class Sender:
 
     def __init__(self, storage):
         self.events = []
+        self.watched = [APPEND, *OTHERS]
         self.save_error = None
         self.loop = VirtualLoop(lambda: THREAD_SECONDS)
         self.loop.network = VirtualNetwork(self.loop, Random(1), lambda *_: 0.001, lambda _: None)
@@ -48,14 +59,14 @@ class Sender:
         storage.save = self._save
 
     def _carry(self, end, data):
-        if messages := [m for m in (APPEND, *OTHERS) if data and encode_message(m) in data]:
+        if messages := [m for m in self.watched if data and encode_message(m) in data]:
             self.events.append(messages)
         VirtualNetwork.carry(self.loop.network, end, data)
 
-    def _save(self, ready):
+    def _save(self, ready, **options):
         if self.save_error is not None:
             raise self.save_error
-        SqliteStorage.save(self.storage, ready)
+        SqliteStorage.save(self.storage, ready, **options)
         self.events.append(saved(in_thread=self.loop.job is not None))
 
 
@@ -121,6 +132,23 @@ async def test_nothing_leaves_before_a_term_a_vote_or_a_snapshot_is_saved(sender
     await sender.net.save_and_send(Ready(messages=[APPEND, VOTE], **change), in_thread=in_thread)
     await asyncio.sleep(0.1)
     assert sender.events == [saved(in_thread), [APPEND, VOTE]]
+
+
+@either_way
+@pytest.mark.parametrize("defer_commit", [False, True])
+@pytest.mark.parametrize(("commit", "waits"), [(1, False), (2, True), (3, True)])
+@connected
+async def test_the_commit_of_a_change_is_saved_before_it_is_sent(sender, in_thread, defer_commit, commit, waits):
+    change = Entry(term=1, index=2, type=EntryType.EntryConfChange)
+    sender.storage.save(Ready(entries=[ENTRY, change, Entry(term=1, index=3)]))
+    sender.events.clear()
+    empty = Message(MessageType.MsgApp, 2, 1, 1, log_term=1, index=3, commit=commit)
+    sender.watched = [empty]
+    first_page = Ready(hard_state=HardState(1, 0, commit), committed_entries=[ENTRY], messages=[empty], must_sync=False)
+    await sender.net.save_and_send(first_page, in_thread=in_thread, defer_commit=defer_commit)
+    await asyncio.sleep(0.1)
+    is_held_during_the_save = defer_commit and not in_thread
+    assert sender.events.index([empty]) == (1 if waits or is_held_during_the_save else 0)
 
 
 @connected

@@ -173,6 +173,32 @@ def test_disk_that_fills_up_between_two_pieces_leaves_the_log_usable(start, tmp_
     assert (storage.first_index(), list(tmp_path.glob("*snapshot*"))) == (1, [])
 
 
+@pytest.mark.parametrize("count", [3, 20], ids=["all pieces were taken", "some pieces are left"])
+def test_generator_of_a_failed_attempt_is_refused_and_a_new_one_is_stored(start, monkeypatch, count):
+    node, storage = start()
+    store, used = storage.begin_snapshot(node), pieces(count)
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr(DiskFiles, "free", lambda _: 0)
+        with pytest.raises(StorageError, match="no space"):
+            store(used)
+    with pytest.raises(ValueError, match="make a new one"):
+        store(used)
+    assert storage.first_index() == 1
+    store(pieces(count))
+    assert storage.snapshot().data == PIECE * count
+
+
+def test_writes_follow_the_bytes_and_not_the_pieces(start, monkeypatch):
+    node, storage = start()
+    checks = []
+    monkeypatch.setattr(DiskFiles, "free", lambda _: checks.append(1) or 1 << 40)  # One comes before each write.
+    small = [number.to_bytes(100) for number in range(10_000)]
+    mixed = [*small, PIECE * 3, *small, b"end"]
+    storage.make_snapshot(node, iter(mixed))
+    assert storage.snapshot().data == b"".join(mixed)
+    assert 5 < len(checks) < 15
+
+
 def test_damaged_file_is_reported_and_replaced_by_the_next_snapshot(start, tmp_path, caplog):
     node, storage = start()
     storage.make_snapshot(node, pieces())

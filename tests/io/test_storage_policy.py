@@ -6,7 +6,7 @@ import pytest
 
 from pyraft import Config, Peer, RawNode, SnapshotStatus
 from pyraft.host import GroupOptions
-from pyraft.io import SqliteStorage, storage
+from pyraft.io import SqliteStorage, followers
 from raftpb import ConfChange, ConfChangeType, EntryType, Message, MessageType, decode_change
 
 MIB = 1 << 20
@@ -15,8 +15,8 @@ MIB = 1 << 20
 class Leader:
     """A sole voter on a SqliteStorage, with a first snapshot of `state_bytes`."""
 
-    def __init__(self, state_bytes=0, path=":memory:"):
-        self.log = SqliteStorage(path)
+    def __init__(self, state_bytes=0, path=":memory:", **options):
+        self.log = SqliteStorage(path, **options)
         self.node = RawNode(Config(id=1, storage=self.log, random=Random(1), max_entry_size=2 * MIB))
         self.node.bootstrap([Peer(1)])
         self.work()
@@ -89,7 +89,7 @@ def test_the_entries_from_before_a_restart_count(tmp_path):
 
 
 def test_a_host_keeps_as_much_for_a_slow_follower_as_a_storage():
-    assert GroupOptions().slow_follower_bytes == storage.SLOW_FOLLOWER_BYTES
+    assert GroupOptions().slow_follower_bytes == followers.SLOW_FOLLOWER_BYTES
 
 
 def test_a_snapshot_with_the_members_of_an_earlier_index_is_refused():
@@ -133,12 +133,50 @@ def test_they_stay_while_its_receiver_is_silent_after_it_has_left(snapshots_befo
 
 @pytest.mark.parametrize(("state_bytes", "kept"), [(0, 3), (6500, 6)])
 def test_what_stays_for_a_follower_is_bounded(state_bytes, kept, monkeypatch):
-    monkeypatch.setattr(storage, "SLOW_FOLLOWER_BYTES", 3500)
+    monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 3500)
     leader = Leader()
     leader.begin_to_send_a_snapshot()
     leader.write(10, 1000)
     leader.log.make_snapshot(leader.node, bytes(state_bytes))
     assert leader.log.last_index() + 1 - leader.log.first_index() == kept
+
+
+def retained_after_each(leader, rounds):
+    """Write ten entries and make a snapshot as large as they are, `rounds` times. Return the lengths of the log."""
+    lengths = []
+    for _ in range(rounds):
+        leader.write(10, 1000)
+        leader.log.make_snapshot(leader.node, bytes(10_500))
+        lengths.append(leader.log.last_index() + 1 - leader.log.first_index())
+    return lengths
+
+
+@pytest.mark.parametrize("is_silent", [False, True], ids=["receiving", "restoring"])
+@pytest.mark.parametrize(
+    ("log_per_snapshot", "lengths"), [(1, [10, 20, 30, 40, 41]), (3, [10, 20, 20]), (4, [10, 10]), (9, [10, 10])]
+)
+def test_frequent_snapshots_retain_more_for_a_follower_that_catches_up(
+    monkeypatch, log_per_snapshot, lengths, is_silent
+):
+    monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 0)
+    leader = Leader(log_per_snapshot=log_per_snapshot)
+    leader.begin_to_send_a_snapshot()
+    if is_silent:
+        leader.node.report_snapshot(2, SnapshotStatus.SnapshotFinish)
+        for _ in range(25):
+            leader.node.tick()
+    assert retained_after_each(leader, len(lengths)) == lengths
+    assert retained_after_each(leader, 1) <= [10], "its entries are gone, so a longer log would not serve it"
+
+
+def test_frequent_snapshots_retain_no_more_for_a_member_that_never_answered(monkeypatch):
+    monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 0)
+    leader = Leader(log_per_snapshot=1)
+    leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
+    leader.work()
+    for _ in range(25):
+        leader.node.tick()
+    assert retained_after_each(leader, 3) == [11, 10, 0]
 
 
 def test_a_snapshot_has_the_index_and_the_members_of_its_beginning():

@@ -37,9 +37,13 @@ def test_collections_of_any_length_decode_to_the_same_value(count):
     assert_same_value((pair, Members({1: "a:1"}, frozenset({2}))))
 
 
-def test_no_piece_of_a_large_state_is_large():
-    state = (({b"%d" % key: bytes(4096) for key in range(1000)}, []), Members())
-    assert max(map(len, encode_in_pieces(state))) < 300_000
+@pytest.mark.parametrize("small_values", [0, 5000])
+def test_pieces_of_a_large_state_are_neither_large_nor_many(small_values):
+    values = [b"small"] * small_values + [bytes(4096)] * 1000
+    for collection in (values, dict(enumerate(values))):
+        sizes = [len(piece) for piece in encode_in_pieces(((collection, []), Members()))]
+        assert max(sizes) < 300_000
+        assert len(sizes) < 30
 
 
 @pytest.mark.long

@@ -1,0 +1,224 @@
+"""A leader's loop does not wait for the file of its snapshot, and every other caller still gets the data."""
+
+import asyncio
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import pytest
+
+from pyraft import Config, Peer, RawNode, SnapshotUnavailableError
+from pyraft.io import SqliteStorage, Transport
+from pyraft.io.snapshot_files import SnapshotFiles
+from raftpb import ConfChange, ConfChangeType, EntryType, Message, MessageType, decode_change
+from rafttest.record import Player, RecordingNode, read_segment
+
+OLD, NEW = b"old" * 100_000, b"new" * 100_000
+
+
+class Leader:
+    """A sole voter whose learner, node 2, needs the snapshot. `OLD` is only in its file."""
+
+    def __init__(self, storage, make_node):
+        self.storage = storage
+        self.node = make_node(storage)
+        self.node.bootstrap([Peer(1)])
+        self.work()
+        self.node.campaign()
+        self.work()
+        self.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
+        self.make_snapshot(OLD)
+
+    def work(self):
+        messages = []
+        while self.node.has_ready():
+            self.storage.save(ready := self.node.ready())
+            messages += ready.messages
+            for entry in ready.committed_entries:
+                if entry.type is not EntryType.EntryNormal:
+                    self.node.apply_conf_change(decode_change(entry))
+            self.node.advance()
+        return messages
+
+    def make_snapshot(self, data):
+        """Make a snapshot without the node, so that no entry is retained for the learner."""
+        self.node.propose(b"command")
+        self.work()
+        self.storage.keep_snapshot(*self.node.applied_state(), iter([data]))
+
+    def answer_heartbeat(self):
+        """Return the data of the snapshots that the leader sends when node 2 answers."""
+        self.node.tick()
+        self.node.step(Message(MessageType.MsgHeartbeatResp, to=1, from_=2, term=2))
+        return [message.snapshot.data for message in self.work() if message.snapshot is not None]
+
+
+@pytest.fixture
+def start(tmp_path):
+    with SqliteStorage(tmp_path / "log") as storage:
+        yield lambda make_node=lambda storage: RawNode(Config(id=1, storage=storage)): Leader(storage, make_node)
+
+
+class ManualPool:
+    """Runs its jobs when the test says so."""
+
+    def __init__(self):
+        self.jobs = []
+
+    def submit(self, job):
+        self.jobs.append((job, Future()))
+        return self.jobs[-1][1]
+
+    def run(self):
+        for job, future in self.jobs:
+            future.set_result(job())
+        self.jobs.clear()
+
+
+class SlowDisk:
+    """Holds each read of a snapshot before it opens the file, until `may_read` is set."""
+
+    def __init__(self, monkeypatch):
+        self.is_reading, self.may_read = threading.Event(), threading.Event()
+        self.readers = []
+        load = SnapshotFiles.load
+
+        def slow_load(files, reference):
+            self.readers.append(threading.current_thread())
+            self.is_reading.set()
+            assert self.may_read.wait(20), "somebody has waited for this read"
+            return load(files, reference)
+
+        monkeypatch.setattr(SnapshotFiles, "load", slow_load)
+
+
+def test_leader_sends_the_snapshot_once_a_thread_has_read_it(start):
+    leader, pool = start(), ManualPool()
+    leader.storage.read_snapshots_with(pool.submit)
+    assert leader.answer_heartbeat() == leader.answer_heartbeat() == []
+    assert len(pool.jobs) == 1
+    pool.run()
+    assert leader.answer_heartbeat() == [OLD]
+
+
+def test_leader_without_a_pool_sends_the_snapshot_at_once(start):
+    assert start().answer_heartbeat() == [OLD]
+
+
+def test_leader_reads_the_file_itself_if_the_pool_refuses(start):
+    leader = start()
+    with ThreadPoolExecutor() as pool:
+        leader.storage.read_snapshots_with(pool.submit)
+    assert leader.answer_heartbeat() == [OLD]
+
+
+def test_pool_in_place_of_its_method_is_refused(start):
+    with pytest.raises(TypeError, match="expected a function"):
+        start().storage.read_snapshots_with(ManualPool())
+
+
+def test_maker_of_the_next_snapshot_reads_it_only_while_a_follower_waits(start):
+    leader, pool = start(), ManualPool()
+    leader.storage.read_snapshots_with(pool.submit)
+    assert leader.answer_heartbeat() == []
+    leader.make_snapshot(NEW)
+    assert leader.answer_heartbeat() == [NEW], "although the pool has run no job"
+    leader.make_snapshot(OLD)
+    with pytest.raises(SnapshotUnavailableError, match="being read"):
+        leader.storage.snapshot_without_waiting()
+
+
+def test_new_node_starts_after_a_snapshot_that_is_being_read(start):
+    leader = start()
+    leader.node.propose(b"command")
+    leader.work()
+    leader.storage.keep_snapshot(*leader.node.applied_state(), iter([NEW]), keep=100)
+    leader.storage.read_snapshots_with(ManualPool().submit)
+    restarted = RawNode(Config(id=1, storage=leader.storage))
+    assert restarted.basic_status().applied == leader.storage.last_index()
+
+
+def test_wrapper_of_the_storage_is_not_bypassed(start):
+    class Decoding:
+        def __init__(self, storage):
+            self.storage = storage
+
+        def __getattr__(self, name):
+            return getattr(self.storage, name)
+
+        def snapshot(self):
+            stored = self.storage.snapshot()
+            return type(stored)(stored.data.upper(), stored.metadata)
+
+    leader = start(lambda storage: RawNode(Config(id=1, storage=Decoding(storage))))
+    leader.storage.read_snapshots_with(ManualPool().submit)
+    assert leader.answer_heartbeat() == [OLD.upper()]
+
+
+def test_recorded_leader_does_not_wait_either_and_replays(start, tmp_path):
+    leader = start(lambda storage: RecordingNode(Config(id=1, storage=storage), tmp_path / "recording"))
+    leader.storage.read_snapshots_with((pool := ManualPool()).submit)
+    assert leader.answer_heartbeat() == []
+    pool.run()
+    assert leader.answer_heartbeat() == [OLD]
+    leader.node.close()
+    assert [Player(read_segment(file)).play() for file in tmp_path.glob("recording/*.rec")] == [None]
+
+
+def test_transport_reads_in_a_thread_of_its_own_until_it_is_closed(start, monkeypatch):
+    leader, disk = start(), SlowDisk(monkeypatch)
+
+    async def main():
+        await asyncio.get_running_loop().shutdown_default_executor()
+        async with Transport(leader.node, group="g", listen="127.0.0.1:0"):
+            assert leader.answer_heartbeat() == []
+            disk.may_read.set()
+            async with asyncio.timeout(20):
+                while not (sent := leader.answer_heartbeat()):
+                    await asyncio.sleep(0.001)
+            assert sent == [OLD]
+        leader.make_snapshot(NEW)
+        assert leader.storage.snapshot_without_waiting().data == NEW
+
+    asyncio.run(main())
+    assert [reader is threading.current_thread() for reader in disk.readers] == [False, True]
+
+
+def test_read_that_a_newer_snapshot_overtakes_blocks_no_write_and_is_no_damage(start, monkeypatch, caplog):
+    leader, disk = start(), SlowDisk(monkeypatch)
+    with ThreadPoolExecutor() as pool:
+        reads = [pool.submit(leader.storage.snapshot) for _ in range(2)]
+        assert disk.is_reading.wait(20)
+        leader.make_snapshot(NEW)
+        disk.may_read.set()
+    assert [read.result().data for read in reads] == [NEW, NEW]
+    assert reads[0].result().metadata == leader.storage.snapshot_metadata()
+    assert len(disk.readers) == 2, "the removed file, and the new one"
+    assert not leader.storage.needs_snapshot(leader.node)
+    assert "cannot be read" not in caplog.text
+
+
+def test_damage_that_the_thread_finds_asks_for_a_new_snapshot(start, tmp_path):
+    leader, pool = start(), ManualPool()
+    leader.storage.read_snapshots_with(pool.submit)
+    with next(tmp_path.glob("*snapshot*")).open("r+b") as file:
+        file.write(b"damage")
+    assert leader.answer_heartbeat() == []
+    pool.run()
+    assert (leader.answer_heartbeat(), pool.jobs) == ([], [])
+    assert leader.storage.needs_snapshot(leader.node)
+
+
+@pytest.mark.parametrize("is_making_one", [False, True])
+def test_outdated_snapshot_is_warned_of_unless_the_next_one_is_begun(start, caplog, is_making_one):
+    leader = start()
+    leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 3))
+    leader.work()
+    if is_making_one:
+        leader.storage.begin_snapshot(leader.node)
+
+    async def main():
+        async with Transport(leader.node, group="g", listen="127.0.0.1:0") as transport:
+            transport.send([Message(MessageType.MsgSnap, 3, 1, 2, snapshot=leader.storage.snapshot())])
+
+    asyncio.run(main())
+    assert ("make one after each membership change" in caplog.text) is not is_making_one
