@@ -85,7 +85,7 @@ def is_open(end):
         return False
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("name", HTTPS)
 def test_a_pool_of_tls_connections_that_opens_at_once_is_served(tmp_path, name):
     async def get(port, end):
@@ -228,6 +228,6 @@ def test_serve_raises_the_soft_limit_within_the_hard_limit(tmp_path, module, rai
     limited = ["sh", "-c", 'ulimit -Sn 256; ulimit -Hn 2048; exec "$@"', "sh"]
     with subprocess.Popen([*limited, sys.executable, "-m", module, "serve", *arguments], env=environment) as node:
         try:
-            blocking_until(lambda: resource.prlimit(node.pid, resource.RLIMIT_NOFILE) == (raised, 2048))
+            blocking_until(lambda: resource.prlimit(node.pid, resource.RLIMIT_NOFILE) == (raised, 2048), seconds=30)
         finally:
             node.kill()
