@@ -126,9 +126,9 @@ class Hosts:
         await until(condition, seconds=seconds, every=0.02)
 
 
-def play(scenario: Callable[[Hosts], Awaitable[None]], size: int = 3) -> None:
+def play(scenario: Callable[[Hosts], Awaitable[None]], size: int = 3, loop: VirtualLoop | None = None) -> None:
     """Run a scenario with `size` founders, none of which runs yet."""
-    hosts = Hosts(size)
+    hosts = Hosts(size, loop)
 
     async def bounded() -> None:
         async with asyncio.timeout(600):
