@@ -90,7 +90,12 @@ def keep_a_log(trial):
         handle_readys()
         trial.call(storage.begin_snapshot, node)
         trial.call(storage.keep_snapshot, 3, ConfState((1,)), b"second", 2)
-        return is_due, storage.snapshot(), trial.call(storage.term, 3), trial.call(storage.entries, 2, 4, 1000)
+        trial.call(storage.read_snapshots_with, None)
+        return (
+            *(is_due, storage.snapshot(), trial.call(storage.term, 3), trial.call(storage.entries, 2, 4, 1000)),
+            trial.call(storage.has_begun_snapshot_after, 2),
+            trial.call(storage.commits_membership_change, storage.initial_state()[0]),
+        )
 
 
 async def carry_messages(trial):
