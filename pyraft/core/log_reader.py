@@ -116,12 +116,13 @@ class StorageAdapter(LogReader):
 
 
 def snapshot_without_waiting(storage: Any) -> Any:
-    """Call the storage's optional method of this name, or else its `snapshot`.
+    """Call the storage's optional method `_snapshot_without_waiting`, or else its `snapshot`.
 
-    Only the class counts, so that a wrapper with a `snapshot` of its own and a `__getattr__` is not bypassed.
+    A wrapper with a `snapshot` of its own must not be bypassed, though it forwards all else. So the name is not a
+    public one, and only the class counts.
     """
-    if hasattr(type(storage), "snapshot_without_waiting"):
-        return storage.snapshot_without_waiting()
+    if hasattr(type(storage), "_snapshot_without_waiting"):
+        return storage._snapshot_without_waiting()
     return storage.snapshot()
 
 

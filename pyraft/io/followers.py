@@ -21,6 +21,8 @@ class Followers:
 
     def __init__(self, log_per_snapshot: float) -> None:
         self._catching_up_factor = 1 + max(0, LOG_PER_SNAPSHOT - log_per_snapshot)
+        self.is_snapshot_needed = False
+        """Whether a live follower lacks an entry that the log has deleted."""
         self._needed_from = NO_LIMIT
         """The lowest index that a follower still needs; NO_LIMIT if there is no such follower."""
         self._catching_up_from = NO_LIMIT
@@ -48,6 +50,7 @@ class Followers:
 
         live = [needed_from({id: one}, me, NO_LIMIT - 1) for id, one in progress.items()]
         restoring = [index + 1 for index in sent.values() if index in self._given]
+        self.is_snapshot_needed = any(index < first_index for index in live)
         self._needed_from = min([*live, *(index + 1 for index in sent.values())], default=NO_LIMIT)
         self._catching_up_from = min((index for index in live + restoring if index >= first_index), default=NO_LIMIT)
 

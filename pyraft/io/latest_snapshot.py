@@ -89,6 +89,10 @@ class LatestSnapshot:
         """Whether the core has asked for this snapshot, and has not got it yet."""
         return self._stored.job is not None
 
+    def forget_request(self) -> None:
+        """Note that no follower waits for this snapshot any more."""
+        self._stored.job = None
+
     def read(self) -> Snapshot:
         """Return the snapshot with its data. Raises SnapshotUnavailableError if its file is damaged."""
         if (whole := self._stored.whole) is not None:

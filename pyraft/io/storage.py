@@ -406,6 +406,8 @@ class SqliteStorage:
     def _note_followers(self, node: AnyNode) -> None:
         status = status_of(node)
         self._followers.note(status.progress, status.id, self._snapshot.metadata.index, self.first_index())
+        if not self._followers.is_snapshot_needed:
+            self._snapshot.forget_request()
 
     def _store_data(self, data: bytes | Iterator[bytes]) -> StoredData:
         """Store a snapshot's data durably. The log does not refer to it yet."""
@@ -587,7 +589,7 @@ class SqliteStorage:
         self._check()
         return self._snapshot.read()
 
-    def snapshot_without_waiting(self) -> Snapshot:
+    def _snapshot_without_waiting(self) -> Snapshot:
         """Return `snapshot()` to a leader that wants to send it, unless a thread is still reading the file.
 
         Raises:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -168,9 +168,7 @@ class Transport:
         self._limit_entries()
         self._is_started = True
         if isinstance(self._storage, SqliteStorage) and not self._is_closed:
-            # The application may fill the default pool. This one starts its thread on demand, and ends it when dropped.
-            pool = ThreadPoolExecutor(1, thread_name_prefix="pyraft-snapshot-reader")
-            self._storage.read_snapshots_with(partial(asyncio.get_running_loop().run_in_executor, pool))
+            self._storage.read_snapshots_with(partial(_run_in_new_thread, asyncio.get_running_loop()))
 
     async def close(self) -> None:
         """Close the listening port and all connections, and discard unsent messages.
@@ -558,6 +556,11 @@ def _would_ignore(receiver: int, snapshot: Snapshot) -> bool:
     state = snapshot.metadata.conf_state
     members = (*state.voters, *state.learners, *state.voters_outgoing)
     return bool(members) and receiver not in members
+
+
+def _run_in_new_thread(loop: asyncio.AbstractEventLoop, job: Callable[[], None]) -> asyncio.Future[None]:
+    """Start `job` outside the default pool, which the application may fill. The thread ends with the job."""
+    return loop.run_in_executor(ThreadPoolExecutor(1, thread_name_prefix="pyraft-snapshot"), job)
 
 
 def _check_asyncio() -> None:

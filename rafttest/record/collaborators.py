@@ -107,7 +107,7 @@ class RecordingStorage:
     def snapshot(self) -> Snapshot:
         return self._ask(calls.SNAPSHOT, self.recorded_storage.snapshot)
 
-    def snapshot_without_waiting(self) -> Snapshot:
+    def _snapshot_without_waiting(self) -> Snapshot:
         """Record the result as that of `snapshot`, which a replay calls in its place."""
         snapshot: Snapshot = self._ask(calls.SNAPSHOT, lambda: snapshot_without_waiting(self.recorded_storage))
         return snapshot

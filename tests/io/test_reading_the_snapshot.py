@@ -7,6 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from pyraft import Config, Peer, RawNode, SnapshotUnavailableError
+from pyraft.core.log_reader import snapshot_without_waiting
 from pyraft.io import SqliteStorage, Transport
 from pyraft.io.snapshot_files import SnapshotFiles
 from raftpb import ConfChange, ConfChangeType, EntryType, Message, MessageType, decode_change
@@ -124,7 +125,21 @@ def test_maker_of_the_next_snapshot_reads_it_only_while_a_follower_waits(start):
     assert leader.answer_heartbeat() == [NEW], "although the pool has run no job"
     leader.make_snapshot(OLD)
     with pytest.raises(SnapshotUnavailableError, match="being read"):
-        leader.storage.snapshot_without_waiting()
+        snapshot_without_waiting(leader.storage)
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_maker_reads_nothing_for_a_follower_that_has_fallen_silent(start, is_live):
+    leader = start()
+    leader.storage.read_snapshots_with(ManualPool().submit)
+    for _ in range(25):
+        assert leader.answer_heartbeat() == []
+    for _ in range(0 if is_live else 25):
+        leader.node.tick()
+    leader.node.propose(b"command")
+    leader.work()
+    leader.storage.make_snapshot(leader.node, iter([NEW]))
+    assert leader.answer_heartbeat() == ([NEW] if is_live else [])
 
 
 def test_new_node_starts_after_a_snapshot_that_is_being_read(start):
@@ -177,7 +192,7 @@ def test_transport_reads_in_a_thread_of_its_own_until_it_is_closed(start, monkey
                     await asyncio.sleep(0.001)
             assert sent == [OLD]
         leader.make_snapshot(NEW)
-        assert leader.storage.snapshot_without_waiting().data == NEW
+        assert snapshot_without_waiting(leader.storage).data == NEW
 
     asyncio.run(main())
     assert [reader is threading.current_thread() for reader in disk.readers] == [False, True]

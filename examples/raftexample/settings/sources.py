@@ -158,7 +158,7 @@ def _parser() -> argparse.ArgumentParser:
         if name in _SECTIONS:
             section = parser.add_argument_group(_SECTIONS[name])
         about = field.metadata
-        default = field.default
+        default = field.default_factory() if callable(field.default_factory) else field.default
         tail = f" (default: {default})" if type(default) in (int, str) and default != "" else ""
         text = about["help"] if "(default:" in about["help"] else about["help"] + tail
         is_flag = about["read"] is flag
