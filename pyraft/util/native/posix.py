@@ -1,0 +1,242 @@
+"""The functions of `pyraft.util.native` on Linux and macOS."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import os
+import resource
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+assert sys.platform != "win32"
+
+CAN_FORK: Final[bool] = True
+
+_WRITE_AND_SYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
+
+
+def require_posix(feature: str) -> None:
+    """Refuse `feature` on Windows, with a ModuleNotFoundError that `pyraft.command` prints as one line."""
+
+
+# -- files
+
+
+def open_file(path: Path | str, flags: int, mode: int = 0o777, *, pinned: bool = False) -> int:
+    """Open a file for bytes, and return a descriptor that no started program inherits.
+
+    Windows lets nobody rename or delete a `pinned` file. Pin the files whose loss no `FileWatch` could see there.
+    """
+    return os.open(path, flags, mode)
+
+
+def read_at(fd: int, length: int, offset: int) -> bytes:
+    """Read up to `length` bytes at `offset`, wherever other threads move the position of `fd`."""
+    return os.pread(fd, length, offset)
+
+
+def write_at(fd: int, data: bytes | memoryview, offset: int) -> int:
+    """Write at `offset`, wherever other threads move the position of `fd`. Return the number of bytes written."""
+    return os.pwrite(fd, data, offset)
+
+
+def write_and_sync_at(fd: int, data: bytes, offset: int) -> bool:
+    """Write and sync `data` in one system call. Return False after a short write, or if there is no such call."""
+    try:
+        return _WRITE_AND_SYNC != 0 and os.pwritev(fd, [data], offset, _WRITE_AND_SYNC) == len(data)
+    except OSError as error:
+        if error.errno in (errno.EOPNOTSUPP, errno.ENOSYS):
+            return False
+        raise
+
+
+def sync_file(fd: int) -> None:
+    """Sync a file that is open for writing, with its metadata. On macOS, the data may stay in the drive's cache."""
+    os.fsync(fd)
+
+
+def sync_data(fd: int) -> None:
+    """Make the data of a file that is open for writing durable."""
+    if sys.platform == "darwin":
+        _sync_through_cache(fd)
+    else:
+        os.fdatasync(fd)
+
+
+def sync_path(path: Path) -> None:
+    """Make a file, or the names in a directory, durable."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        _sync_through_cache(fd)
+    finally:
+        os.close(fd)
+
+
+def _sync_through_cache(fd: int) -> None:
+    """Fsync. On macOS, also flush the drive's cache, unless the file system cannot do that, as on an SMB share."""
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+    os.fsync(fd)
+
+
+def rename(old: Path, new: Path) -> None:
+    """Rename a file or a directory atomically, replacing a file or an empty directory. Close its files first."""
+    old.rename(new)
+
+
+def remove(path: Path, *, missing_ok: bool = False) -> None:
+    """Delete a file. Close it first, unless it was opened by `open_file` and is not pinned."""
+    path.unlink(missing_ok=missing_ok)
+
+
+def remove_in_steps(path: Path, step_bytes: int) -> None:
+    """Delete a file if it exists. Linux frees it step by step, so that the syncs of other files need not wait long."""
+    with suppress(OSError), path.open("r+b", buffering=0) as file:
+        path.unlink()
+        _shorten_if_unused(file.fileno(), step_bytes)
+    path.unlink(missing_ok=True)
+
+
+def _shorten_if_unused(fd: int, step_bytes: int) -> None:
+    """Free an unlinked file, unless a backup may need it: through a hard link, or while it copies it."""
+    status = os.fstat(fd)
+    if sys.platform == "linux" and status.st_nlink == 0 and status.st_size > step_bytes:
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # The default signal of a lease would end the process.
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)  # Raises OSError if the file is open elsewhere.
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        for size in range(status.st_size - step_bytes, 0, -step_bytes):
+            os.ftruncate(fd, size)
+            os.fsync(fd)
+
+
+def remove_tree(path: Path, *, ignore_errors: bool = False) -> None:
+    """Delete a directory with all that is in it."""
+    shutil.rmtree(path, ignore_errors=ignore_errors)
+
+
+def free_bytes(path: Path) -> int | None:
+    """Return the bytes that this user may still write to the file system of `path`; None if it reports no size."""
+    found = os.statvfs(path)
+    return found.f_bavail * found.f_frsize if found.f_blocks and found.f_frsize else None
+
+
+def check_path_length(directory: Path, below: int) -> None:
+    """Raise OSError if Windows refuses a path that goes on for `below` characters after the existing `directory`."""
+
+
+# -- locks
+
+
+def open_for_lock(directory: Path) -> int:
+    """Return a descriptor whose `lock` stands for `directory`."""
+    return os.open(directory, os.O_RDONLY)
+
+
+def lock(fd: int) -> None:
+    """Take an exclusive lock that ends with the process, or raise BlockingIOError. Others can still read the file."""
+    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def unlock(fd: int) -> None:
+    """Release a `lock`. Closing is not enough, since a new child may share the descriptor."""
+    fcntl.flock(fd, fcntl.LOCK_UN)
+
+
+# -- sockets
+
+
+def allow_rebinding(listening: socket.socket) -> None:
+    """Let the socket bind to a port that an earlier process has just left, but not to one at which another listens."""
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def watch_listener(listening: socket.socket, accept: Callable[[], object]) -> Callable[[], object]:
+    """Call `accept` in the running loop as long as a connection waits. Return a function that ends this."""
+    loop = asyncio.get_running_loop()
+    loop.add_reader(listening, accept)
+    return partial(loop.remove_reader, listening)
+
+
+# -- this process
+
+
+def is_root() -> bool:
+    """Return whether this process may give its files to another user."""
+    return os.geteuid() == 0
+
+
+def open_files_limit() -> int | None:
+    """Return the soft limit on open files and sockets; None if there is none."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return None if soft == resource.RLIM_INFINITY else soft
+
+
+def raise_open_files_limit(count: int) -> None:
+    """Raise the soft limit on open files to `count`, as far as the system allows. A higher limit stays."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = count if hard == resource.RLIM_INFINITY else min(count, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        with suppress(ValueError, OSError):  # macOS has a further limit, which it does not report.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def suspended_seconds() -> float:
+    """Return a clock that advances only while the machine is suspended, which `time.monotonic` does not count."""
+    for stops, goes_on in (("CLOCK_MONOTONIC", "CLOCK_BOOTTIME"), ("CLOCK_UPTIME_RAW", "CLOCK_MONOTONIC_RAW")):
+        if hasattr(time, stops) and hasattr(time, goes_on):  # The first pair is Linux's, and the second that of macOS.
+            awake = time.clock_gettime(getattr(time, stops))
+            return time.clock_gettime(getattr(time, goes_on)) - awake
+    return 0.0
+
+
+def on_stop(loop: asyncio.AbstractEventLoop, callback: Callable[[], object] | None) -> None:
+    """Call `callback` in `loop` at Ctrl-C, SIGTERM or `ask_to_stop`. With None, these end the process at once."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        if callback is None:
+            loop.remove_signal_handler(number)
+            signal.signal(number, signal.SIG_DFL)
+        else:
+            loop.add_signal_handler(number, callback)
+
+
+def stop_this_process() -> None:
+    """Run this process's handler of SIGTERM, or end the process if it has none."""
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+# -- other processes
+
+
+def start_child(
+    command: Sequence[str], environment: Mapping[str, str], *, hears_ctrl_c: bool, **options: Any
+) -> subprocess.Popen[bytes]:
+    """Start a process that `ask_to_stop` can reach. The `options` are those of `subprocess.Popen`."""
+    return subprocess.Popen(command, env=environment, start_new_session=not hears_ctrl_c, **options)
+
+
+def ask_to_stop(child: Any, *, resume: bool = False) -> None:
+    """Ask a child process to stop in good order. With `resume`, that also reaches a paused one."""
+    child.send_signal(signal.SIGTERM)
+    if resume:
+        child.send_signal(signal.SIGCONT)
+
+
+def set_paused(child: Any, is_paused: bool) -> None:
+    """Suspend or resume a child process."""
+    child.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
