@@ -13,7 +13,7 @@ MINUTES ?= 10
 SIM_MINUTES ?= 5
 MARKS ?= not slow and not long
 TESTS ?=
-JOBS ?= $(shell nproc 2>/dev/null || echo 1)
+JOBS ?= $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
 BY_FILE := --dist loadfile --no-loadscope-reorder

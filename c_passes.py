@@ -215,7 +215,8 @@ def put_in_docstrings(sources: Iterable[Path], modules: list[str]) -> None:
         return f'{match["before"]}PyDoc_STR("{_c_text(one.text)}"),'
 
     def of_ordinary_class(match: re.Match[str]) -> str:
-        one = by_line.get((match["file"], int(match["line"])))
+        file = match["file"].replace("\\\\", "/")  # A path of Windows, as a C string.
+        one = by_line.get((file, int(match["line"])))
         if one is None:
             return match[0]
         missing.discard(one)

@@ -2,7 +2,8 @@
 
 `PYRAFT_COMPILE` decides. `auto`, the default: compile, and if that fails for any reason, install the plain source with
 the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: compile, or fail. `0`: do not compile.
-`all` is another name for `1`. A checkout, a source distribution and a wheel all compile MODULES.
+`all` is another name for `1`. A checkout, a source distribution and a wheel all compile MODULES. On Windows, `auto`
+does not compile.
 
 `PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`.
 """
@@ -23,6 +24,12 @@ from pathlib import Path
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
+
+if sys.version_info < (3, 11):  # noqa: UP036 - pip runs this file before it looks at requires-python
+    sys.exit(
+        f"pyraft needs Python 3.11 or later, and this is Python {sys.version.split()[0]}. "
+        "Install a newer Python, and create the virtual environment with it."
+    )
 
 # Neither a PEP 517 build nor `runpy.run_path` puts this file's folder on the module path.
 sys.path.insert(0, str(Path(__file__).parent))
@@ -139,10 +146,11 @@ def extensions() -> list[Extension]:
     """The compiled group, or nothing."""
     if wanted() == "0":
         WHY_INTERPRETED.append("it was built with PYRAFT_COMPILE=0.")
+    elif wanted() == "auto" and sys.platform == "win32":
+        WHY_INTERPRETED.append("the compiled build is untested on Windows.")
     elif is_build():
         with or_interpreted("preparing the compilation"):
-            # On Windows only setuptools knows where MSVC is.
-            if wanted() == "auto" and sys.platform != "win32" and (problem := problem_of_compiler("-c")):
+            if wanted() == "auto" and (problem := problem_of_compiler("-c")):
                 raise RuntimeError(problem)
             return translate(MODULES)
     return []
