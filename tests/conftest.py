@@ -9,6 +9,7 @@ import gc
 import importlib
 import os
 import random
+import sys
 from typing import Final
 
 import pytest
@@ -74,6 +75,8 @@ def pytest_collection_finish() -> None:
 def pytest_runtest_setup(item):
     if item.get_closest_marker("checkout") and not (item.config.rootpath / "pyraft").is_dir():
         pytest.skip("needs the library's source")
+    if item.get_closest_marker("posix") and sys.platform == "win32":
+        pytest.skip("assumes POSIX")
 
 
 @pytest.fixture(autouse=True)
