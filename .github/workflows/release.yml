@@ -25,6 +25,8 @@ jobs:
         with:
           go-version: stable
           cache-dependency-path: rafttest/etcd/go.sum
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends wine wine64
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
       - uses: actions/upload-pages-artifact@v5
         with:
@@ -56,7 +58,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, windows-latest]
+        os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest]
         python: [cp311, cp312, cp313, cp314, cp315]
         exclude:
           - { os: ubuntu-latest, python: cp311 }
