@@ -25,7 +25,7 @@ _LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 def main(arguments: Sequence[str] = ()) -> int:
     """Run a subcommand, or print the version, build type and install directory. Return the exit code."""
     if arguments and list(arguments) != ["--version"]:
-        offline = importlib.import_module("pyraft.host.__main__")  # imported late because it needs POSIX
+        offline = importlib.import_module("pyraft.host.__main__")  # imported late, since it takes long
         others = [importlib.import_module(name).add_commands for name in COMMANDS]
         code: int = offline.main(list(arguments), [*others, add_commands])
         return code

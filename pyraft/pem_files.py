@@ -22,10 +22,12 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.user_input import InputError, StrPath, decode_text, printable
+from pyraft.util import native
 from pyraft.util.secret_files import read_limited
 
 __all__ = [
@@ -155,11 +157,27 @@ def split_pem(text: str, name: str) -> tuple[bytes, bytes, bytes]:
 
 
 def load_pem(context: ssl.SSLContext, certificate: bytes, key: bytes, authority: bytes) -> None:
-    """Load a certificate, its key and the trusted CAs from strict PEM in memory, without writing to disk."""
+    """Load a certificate, its key and the trusted CAs from strict PEM in memory, without writing to disk.
+
+    Windows needs a temporary file. If `cryptography` is installed, the key in it is encrypted with a one-time password.
+    """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.load_verify_locations(cadata=authority.decode("latin-1"))
+    key, password = _encrypted(key) if sys.platform == "win32" else (key, b"")
     with _unnamed_file(certificate) as chain_file, _unnamed_file(key) as key_file:
-        context.load_cert_chain(chain_file, key_file, password=b"")
+        context.load_cert_chain(chain_file, key_file, password=password)
+
+
+def _encrypted(key: bytes) -> tuple[bytes, bytes]:
+    """Return `key` encrypted, and its password; or `key` as it is, if that cannot be done."""
+    try:
+        serialization = import_module("cryptography.hazmat.primitives.serialization")
+        loaded = serialization.load_pem_private_key(key, None)
+    except (ModuleNotFoundError, TypeError, ValueError):  # A `Credential` needs no extra; `ssl` refuses a damaged key.
+        return key, b""
+    password = os.urandom(32).hex().encode()
+    encryption = serialization.BestAvailableEncryption(password)
+    return loaded.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption), password
 
 
 class Reloading(Generic[T]):
@@ -276,9 +294,18 @@ def _clean_file(path: StrPath, kind: str) -> Iterator[StrPath]:
         with _unnamed_file(clean) as file:
             yield file
     else:
-        with tempfile.TemporaryDirectory() as folder:  # accessible only to its owner
-            Path(folder, "pem").write_bytes(clean)
-            yield Path(folder, "pem")
+        with _temporary_file(clean) as copy:
+            yield copy
+
+
+@contextmanager
+def _temporary_file(data: bytes) -> Iterator[Path]:
+    folder = Path(tempfile.mkdtemp())  # accessible only to its owner
+    try:
+        (folder / "pem").write_bytes(data)
+        yield folder / "pem"
+    finally:
+        native.remove_tree(folder)
 
 
 def _has_memory_files() -> bool:
@@ -287,7 +314,7 @@ def _has_memory_files() -> bool:
 
 @contextmanager
 def _unnamed_file(data: bytes) -> Iterator[str]:
-    """Yield a path from which `data` can be read once, without writing to disk.
+    """Yield a path from which `data` can be read once. Only Windows writes it to disk, briefly.
 
     A memfd is preferred to a pipe: a pipe holds little data, and a fork in another thread could keep its write end
     open.
@@ -298,7 +325,8 @@ def _unnamed_file(data: bytes) -> Iterator[str]:
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
     elif sys.platform == "win32":
-        raise _refusal("PEM", "Windows cannot load a key from memory; give it as a file")
+        with _temporary_file(data) as path:
+            yield str(path)
     else:
         reading, writing = os.pipe()
         with open(reading, "rb"):

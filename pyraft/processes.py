@@ -6,7 +6,8 @@
         cluster.kill(2)
         cluster.start(2)
 
-No process outlives the `with` block. Needs a POSIX system.
+No process outlives the `with` block. On Windows, `pause` is refused, and `stop` kills a node unless it has called
+`on_stop`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -29,6 +29,8 @@ from pathlib import Path
 from random import SystemRandom
 from typing import Final, Generic, Protocol, Self, TypeVar
 
+from pyraft.util import native
+
 __all__ = [
     "LOOPBACK",
     "Child",
@@ -38,6 +40,7 @@ __all__ = [
     "check_one_cluster",
     "free_ports",
     "is_port_free",
+    "on_stop",
 ]
 
 LOOPBACK: Final = "127.0.0.1"
@@ -86,6 +89,14 @@ def free_ports(count: int) -> list[int]:
                 _recent_ports.extend(ports)
                 return ports
     raise OSError(f"found no {count} free ports at {LOOPBACK}")
+
+
+def on_stop(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+    """Call `callback` in `loop` at Ctrl-C, SIGTERM or `Supervisor.stop`. Call this function in the main thread.
+
+    It takes the place of `loop.add_signal_handler`, which Windows lacks.
+    """
+    native.on_stop(loop, callback)
 
 
 class _PortPool:
@@ -176,7 +187,7 @@ class Child:
         # A process may listen at a port that another socket is merely bound to, if both set SO_REUSEADDR.
         reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         self.reserved.append(reservation)
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        native.allow_rebinding(reservation)
         reservation.bind((LOOPBACK, 0))
         port: int = reservation.getsockname()[1]
         if not sys.platform.startswith("linux"):
@@ -219,7 +230,9 @@ class Supervisor(Generic[C]):
         env = {**os.environ, **node.environment}
         node.paused = node.may_end = False
         if node.log is None:  # the node shares this terminal's session and ends with it
-            node.process = process = subprocess.Popen(command, cwd=node.cwd, env=env, stderr=subprocess.PIPE)
+            node.process = process = native.start_child(
+                command, env, hears_ctrl_c=True, cwd=node.cwd, stderr=subprocess.PIPE
+            )
             printer = threading.Thread(target=_print_output, args=(id, process), name=f"node {id}", daemon=True)
             printer.start()
             self._printers.append(printer)
@@ -230,8 +243,8 @@ class Supervisor(Generic[C]):
             if self._start_process is not None:
                 node.process = self._start_process(command, node.log)
                 return
-            node.process = subprocess.Popen(  # in a new session, so that Ctrl-C reaches only the supervisor
-                command, cwd=node.cwd, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            node.process = native.start_child(
+                command, env, hears_ctrl_c=False, cwd=node.cwd, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     def start_all(self) -> None:
@@ -262,7 +275,7 @@ class Supervisor(Generic[C]):
         Raises:
             subprocess.TimeoutExpired: The process did not exit within the timeout `seconds`, and was killed.
         """
-        self.process(id).send_signal(signal.SIGTERM)
+        native.ask_to_stop(self.process(id))
         return self.wait(id, seconds)
 
     def wait(self, id: int, seconds: float = _STOP_SECONDS) -> int:
@@ -281,12 +294,12 @@ class Supervisor(Generic[C]):
 
     def pause(self, id: int) -> None:
         """Suspend the process of node `id` with SIGSTOP. The node's connections stay open."""
-        self.process(id).send_signal(signal.SIGSTOP)
+        native.set_paused(self.process(id), True)
         self.nodes[id].paused = True
 
     def resume(self, id: int) -> None:
         """Resume the paused process of node `id` with SIGCONT."""
-        self.process(id).send_signal(signal.SIGCONT)
+        native.set_paused(self.process(id), False)
         self.nodes[id].paused = False
 
     def expect_end(self, id: int) -> Process:
@@ -320,8 +333,7 @@ class Supervisor(Generic[C]):
         """Send SIGTERM to all nodes, and kill those that are left after `seconds`. Return whether all exited with 0."""
         started = {id: node.process for id, node in self.nodes.items() if node.process is not None}
         for process in started.values():
-            process.send_signal(signal.SIGTERM)
-            process.send_signal(signal.SIGCONT)
+            native.ask_to_stop(process, resume=True)
         deadline = time.monotonic() + seconds
         for id in started:
             with suppress(subprocess.TimeoutExpired):
@@ -344,9 +356,8 @@ class Supervisor(Generic[C]):
         Returns:
             An exit code for this process: 0 if every node exited with 0, and otherwise 1.
         """
-        loop, stop = asyncio.get_running_loop(), asyncio.Event()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, stop.set)
+        stop = asyncio.Event()
+        on_stop(asyncio.get_running_loop(), stop.set)
         with ExitStack() as cleanup:
             cleanup.callback(self.stop_all)
             self.start_all()

@@ -9,6 +9,8 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from pyraft.util import native
+
 _RETRY_SECONDS: Final = 0.05
 _SUSPEND_CHECK_SECONDS: Final = 0.25
 """Seconds between checks for a machine suspend. asyncio's timers do not count suspended time."""
@@ -48,13 +50,9 @@ def now() -> float:
 def suspended() -> float:
     """Return the total seconds for which this machine was suspended, which `now` does not count.
 
-    The result is 0 on a system without CLOCK_BOOTTIME, and on an event loop with its own clock.
+    The result is 0 on Windows, where `now` counts it, and on an event loop with its own clock.
     """
-    clock = getattr(time, "CLOCK_BOOTTIME", None)
-    if clock is None or _has_own_time():
-        return 0.0
-    awake = time.clock_gettime(time.CLOCK_MONOTONIC)
-    return time.clock_gettime(clock) - awake
+    return 0.0 if _has_own_time() else native.suspended_seconds()
 
 
 def _has_own_time() -> bool:
@@ -88,7 +86,7 @@ class Held:
     def seconds_left(self) -> float:
         """The number of seconds for which no one else can get the lock, or 0 or less if the lock is lost.
 
-        On Linux, this accounts for time during which the machine was suspended.
+        This accounts for time during which the machine was suspended.
         """
         slept = self.slept  # read before `until`, since a renewing thread writes them in the opposite order
         return self.until - now() - max(0.0, suspended() - slept)

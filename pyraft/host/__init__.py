@@ -14,11 +14,6 @@ Example:
 
 from __future__ import annotations
 
-try:
-    import fcntl as _fcntl  # noqa: F401
-except ModuleNotFoundError:
-    raise ModuleNotFoundError("pyraft.host needs a POSIX system, such as Linux or macOS", name="fcntl") from None
-
 from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.client import Client
 from pyraft.host.clients import CheckByCaller, ClientServer, serve_clients

@@ -43,6 +43,7 @@ from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.new_directory import NewDirectory
 from pyraft.host.snapshots.store import SnapshotStore
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 from raftpb import ConfState, Snapshot, SnapshotMetadata
 
 __all__ = [
@@ -117,9 +118,9 @@ async def _save(pieces: AsyncGenerator[bytes, None], path: Path, check: Callable
             await _write(pieces, file)
         checked = await asyncio.to_thread(check, Path(unfinished))
         await asyncio.to_thread(sync_directory, Path(unfinished))  # `sync_directory` fsyncs a regular file too
-        Path(unfinished).replace(path)
+        native.rename(Path(unfinished), path)
     finally:
-        Path(unfinished).unlink(missing_ok=True)
+        native.remove(Path(unfinished), missing_ok=True)
     await asyncio.to_thread(sync_directory, path.parent)
     return checked
 

@@ -36,6 +36,7 @@ from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 from pyraft.host.state_directory import ReplacedStates, StateDirectory, state_error
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 
 logger = logging.getLogger("pyraft.host")
 
@@ -156,7 +157,7 @@ class SqliteStateMachine(ABC):
             raise
         for name in _names(self._directory):
             if _OWN.fullmatch(name) and not name.startswith(path.name):
-                (self._directory / name).unlink()
+                native.remove(self._directory / name)
         if database.has_stopped_erasing:
             logger.warning(_NOT_ERASED, path)
         return database
@@ -395,7 +396,7 @@ class _Database:
             # Keep this descriptor open. Closing it would release all of this process's locks on the file, including
             # SQLite's, and the next process to open the database would reset the WAL index while we use it
             # (sqlite.org/howtocorrupt.html, 2.2).
-            self._index = os.open(f"{path}-shm", os.O_RDONLY | os.O_CLOEXEC)
+            self._index = native.open_file(f"{path}-shm", os.O_RDONLY)
             self._watch.add(path.name, grows_to=1)
             self._watch.add(f"{path.name}-wal")
             self._watch.add(f"{path.name}-shm")  # if this file were replaced, connections would not see each other
@@ -501,7 +502,7 @@ class _Database:
             return is_there
 
     def _pages(self) -> tuple[int, int]:
-        last, copied = _INDEX.unpack(os.pread(self._index, _INDEX.size, 0))
+        last, copied = _INDEX.unpack(native.read_at(self._index, _INDEX.size, 0))
         return int(last), int(copied)
 
 
@@ -600,6 +601,9 @@ def _close_and_remove(database: _Database) -> None:
             _mark_replaced(connection, database.path)
         except (sqlite3.Error, OSError) as error:
             logger.warning("%s is replaced, but connections to it may go on reading old rows: %s", database.path, error)
+        if not native.CAN_DELETE_OPEN_FILES:
+            stack.close()
+            stack.enter_context(suppress(PermissionError))  # A reader has it open. The next start deletes it.
         _remove(database.path)
 
 
@@ -620,5 +624,4 @@ def _mark_replaced(connection: sqlite3.Connection, path: Path) -> None:
 def _remove(path: Path) -> None:
     """Delete a database file and its -wal, -shm and -journal files."""
     for suffix in ("", "-wal", "-shm", "-journal"):
-        with suppress(FileNotFoundError):
-            path.with_name(path.name + suffix).unlink()
+        native.remove(path.with_name(path.name + suffix), missing_ok=True)

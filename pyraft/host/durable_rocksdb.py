@@ -16,7 +16,6 @@ write-ahead log, including any data after a damaged record, and a refused startu
 from __future__ import annotations
 
 import re
-import shutil
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
@@ -34,6 +33,7 @@ from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 from pyraft.host.state_directory import ReplacedStates, StateDirectory, state_error
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 
 try:
     from rocksdict import AccessType, Checkpoint, DBCompressionType, Options, Rdict, WriteBatch
@@ -95,7 +95,7 @@ class RocksStateMachine(ABC):
         pairs = Pairs(self._place.find_state(_NAME))
         for name in names:
             if _OWN.fullmatch(name) and name != pairs.path.name:
-                shutil.rmtree(self._directory / name)
+                native.remove_tree(self._directory / name)
         return pairs
 
     @abstractmethod
@@ -180,7 +180,7 @@ class RocksStateMachine(ABC):
 
         self._replaced.remove_all_but_last()
         self.pairs.check_files()
-        path = self._place.replace_state(make, lambda arriving: shutil.rmtree(arriving, ignore_errors=True))
+        path = self._place.replace_state(make, lambda arriving: native.remove_tree(arriving, ignore_errors=True))
         replaced, self.pairs = self.pairs, Pairs(path)
         replaced.next = self.pairs
         self._replaced.readable.append(replaced)
@@ -510,8 +510,10 @@ class _Capture:
                 raise OSError(f"no checkpoint can be made: {self._problem}") from self._problem
             yield
         finally:
-            shutil.rmtree(self._path, ignore_errors=True)
-            shutil.rmtree(f"{self._path}.tmp", ignore_errors=True)  # RocksDB builds the checkpoint in this directory
+            native.remove_tree(self._path, ignore_errors=True)
+            native.remove_tree(
+                f"{self._path}.tmp", ignore_errors=True
+            )  # RocksDB builds the checkpoint in this directory
 
     def close(self) -> None:
         """Release the capture, so that a checkpoint that is still queued is skipped."""
@@ -520,7 +522,7 @@ class _Capture:
 
 def _close_and_remove(pairs: Pairs) -> None:
     if pairs.close():
-        shutil.rmtree(pairs.path)
+        native.remove_tree(pairs.path)
 
 
 def _fill(pairs: Pairs, items: Iterable[tuple[bytes, bytes]]) -> None:

@@ -9,7 +9,6 @@ long. Its result must not replace the state that a newer state machine uses. A l
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import threading
@@ -21,6 +20,7 @@ from typing import Final, Generic, TypeVar
 
 from pyraft.host.base import forks
 from pyraft.host.log.directory import DataDirectoryError, in_use, make_directory, refuse_inherited, sync_directory
+from pyraft.util import native
 
 S = TypeVar("S")
 
@@ -46,6 +46,7 @@ class StateDirectory:
         """
         refuse_inherited(path)
         make_directory(path, 0o700)
+        native.check_path_length(path / "path-length".ljust(len(f"snapshot-999999{suffix}-journal"), "-"))
         self._path = path.resolve()
         self._given_path = path
         """The path as the application gave it, for error messages."""
@@ -92,7 +93,7 @@ class StateDirectory:
         with _LOCK:
             if _OWNERS[self._path][-1:] != [self] or _TAKEN[self._path] != taken:
                 raise RuntimeError(f"{self._path} belongs to another state machine of this process by now")
-            old.rename(new)
+            native.rename(old, new)
 
     def close(self) -> None:
         """Release the claim on the directory."""
@@ -100,7 +101,7 @@ class StateDirectory:
             if self in _OWNERS[self._path]:
                 _OWNERS[self._path].remove(self)
                 if not any(os.path.sameopenfile(self._fd, other._fd) for other in _OWNERS[self._path]):
-                    fcntl.flock(self._fd, fcntl.LOCK_UN)  # unlock explicitly: a new child may share the descriptor
+                    native.unlock(self._fd)
                 forks.release(self)
                 os.close(self._fd)
             if not _OWNERS[self._path]:
@@ -151,12 +152,12 @@ def state_error(path: Path, problem: str) -> DataDirectoryError:
 
 def _lock(path: Path, owners: list[StateDirectory]) -> int:
     """Lock `path` against other processes, and return the descriptor. `owners` in this process share one lock."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = native.open_for_lock(path)
     try:
         for owner in owners:
             if os.path.sameopenfile(fd, owner._fd):
                 return os.dup2(owner._fd, fd, inheritable=False)
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        native.lock(fd)
     except OSError as error:
         os.close(fd)
         if isinstance(error, BlockingIOError):

@@ -30,6 +30,7 @@ from pyraft.host.log.tables import FORMAT, TABLES, Reader
 from pyraft.io.lone_file import LoneFile
 from pyraft.io.old_formats import StoredLog, empty_log, read_old_format, synced_commits
 from pyraft.io.snapshot_files import SnapshotFiles
+from pyraft.util import native
 from raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
 from raftpb.codec import decode_hard_state, encode_hard_state
 
@@ -137,7 +138,7 @@ def _convert_old(connection: sqlite3.Connection, place: LoneFile, snapshots: Sna
     except sqlite3.Error as error:
         if found_no_space(error):
             for unused in snapshots.paths():
-                unused.unlink()
+                native.remove(unused)
         raise
 
 
@@ -147,7 +148,7 @@ def _convert(connection: sqlite3.Connection, place: LoneFile, snapshots: Snapsho
     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     place.reset_mark()
     for unfinished in snapshots.paths():
-        unfinished.unlink()
+        native.remove(unfinished)
     base = Snapshot(b"", SnapshotMetadata(ConfState(), stored.compacted, stored.compacted_term))
     snapshot = Snapshot(snapshots.store(stored.snapshot.data), stored.snapshot.metadata)
     records: list[Record] = [

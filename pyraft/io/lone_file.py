@@ -13,6 +13,7 @@ from typing import Final
 
 from pyraft.host.base import forks
 from pyraft.host.log.directory import LogPlace, decode_mark, lock_file, make_directory, write_empty_mark
+from pyraft.util import native
 
 _MODE: Final = 0o644
 """Permissions of the mark and lock files, which hold only numbers. SQLite uses the same for the database."""
@@ -25,6 +26,7 @@ class LoneFile(LogPlace):
         """Lock the database at `path`, which need not exist. Raises DirectoryLockedError, and OSError."""
         super().__init__(path, path.with_name(f"{path.name}-synced"))
         make_directory(self.path)
+        native.check_path_length(self.side_file("snapshot-000000"))
         with forks.NO_FORK:
             self._lock_fd = lock_file(self.side_file("lock"), _MODE)
             forks.hold(self, self._lock_fd)

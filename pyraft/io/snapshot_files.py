@@ -9,15 +9,10 @@ can leave only unreferenced files, which are removed at the next open.
 
 from __future__ import annotations
 
-import fcntl
 import logging
-import os
 import re
-import signal
 import stat
-import sys
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from itertools import chain, count
 from pathlib import Path
 from struct import Struct
@@ -27,6 +22,7 @@ from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, damaged, sync_directory
 from pyraft.host.snapshots.file_writer import check_space
 from pyraft.host.snapshots.files import DiskFiles
+from pyraft.util import native
 
 logger = logging.getLogger("pyraft.io")
 
@@ -103,7 +99,8 @@ class SnapshotFiles:
             return reference.removeprefix(_INLINE)
         *_, size, checksum = _FILE_REFERENCE.unpack(reference)
         try:
-            data = path.read_bytes()
+            with open(path, "rb", opener=native.open_file) as file:  # A newer snapshot may delete it meanwhile.
+                data = file.read()
         except FileNotFoundError:
             raise DataDirectoryError(path, "is missing, and held the snapshot", MEMBER_IS_LOST) from None
         if len(data) != size or crc32(data) != checksum:
@@ -116,7 +113,7 @@ class SnapshotFiles:
         size = synced = checksum = 0
         step = _STEP_BYTES
         parts = (memoryview(piece)[start : start + step] for piece in pieces for start in range(0, len(piece), step))
-        with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+        with open(path, "xb", opener=lambda name, flags: native.open_file(name, flags, mode)) as file:
             for part in parts:
                 check_space(self._disk.free() - len(part), size + len(part))
                 checksum = crc32(part, checksum)
@@ -159,21 +156,8 @@ def remove(path: Path, *, in_steps: bool = False) -> None:
     """
     try:
         if in_steps:
-            with suppress(OSError), path.open("r+b", buffering=0) as file:
-                path.unlink()
-                _shorten_if_unused(file.fileno())
-        path.unlink(missing_ok=True)
+            native.remove_in_steps(path, _STEP_BYTES)
+        else:
+            native.remove(path, missing_ok=True)
     except OSError as error:
         logger.warning("an unused snapshot cannot be removed: %s", error)
-
-
-def _shorten_if_unused(descriptor: int) -> None:
-    """Free an unlinked file step by step, unless a backup may need it: through a hard link, or while it copies it."""
-    status = os.fstat(descriptor)
-    if sys.platform == "linux" and status.st_nlink == 0 and status.st_size > _STEP_BYTES:
-        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # The default signal of a lease would end the process.
-        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)  # Raises OSError if the file is open elsewhere.
-        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-        for size in range(status.st_size - _STEP_BYTES, 0, -_STEP_BYTES):
-            os.ftruncate(descriptor, size)
-            os.fsync(descriptor)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import signal
 import sys
 import threading
 import time
@@ -37,6 +36,7 @@ from pyraft.service.statemachine.class_checks import check_declarations
 from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.schema import Schema
 from pyraft.service.statemachine.snapshot_warnings import foreseen_losses
+from pyraft.util import native
 
 logger = logging.getLogger(__name__)
 
@@ -463,7 +463,7 @@ async def _end_after_failure(host: Host) -> None:
     timer = threading.Timer(_EXIT_SECONDS, end_process, [1])
     timer.daemon = True
     timer.start()
-    os.kill(os.getpid(), signal.SIGTERM)
+    native.stop_this_process()
 
 
 def end_process(status: int) -> NoReturn:

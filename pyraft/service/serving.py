@@ -6,7 +6,6 @@ import asyncio
 import importlib
 import logging
 import os
-import signal
 import sys
 from typing import Any, Final
 
@@ -14,6 +13,7 @@ from pyraft.host import GroupError, new_event_loop, tune_garbage_collector
 from pyraft.host.support import raise_open_files_limit
 from pyraft.service.service import Service, end_process
 from pyraft.user_input import printable
+from pyraft.util import native
 
 logger = logging.getLogger(__name__)
 
@@ -64,15 +64,12 @@ async def _run(service: Service) -> int:
     starting = loop.create_task(service.start())
 
     def stop() -> None:
-        for number in (signal.SIGTERM, signal.SIGINT):  # a second signal ends the process at once
-            loop.remove_signal_handler(number)
-            signal.signal(number, signal.SIG_DFL)
+        native.on_stop(loop, None)  # a second signal ends the process at once
         starting.cancel()  # startup may be waiting for a repair
         if not stopped.done():
             stopped.set_result(None)
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop)
+    native.on_stop(loop, stop)
     try:
         host = (await starting).host
     except asyncio.CancelledError:

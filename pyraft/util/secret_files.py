@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from pyraft.user_input import InputError, StrPath, decode_text, printable
+from pyraft.util import native
 
 __all__ = ["check_secret", "read_secret", "write_secret"]
 
@@ -73,5 +74,5 @@ def _check(path: str, found: os.stat_result) -> None:
 
 def write_secret(path: StrPath, data: bytes) -> None:
     """Create a new file with mode 0600 and write `data` to it. Raises FileExistsError or another OSError."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with open(native.open_file(os.fspath(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(data)

@@ -173,7 +173,7 @@ def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
 
 def test_what_is_beside_the_core_needs_only_the_standard_library() -> None:
     def other_packages(module):
-        return {imported.split(".")[0] for imported in imports(module) - set(BESIDE)} - STANDARD
+        return {imported.split(".")[0] for imported in imports(module) - {*BESIDE, "pyraft.util.native"}} - STANDARD
 
     assert found_in(BESIDE, other_packages) == {}
 
@@ -201,7 +201,7 @@ def forbidden_imports(module):
             continue
         if own == "pyraft.io" and f"{package}.".startswith(HOST_PARTS):
             continue
-        if package == "pyraft.moved":
+        if package == "pyraft.moved" or (package, name) == ("pyraft.util", "native"):
             continue
         if package in open_packages:
             if name not in public_names(package):

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from pyraft.host.errors import NotServedError
+from pyraft.util import native
 
 INHERITED: Final = (
     "it belongs to the process from which this one was forked; open it after the fork, or start this process with the "
@@ -53,7 +54,8 @@ _inherited_directories: Final[set[Path]] = set()
 
 def hold(holder: object, fd: int) -> None:
     """Make forked children drop `fd`, until `holder` is freed or passed to `release`."""
-    _held[holder] = _Held(fd, _inode(fd), None, ())
+    if native.CAN_FORK:  # Elsewhere a socket has no inode.
+        _held[holder] = _Held(fd, _inode(fd), None, ())
 
 
 def hold_directory(holder: object, lock: int, directory: Path, names: tuple[str, ...]) -> None:
@@ -111,7 +113,7 @@ def _give_up_descriptors() -> None:
         with suppress(OSError):
             if _inode(one.fd) == one.inode:  # the event loop may have closed the socket without `release`
                 fds.append(one.fd)
-    nothing = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+    nothing = native.open_file(os.devnull, os.O_RDONLY)
     for fd in fds:
         os.dup2(nothing, fd, inheritable=False)
     os.close(nothing)
@@ -129,4 +131,4 @@ def _in_child() -> None:
         _give_up_descriptors()
 
 
-os.register_at_fork(before=NO_FORK.acquire, after_in_parent=NO_FORK.release, after_in_child=_in_child)
+native.register_at_fork(before=NO_FORK.acquire, after_in_parent=NO_FORK.release, after_in_child=_in_child)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 import socket
-from contextlib import suppress
 from itertools import islice
 from typing import Final
+
+from pyraft.util import native
 
 ADVICE: Final = "raise the limit on open files with `ulimit -n`, or with LimitNOFILE under systemd"
 
@@ -25,7 +25,8 @@ _UNLIMITED: Final = 2**31 - 1
 
 def open_files_limit() -> int:
     """Return the process's soft limit on open files, or a huge number if there is no limit."""
-    return _limits()[0]
+    limit = native.open_files_limit()
+    return _UNLIMITED if limit is None else min(limit, _UNLIMITED)
 
 
 def raise_open_files_limit(count: int = _USUAL_LIMIT) -> None:
@@ -33,10 +34,7 @@ def raise_open_files_limit(count: int = _USUAL_LIMIT) -> None:
 
     Call this function only in a program's `main`, because the limit applies to the whole process and its children.
     """
-    soft, hard = _limits()
-    if soft < (wanted := min(count, hard)):
-        with suppress(ValueError, OSError):  # macOS has a further limit, which it does not report
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    native.raise_open_files_limit(count)
 
 
 def has_reserved_descriptor(end: object) -> bool:
@@ -63,15 +61,6 @@ def with_advice(error: BaseException) -> str:
     if getattr(error, "sqlite_errorname", "").startswith("SQLITE_CANTOPEN") and _are_few_free():
         return f"{error}; the process is at or near its limit of {open_files_limit()} open files: {ADVICE}"
     return str(error)
-
-
-def _limits() -> tuple[int, int]:
-    """Return the soft and the hard limit."""
-    soft, hard = (
-        _UNLIMITED if limit == resource.RLIM_INFINITY else min(limit, _UNLIMITED)
-        for limit in resource.getrlimit(resource.RLIMIT_NOFILE)
-    )
-    return soft, hard
 
 
 def _are_few_free() -> bool:

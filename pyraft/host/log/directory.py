@@ -1,7 +1,7 @@
 """The data directory: its layout, its lock, and the mark that detects lost transactions.
 
     raft.db, raft.db-wal   the log, with the SQLite backend (`pyraft.host.log.sqlite`)
-    raft.segments/         the log, with the other backends
+    raft.segments/         the log, with the other backends; Windows adds an empty file `lock`
     raft.rocksdb/
     raft.kind              names the backend in use; without this file it is SQLite
     raft.any-kind          the first start may still choose another backend (`pyraft.host.log.first_start`)
@@ -24,13 +24,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import re
 import shlex
 import sqlite3
 import struct
-import sys
 import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -40,6 +38,7 @@ from pyraft.host.base import forks, open_files
 from pyraft.host.log import format_1
 from pyraft.host.log.file_owner import give_to_owner
 from pyraft.host.log.watch import FileWatch
+from pyraft.util import native
 from raftpb.errors import reduce_error
 
 _SLOT: Final = struct.Struct(">QI")
@@ -57,6 +56,9 @@ DATA: Final = {"sqlite": "raft.db", "segments": "raft.segments", "rocksdb": "raf
 """The name of the log's file or directory, by log backend."""
 
 ANY_KIND: Final = "raft.any-kind"
+
+_LONGEST_PATH: Final = f"snapshots/{2**63}/incoming-999999999-99999-{'f' * 32}/machine/state.bytes"
+"""A sample of the longest path in a data directory. A state machine may choose longer names for its own files."""
 
 _TRACES: Final = ("snapshots", "raft.db-wal", *DATA.values())
 """Names, other than the mark file, which show that a node has used a directory."""
@@ -146,7 +148,7 @@ class LogPlace:
         self._marked_at = 0
 
     def _open_mark(self) -> int:
-        self._mark_fd = os.open(self._mark_path, os.O_RDWR | os.O_CLOEXEC)
+        self._mark_fd = native.open_file(self._mark_path, os.O_RDWR, pinned=True)
         self.watch.add(self._mark_path.name, fd=self._mark_fd)
         return self._read_mark()
 
@@ -157,7 +159,7 @@ class LogPlace:
         """
         self.watch.check()
         try:
-            found = os.pread(self._mark_fd, len(self._marked), self._marked_at)
+            found = native.read_at(self._mark_fd, len(self._marked), self._marked_at)
         except OSError as error:
             raise _named(error, self._mark_path) from error
         if found != self._marked:  # copying over the directory keeps all names and inodes
@@ -175,7 +177,7 @@ class LogPlace:
     def sync(self) -> None:
         """Fsync the mark file and the directory."""
         with _naming(self._mark_path):
-            os.fsync(self._mark_fd)
+            native.sync_file(self._mark_fd)
         with _naming(self.path):
             sync_directory(self.path)
 
@@ -192,7 +194,7 @@ class LogPlace:
         return holds_data(self.database)
 
     def _read_mark(self) -> int:
-        mark = decode_mark(os.pread(self._mark_fd, _SLOT_DISTANCE + _SLOT.size, 0))
+        mark = decode_mark(native.read_at(self._mark_fd, _SLOT_DISTANCE + _SLOT.size, 0))
         if mark is None:
             raise DataDirectoryError(
                 self._mark_path, f"is damaged, so nothing shows that {self.database.name} is complete", MEMBER_IS_LOST
@@ -217,6 +219,8 @@ class DataDirectory(LogPlace):
             if not create and not self._has_data():
                 raise DataDirectoryError(path, "holds no data of a node", "Check the path")
             make_directory(path, 0o700)
+            if create:
+                native.check_path_length(path / "path-length".ljust(len(_LONGEST_PATH), "-"))
             refuse_inherited(path)
             self._lock_fd = lock_file(path / "raft.lock")
             forks.hold_directory(self, self._lock_fd, path, ("raft.mark", "snapshots/", *DATA.values()))
@@ -316,7 +320,7 @@ def write_all(fd: int, data: bytes, at: int) -> None:
     """
     view = memoryview(data)
     while view:
-        written = os.pwrite(fd, view, at)
+        written = native.write_at(fd, view, at)
         if written == 0:
             raise OSError(errno.EIO, "a write made no progress")
         at += written
@@ -326,13 +330,13 @@ def write_all(fd: int, data: bytes, at: int) -> None:
 def set_kind(path: Path, kind: str) -> None:
     """Atomically and durably record `kind` as the log backend of the directory `path`."""
     unfinished = path / "raft.kind.new"
-    fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    fd = native.open_file(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         write_all(fd, f"{kind}\n".encode(), 0)
-        os.fsync(fd)
+        native.sync_file(fd)
     finally:
         os.close(fd)
-    unfinished.rename(path / "raft.kind")
+    native.rename(unfinished, path / "raft.kind")
     sync_directory(path)
 
 
@@ -355,14 +359,14 @@ def write_empty_mark(mark: Path, unfinished: Path, mode: int) -> None:
     """Atomically replace the file `mark` with one for transaction 0, using `unfinished` as the temporary file."""
     number = struct.pack(">Q", 0)
     slot = number + struct.pack(">I", zlib.crc32(number))
-    fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
+    fd = native.open_file(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
         write_all(fd, slot, 0)
         write_all(fd, slot, _SLOT_DISTANCE)
-        os.fsync(fd)
+        native.sync_file(fd)
     finally:
         os.close(fd)
-    unfinished.rename(mark)
+    native.rename(unfinished, mark)
     sync_directory(mark.parent)
 
 
@@ -409,14 +413,7 @@ def make_directory(path: Path, mode: int = 0o777) -> None:
 
 def sync_directory(path: Path) -> None:
     """Fsync a directory or a file, including the drive's cache on macOS."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        if sys.platform == "darwin":
-            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-        else:
-            os.fsync(fd)
-    finally:
-        os.close(fd)
+    native.sync_path(path)
 
 
 @contextlib.contextmanager
@@ -434,13 +431,13 @@ def _named(error: OSError, path: Path) -> OSError:
 
 def lock_file(path: Path, mode: int = 0o600) -> int:
     """Lock a file exclusively, write this process's id into it, and return the descriptor that holds the lock."""
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, mode)
+    fd = native.open_file(path, os.O_RDWR | os.O_CREAT, mode, pinned=True)
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        native.lock(fd)
         os.ftruncate(fd, 0)
         write_all(fd, b"%d\n" % os.getpid(), 0)
     except BlockingIOError:
-        owner = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
+        owner = native.read_at(fd, 32, 0).decode("ascii", "replace").strip()
         os.close(fd)
         if owner == str(os.getpid()):
             way_out = "This process has that id. Close the host that has the directory, here or in another container"
@@ -456,11 +453,11 @@ def lock_file(path: Path, mode: int = 0o600) -> int:
 @contextlib.contextmanager
 def locked(data: Path) -> Iterator[None]:
     """Lock the log's own directory too, in case `raft.lock` is deleted. Raises DataDirectoryError."""
-    fd = os.open(data, os.O_RDONLY | os.O_CLOEXEC)
+    fd = native.open_for_lock(data)
     holder = forks.Handle()
     forks.hold(holder, fd)
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        native.lock(fd)
         yield
     except BlockingIOError:
         raise in_use(data, "another process") from None
@@ -470,7 +467,7 @@ def locked(data: Path) -> Iterator[None]:
 
 def _unlock(holder: object, fd: int) -> None:
     with contextlib.suppress(OSError):
-        fcntl.flock(fd, fcntl.LOCK_UN)  # unlock explicitly: a new child may share the descriptor
+        native.unlock(fd)
     forks.release(holder)
     os.close(fd)
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
-import stat
 from pathlib import Path
+
+from pyraft.util import native
 
 logger = logging.getLogger("pyraft.host")
 
@@ -18,22 +19,7 @@ def first_missing(path: Path) -> Path | None:
 
 def give_to_owner(directory: Path, *, like: Path) -> None:
     """If running as root, chown `directory` and the root-owned files in it to the owner of `like`."""
-    if os.geteuid() != 0:
-        return
     try:
-        owner = like.stat()
-        if owner.st_uid == 0:
-            return
-        for _, _, names, folder in os.fwalk(directory.resolve()):
-            for name in (".", *names):
-                _give(name, folder, owner)
+        native.give_to_owner(directory, like)
     except OSError as error:
         logger.warning("%s has root-owned files that only root can read; use chown -R (%s)", directory, error)
-
-
-def _give(name: str, folder: int, owner: os.stat_result) -> None:
-    found = os.stat(name, dir_fd=folder, follow_symlinks=False)
-    # Skip files with several hard links: they may be root's own files from elsewhere.
-    is_only_here = stat.S_ISDIR(found.st_mode) or found.st_nlink == 1
-    if found.st_uid == 0 and is_only_here:
-        os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pyraft.host.log.directory import ANY_KIND, kind_of, sync_directory
 from pyraft.host.log.migration import migrate, remove_leftovers
+from pyraft.util import native
 
 logger = logging.getLogger("pyraft.host")
 
@@ -39,4 +40,4 @@ def take_kind(directory: Path, asked: str) -> None:
 def keep_kind(directory: Path) -> None:
     """Make the directory's log backend final, once a node has opened the log."""
     with suppress(OSError):  # the file is usually missing, and a leftover one is harmless
-        (directory / ANY_KIND).unlink()
+        native.remove(directory / ANY_KIND)

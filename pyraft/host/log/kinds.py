@@ -13,6 +13,7 @@ from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DATA, DataDirectory, kind_of
 from pyraft.host.log.segments import store as segments
 from pyraft.host.log.transaction import CheckedStore, View
+from pyraft.util import native
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +35,7 @@ def find_kind(name: str) -> Kind:
     if name == "segments":
         return Kind(segments.open_segments, segments.open_offline, segments.look)
     try:
+        native.require_posix("RocksDB")
         from pyraft.host.log import rocksdb
     except ModuleNotFoundError as error:
         raise ValueError(f"a log of the kind {name} {what_is_missing(error)}") from error

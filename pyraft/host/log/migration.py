@@ -9,7 +9,6 @@ After a later one, the next attempt only deletes the old log. The disk must have
 
 from __future__ import annotations
 
-import shutil
 import struct
 from collections.abc import Iterator
 from contextlib import closing
@@ -32,6 +31,7 @@ from pyraft.host.log.interface import Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.transaction import CheckedStore
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 from raftpb import Entry, Snapshot, SnapshotMetadata, encode_conf_state, encode_entry
 
 _PAGE_BYTES: Final = 4 << 20
@@ -55,6 +55,7 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
     full; nothing has changed in these cases. A restored or converted directory whose backend is not chosen yet accepts
     `sqlite` as `source`, which such directories had up to release 0.3.
     """
+    native.require_posix("migrating a log")  # Windows cannot replace the mark file while the old log has it open.
     directory = as_path(directory, "directory")
     found, beside = kind_of(directory), directory / "migration"
     is_unchosen = source == "sqlite" != target and bool(found) and (directory / ANY_KIND).exists()
@@ -83,7 +84,7 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
             copied = _digest(new)
         if copied != _digest(old):
             raise DataDirectoryError(beside, "differs from the original log", "Check the disk and the memory")
-        (beside / DATA[target]).rename(directory / DATA[target])
+        native.rename(beside / DATA[target], directory / DATA[target])
         sync_directory(directory)
         reset_mark(directory)
         set_kind(directory, target)
@@ -169,6 +170,6 @@ def _pages(storage: WritableStorage) -> Iterator[list[Entry]]:
 def _delete(*paths: Path) -> None:
     for path in paths:
         if path.is_dir():
-            shutil.rmtree(path)
+            native.remove_tree(path)
         else:
-            path.unlink(missing_ok=True)
+            native.remove(path, missing_ok=True)

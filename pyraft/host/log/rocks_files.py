@@ -22,6 +22,9 @@ from typing import Any, Final, NamedTuple
 from pyraft.host.log.directory import DataDirectoryError, sync_directory, system_errors
 from pyraft.host.log.segments.files import sync_file
 from pyraft.host.log.watch import FileWatch, WatchedFile
+from pyraft.util import native
+
+native.require_posix("RocksDB")  # Windows syncs no file through a descriptor for reading.
 
 _WAL: Final = re.compile(r"([0-9]+)\.log")
 
@@ -35,7 +38,7 @@ def _protect_forked_children() -> None:
     libc = ctypes.CDLL(None)
     if hasattr(libc, "on_exit") and hasattr(libc, "fcloseall"):
         for function in (libc._exit, libc.fcloseall):  # they run in reverse order, and each gets the exit code
-            os.register_at_fork(after_in_child=partial(libc.on_exit, function, None))
+            native.register_at_fork(after_in_child=partial(libc.on_exit, function, None))
 
 
 class _Wal(NamedTuple):
@@ -67,7 +70,7 @@ class RocksFiles:
         self._lock = _inode(self._path / "LOCK")
         """The inode of RocksDB's LOCK file. Never open that file: closing it would release RocksDB's lock."""
         self._watch = FileWatch(path, error, self._check_names)
-        self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)  # held open, so that its inode is not reused
+        self._fd = native.open_file(path, os.O_RDONLY)  # held open, so that its inode is not reused
         try:
             self._watch.add("", fd=self._fd)
             self._find_wal()
@@ -149,7 +152,7 @@ class RocksFiles:
         number, name = self._last_wal()
         if number <= (0 if self._wal is None else self._wal.number):
             return False
-        fd = os.open(self._path / name, os.O_RDONLY | os.O_CLOEXEC)
+        fd = native.open_file(self._path / name, os.O_RDONLY)
         found = os.fstat(fd)
         if self._wal is not None:
             self._older.append(self._wal.fd)

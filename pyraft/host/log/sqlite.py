@@ -36,6 +36,7 @@ from pyraft.host.log.tables import Found, Reader, cannot_open
 from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
 from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 
 WAL_LIMIT_BYTES: Final = 4 << 20
 
@@ -119,7 +120,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         with self.transaction(sync=True) as transaction:
             transaction.identity = started(found.contents, asked)
         directory.sync()  # SQLite syncs the directory too, but does not report a failure
-        self._wal = os.open(wal, os.O_RDONLY | os.O_CLOEXEC)
+        self._wal = native.open_file(wal, os.O_RDONLY)
         resources.callback(os.close, self._wal)
         directory.watch.add(wal.name, fd=self._wal, grows_to=WAL_LIMIT_BYTES)
         frame_bytes = _FRAME_HEADER_BYTES + int(connection.execute("PRAGMA page_size").fetchone()[0])
@@ -140,7 +141,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         self._check_usable()
         # The file is reused, so its size says nothing. Instead, test whether the frame at the limit has the header's
         # current salt (https://sqlite.org/fileformat2.html#the_write_ahead_log).
-        if os.pread(self._wal, 8, self._limit_at + 8) == os.pread(self._wal, 8, 16):
+        if native.read_at(self._wal, 8, self._limit_at + 8) == native.read_at(self._wal, 8, 16):
             self.merge()
 
     def merge(self) -> None:
@@ -304,7 +305,7 @@ def _read_only(path: Path, mark: int, reader: type[Reader] = Reader) -> Found:
             found = reader(connection, path).read(mark)
     finally:
         for helper in made:
-            helper.unlink(missing_ok=True)
+            native.remove(helper, missing_ok=True)
     if found is None:
         raise damaged(path, "nothing was ever written to it")
     return found

@@ -19,6 +19,7 @@ from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.resolver import Resolver, Target, split_address
 from pyraft.host.net.streams import ProtocolFactory, StreamServer
 from pyraft.host.net.tls import TlsFiles, explain
+from pyraft.util import native
 
 _BACKLOG: Final = 128
 _ACCEPT_AGAIN_SECONDS: Final = 0.5
@@ -157,7 +158,7 @@ class TcpServer:
     ) -> None:
         listening = (system or System()).make_socket(family)
         try:
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            native.allow_rebinding(listening)
             if is_one_family and family == socket.AF_INET6:
                 listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             listening.bind(place)
@@ -177,6 +178,7 @@ class TcpServer:
         self._is_for_clients = is_for_clients
         self._handshake_room = handshake_room
         self._is_paused = False
+        self._end_watch: Callable[[], object] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
         forks.own(self)
@@ -186,7 +188,7 @@ class TcpServer:
         """Pause or resume accepting. While paused, new connections wait in the listen backlog."""
         if is_paused != self._is_paused and self._socket is not None:
             self._is_paused = is_paused
-            asyncio.get_running_loop().remove_reader(self._socket)
+            self._unwatch()
             self._listen()
 
     def accept_last(self) -> None:
@@ -208,12 +210,17 @@ class TcpServer:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _listen(self) -> None:
-        if self._socket is not None and not self._is_paused:
-            asyncio.get_running_loop().add_reader(self._socket, self._accept)
+        if self._socket is not None and not self._is_paused and self._end_watch is None:
+            self._end_watch = native.watch_listener(self._socket, self._accept)
+
+    def _unwatch(self) -> None:
+        if self._end_watch is not None:
+            self._end_watch()
+            self._end_watch = None
 
     def _stop_listening(self) -> None:
         if self._socket is not None:
-            asyncio.get_running_loop().remove_reader(self._socket)
+            self._unwatch()
             self._socket.close()
             self._socket = None
 
@@ -222,13 +229,12 @@ class TcpServer:
         assert self._socket is not None
         try:
             end, place = self._socket.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except (BlockingIOError, InterruptedError, ConnectionAbortedError, ConnectionResetError):
             return False
         except OSError as error:  # out of file descriptors: pause to avoid a busy loop
             self._log.warn(0, f"cannot accept a connection: {open_files.with_advice(error)}")
-            loop = asyncio.get_running_loop()
-            loop.remove_reader(self._socket)
-            loop.call_later(_ACCEPT_AGAIN_SECONDS, self._listen)
+            self._unwatch()
+            asyncio.get_running_loop().call_later(_ACCEPT_AGAIN_SECONDS, self._listen)
             return False
         if self._context is not None:
             self._make_room_for_handshake(end)

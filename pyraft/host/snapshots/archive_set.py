@@ -9,7 +9,6 @@ The list is written last, so its presence shows that the set was completed.
 from __future__ import annotations
 
 import json
-import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from hashlib import blake2b
@@ -20,6 +19,7 @@ from urllib.parse import quote
 from pyraft.host.log.directory import make_directory, sync_directory
 from pyraft.host.snapshots.archive import Archive, ArchiveError
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 
 _CONTENTS: Final = "contents.json"
 _SUFFIX: Final = ".backup"
@@ -39,7 +39,7 @@ class SetWriter:
         """True if the directory already holds a backup set."""
         if self.replaces:
             self._place = self._directory / "unfinished"
-            shutil.rmtree(self._place, ignore_errors=True)
+            native.remove_tree(self._place, ignore_errors=True)
 
     def path(self, group: str) -> Path:
         """Return where the archive of a group is to be written."""
@@ -62,14 +62,14 @@ class SetWriter:
         unfinished.write_text(json.dumps({"version": _VERSION, "files": files}, indent=1), "ascii")
         sync_directory(unfinished)
         for name in _archives(directory) - files.keys():
-            (directory / name).replace(directory / f"{name}.old")
+            native.rename(directory / name, directory / f"{name}.old")
         if self.replaces:
             for name in written:
-                (self._place / name).replace(directory / name)
-            shutil.rmtree(self._place, ignore_errors=True)
+                native.rename(self._place / name, directory / name)
+            native.remove_tree(self._place, ignore_errors=True)
         make_directory(directory)
         sync_directory(directory)
-        unfinished.replace(directory / _CONTENTS)
+        native.rename(unfinished, directory / _CONTENTS)
         sync_directory(directory)
 
 

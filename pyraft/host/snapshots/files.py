@@ -7,13 +7,13 @@ raises FileNotFoundError. Calls are independent, so several threads may work on 
 from __future__ import annotations
 
 import os
-import shutil
 import threading
 from pathlib import Path
 from typing import Final, Protocol
 
 from pyraft.host.log.directory import make_directory, sync_directory
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 
 PLENTY: Final = 1 << 62
 
@@ -86,10 +86,10 @@ class DiskFiles:
         """Return `size` bytes of the file at `path`, starting at `offset`. The result is shorter if the file ends
         first.
         """
-        fd = os.open(self.place / path, os.O_RDONLY | os.O_CLOEXEC)
+        fd = native.open_file(self.place / path, os.O_RDONLY)
         try:
-            data = os.pread(fd, size, offset)
-            while 0 < len(data) < size and (more := os.pread(fd, size - len(data), offset + len(data))):
+            data = native.read_at(fd, size, offset)
+            while 0 < len(data) < size and (more := native.read_at(fd, size - len(data), offset + len(data))):
                 data += more
             return data
         finally:
@@ -107,19 +107,19 @@ class DiskFiles:
         try:
             view = memoryview(data)
             while view:
-                written = os.pwrite(fd, view, offset)
+                written = native.write_at(fd, view, offset)
                 view, offset = view[written:], offset + written
         finally:
             os.close(fd)
 
     def _open(self, path: str, flags: int = 0) -> int:
         target = self.place / path
-        flags |= os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
+        flags |= os.O_WRONLY | os.O_CREAT
         try:
-            return os.open(target, flags, 0o600)
+            return native.open_file(target, flags, 0o600)
         except FileNotFoundError:
             make_directory(target.parent, 0o700)
-            return os.open(target, flags, 0o600)
+            return native.open_file(target, flags, 0o600)
 
     def sync(self, path: str) -> None:
         """Sync the file at `path` to disk. If `path` is a directory, sync its list of entries."""
@@ -127,12 +127,12 @@ class DiskFiles:
 
     def rename(self, old: str, new: str) -> None:
         """Atomically rename the directory `old` to `new`."""
-        (self.place / old).rename(self.place / new)
+        native.rename(self.place / old, self.place / new)
 
     def remove(self, path: str) -> None:
         """Delete the directory at `path` with all its contents. Do nothing if the directory does not exist."""
         try:
-            shutil.rmtree(self.place / path)
+            native.remove_tree(self.place / path)
         except FileNotFoundError:
             return
 
@@ -140,7 +140,7 @@ class DiskFiles:
         """Move the file `source` from the file system to `path` in this storage."""
         target = self.place / path
         make_directory(target.parent, 0o700)
-        source.rename(target)
+        native.rename(source, target)
 
     def free(self) -> int:
         """Return the number of bytes that are available on the disk, or a large constant if the disk does not tell.
@@ -151,10 +151,10 @@ class DiskFiles:
         while not place.exists():
             place = place.parent
         try:
-            found = os.statvfs(place)
+            free = native.free_bytes(place)
         except OSError:  # If the disk is broken, the write will report it.
             return PLENTY
-        return found.f_bavail * found.f_frsize if found.f_blocks and found.f_frsize else PLENTY
+        return PLENTY if free is None else free
 
 
 class MemoryFiles:
@@ -222,7 +222,7 @@ class MemoryFiles:
     def take(self, source: Path, path: str) -> None:
         """Move the file `source` from the file system to `path` in this storage."""
         self.write(path, 0, source.read_bytes())
-        source.unlink()
+        native.remove(source)
 
     def free(self) -> int:
         """Return a large constant as the number of free bytes, because these files use no disk."""

@@ -11,7 +11,6 @@ The directory is filled in place because it may be a mount point, which cannot b
 from __future__ import annotations
 
 import logging
-import shutil
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
@@ -34,6 +33,7 @@ from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.log.kinds import choose_kind, kind_in
 from pyraft.host.log.transaction import Contents
 from pyraft.host.snapshots.store import snapshots_in
+from pyraft.util import native
 from raftpb import HardState, Snapshot
 
 logger = logging.getLogger("pyraft.host")
@@ -68,13 +68,13 @@ class NewDirectory:
                 file.write(_NOTE)
             sync_directory(self._note)
             sync_directory(self._note.parent)
-            (path / _MARK).unlink(missing_ok=True)  # from here on, a log without groups counts as a leftover
+            native.remove(path / _MARK, missing_ok=True)  # from here on, a log without groups counts as a leftover
             sync_directory(path)
             for left in (*(path / name for name in (*_LOG_FILES, ANY_KIND)), self._log, *self._note.parent.iterdir()):
                 if left.is_dir():
-                    shutil.rmtree(left)
+                    native.remove_tree(left)
                 elif left != self._note:
-                    left.unlink(missing_ok=True)
+                    native.remove(left, missing_ok=True)
             self.snapshots = snapshots_in(path)
         except BaseException:
             self.close()
@@ -116,14 +116,14 @@ class NewDirectory:
             log.commit([*records, nodes])
         for name in reversed(_LOG_FILES):
             if (self._log / name).exists():
-                (self._log / name).rename(self._path / name)
+                native.rename(self._log / name, self._path / name)
         if not self._is_kind_chosen:
             leave_kind_open(self._path)
         sync_directory(self._path)
-        (self._log / _MARK).rename(self._path / _MARK)
+        native.rename(self._log / _MARK, self._path / _MARK)
         sync_directory(self._path)
-        self._note.unlink()
-        shutil.rmtree(self._log)
+        native.remove(self._note)
+        native.remove_tree(self._log)
 
     def close(self) -> None:
         """Unlock the directory. If root wrote the files, hand them to the directory's owner."""

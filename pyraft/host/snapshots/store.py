@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import errno
 import io
-import os
 import re
 import threading
 import time
@@ -48,6 +47,7 @@ from pyraft.host.snapshots.partial import Partial
 from pyraft.host.snapshots.policy import Unset
 from pyraft.host.snapshots.space import Space
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 from raftpb import Snapshot, SnapshotMetadata
 
 MANIFEST_FILE: Final = "manifest.json"
@@ -458,7 +458,7 @@ class SnapshotWriter:
             ):
                 while block := source.read(BLOCK_BYTES):
                     target.write(block)
-            path.unlink()
+            native.remove(path)
             return
         size = self._files.size(place)
         sums = Sums()
@@ -600,7 +600,7 @@ class SnapshotReader:
             for block in self.blocks(self.manifest.file(MACHINE + name)):
                 target.write(block)
             target.flush()
-            os.fsync(target.fileno())
+            native.sync_file(target.fileno())
 
     def host(self) -> bytes:
         """Return the contents of the snapshot's file that holds the host's own metadata.

@@ -47,7 +47,8 @@ def new_selector() -> BaseSelector:
     if _is_patched():
         selector: BaseSelector = import_module("gevent.selectors").GeventSelector()
     else:
-        selector = import_module("selectors").PollSelector()  # a forked child would share an epoll instance
+        selectors = import_module("selectors")  # A forked child would share an epoll instance. Windows has no poll.
+        selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
     return selector
 
 

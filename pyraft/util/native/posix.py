@@ -10,6 +10,7 @@ import resource
 import shutil
 import signal
 import socket
+import stat
 import subprocess
 import sys
 import time
@@ -22,6 +23,8 @@ from typing import Any, Final
 assert sys.platform != "win32"
 
 CAN_FORK: Final[bool] = True
+CAN_DELETE_OPEN_FILES: Final[bool] = True
+"""Whether a file can be deleted while another library, such as SQLite, has it open."""
 
 _WRITE_AND_SYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 
@@ -125,9 +128,22 @@ def _shorten_if_unused(fd: int, step_bytes: int) -> None:
             os.fsync(fd)
 
 
-def remove_tree(path: Path, *, ignore_errors: bool = False) -> None:
+def remove_tree(path: Path | str, *, ignore_errors: bool = False) -> None:
     """Delete a directory with all that is in it."""
     shutil.rmtree(path, ignore_errors=ignore_errors)
+
+
+def give_to_owner(directory: Path, like: Path) -> None:
+    """If running as root, chown `directory` and the root-owned files in it to the owner of `like`."""
+    if os.geteuid() != 0 or (owner := like.stat()).st_uid == 0:
+        return
+    for _, _, names, folder in os.fwalk(directory.resolve()):
+        for name in (".", *names):
+            found = os.stat(name, dir_fd=folder, follow_symlinks=False)
+            # Skip files with several hard links: they may be root's own files from elsewhere.
+            is_only_here = stat.S_ISDIR(found.st_mode) or found.st_nlink == 1
+            if found.st_uid == 0 and is_only_here:
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)
 
 
 def free_bytes(path: Path) -> int | None:
@@ -136,8 +152,8 @@ def free_bytes(path: Path) -> int | None:
     return found.f_bavail * found.f_frsize if found.f_blocks and found.f_frsize else None
 
 
-def check_path_length(directory: Path, below: int) -> None:
-    """Raise OSError if Windows refuses a path that goes on for `below` characters after the existing `directory`."""
+def check_path_length(unused: Path) -> None:
+    """Raise OSError if Windows refuses a path as long as `unused`, an unused name in an existing directory."""
 
 
 # -- locks
@@ -176,9 +192,9 @@ def watch_listener(listening: socket.socket, accept: Callable[[], object]) -> Ca
 # -- this process
 
 
-def is_root() -> bool:
-    """Return whether this process may give its files to another user."""
-    return os.geteuid() == 0
+def register_at_fork(**hooks: Callable[[], object]) -> None:
+    """Call `os.register_at_fork`, where processes can fork."""
+    os.register_at_fork(**hooks)
 
 
 def open_files_limit() -> int | None:

@@ -26,6 +26,7 @@ from typing import Any, Final
 assert sys.platform == "win32"
 
 CAN_FORK: Final[bool] = False
+CAN_DELETE_OPEN_FILES: Final[bool] = False
 
 _GENERIC_READ: Final = 0x8000_0000
 _GENERIC_WRITE: Final = 0x4000_0000
@@ -40,7 +41,6 @@ _ACCESS: Final = {os.O_RDONLY: _GENERIC_READ, os.O_WRONLY: _GENERIC_WRITE, os.O_
 _DISPOSITION: Final = {os.O_CREAT | os.O_EXCL: 1, os.O_CREAT | os.O_TRUNC: 2, 0: 3, os.O_CREAT: 4, os.O_TRUNC: 5}
 
 _MAX_TRANSFER_BYTES: Final = 16 << 20
-_MAX_NAME: Final = 255
 _RETRY_MILLISECONDS: Final = range(25, 275, 25)
 """The pauses between attempts to rename or delete. They add up to 1.4 seconds, as those of SQLite do."""
 _LOCKED_BYTE: Final = 1 << 30
@@ -158,7 +158,7 @@ def remove_in_steps(path: Path, step_bytes: int) -> None:
     remove(path, missing_ok=True)
 
 
-def remove_tree(path: Path, *, ignore_errors: bool = False) -> None:
+def remove_tree(path: Path | str, *, ignore_errors: bool = False) -> None:
     def retry(call: Callable[..., object], name: str, details: Any) -> None:
         try:
             if call not in (os.unlink, os.rmdir):
@@ -171,23 +171,23 @@ def remove_tree(path: Path, *, ignore_errors: bool = False) -> None:
     shutil.rmtree(path, onerror=retry)
 
 
+def give_to_owner(directory: Path, like: Path) -> None:
+    """A new file has the permissions of its directory anyway."""
+
+
 def free_bytes(path: Path) -> int | None:
     found = shutil.disk_usage(path)
     return found.free if found.total else None
 
 
-def check_path_length(directory: Path, below: int) -> None:
-    """Paths have at most 259 characters, unless the system is set up for longer ones. So create one that long."""
-    probe = directory / "path-length".ljust(min(below - 1, _MAX_NAME), "-")
+def check_path_length(unused: Path) -> None:
+    """Paths have at most 259 characters, unless the system is set up for longer ones. So try to create the file."""
     try:
-        os.close(open_file(probe, os.O_WRONLY | os.O_CREAT))
-        remove(probe)
+        os.close(open_file(unused, os.O_WRONLY | os.O_CREAT))
+        remove(unused, missing_ok=True)
     except FileNotFoundError:
-        length = len(str(directory.absolute())) + below
-        problem = (
-            f"it needs paths of {length} characters, which Windows refuses; use a shorter path, or enable long paths"
-        )
-        raise OSError(errno.ENAMETOOLONG, problem) from None
+        problem = f"its files need paths of {len(str(unused.absolute()))} characters, which Windows refuses"
+        raise OSError(errno.ENAMETOOLONG, f"{problem}; use a shorter path, or enable long paths") from None
     except OSError:  # This is not about the length. The real files will meet it too, and report it.
         pass
 
@@ -266,8 +266,8 @@ class _ListenerThread:
 # -- this process
 
 
-def is_root() -> bool:
-    return False
+def register_at_fork(**hooks: Callable[[], object]) -> None:
+    pass
 
 
 def open_files_limit() -> int | None:

@@ -17,6 +17,7 @@ from pyraft.host.log.segments.frames import Item, encode_frame
 from pyraft.host.log.segments.locations import Location
 from pyraft.host.log.segments.reading import FoundInSegments
 from pyraft.host.log.watch import FileWatch
+from pyraft.util import native
 
 
 class Chain:
@@ -38,7 +39,7 @@ class Chain:
             self._watch(segment, is_last=segment is self.last)
         for number in numbers_in(directory):
             if not self.segments or number > self.last.number:
-                path_of(directory, number).unlink()  # a segment whose creation was interrupted
+                native.remove(path_of(directory, number))  # a segment whose creation was interrupted
         # After a failed sync, the OS may show data that is not on disk, so rewrite the frames not known to be durable.
         for part in found.doubtful:
             part.segment.rewrite(0 if part.begin == frames.HEADER_BYTES else part.begin, part.end)
@@ -78,8 +79,9 @@ class Chain:
         if used is None:
             segment = Segment(number, salt, path, open_file(path, create=True), 0, 0)
         else:
-            used.path.rename(path)
-            segment = Segment(number, salt, path, used.fd, used.size, 0)
+            used.close()  # Windows does not rename an open segment.
+            native.rename(used.path, path)
+            segment = Segment(number, salt, path, open_file(path), used.size, 0)
         try:
             self._continue_in(segment, head)
         except BaseException:

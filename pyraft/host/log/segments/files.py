@@ -6,21 +6,19 @@ new blocks, which would cost a second write elsewhere on the disk.
 
 from __future__ import annotations
 
-import errno
 import os
 import re
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from pyraft.host.log.directory import write_all
+from pyraft.util import native
 
 ZEROED_BYTES: int = 256 << 10
 """The minimum number of zero bytes by which a file is extended; a quarter of its length is used if that is more."""
 
 _ZEROS: Final = bytes(1 << 18)
-_DSYNC: Final = int(getattr(os, "RWF_DSYNC", 0))  # Linux alone has it
 _NAME: Final = re.compile(r"(\d{8,})\.log")
 
 
@@ -44,7 +42,7 @@ class Segment:
         at, end = self.end, self.end + len(data)
         if end > self.size:
             self.extend(end)
-        if not (sync and self.is_synced and _write_synced(self.fd, data, at)):
+        if not (sync and self.is_synced and native.write_and_sync_at(self.fd, data, at)):
             self.is_synced = False
             write_all(self.fd, data, at)
             if sync:
@@ -92,13 +90,13 @@ def numbers_in(directory: Path) -> list[int]:
 
 def open_file(path: Path, *, create: bool = False) -> int:
     """Open a file for reading and writing. With `create`, create or truncate it."""
-    return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_TRUNC if create else 0), 0o600)
+    return native.open_file(path, os.O_RDWR | (os.O_CREAT | os.O_TRUNC if create else 0), 0o600, pinned=True)
 
 
 def read(fd: int, at: int, length: int) -> bytes:
     """Return up to `length` bytes from `at` on; less only at the end of the file."""
     parts = []
-    while length > 0 and (part := os.pread(fd, length, at)):
+    while length > 0 and (part := native.read_at(fd, length, at)):
         parts.append(part)
         at += len(part)
         length -= len(part)
@@ -107,19 +105,4 @@ def read(fd: int, at: int, length: int) -> bytes:
 
 def sync_file(fd: int) -> None:
     """Sync a file's data to disk, including the drive's cache on macOS."""
-    if sys.platform == "darwin":
-        import fcntl
-
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-    else:
-        os.fdatasync(fd)
-
-
-def _write_synced(fd: int, data: bytes, at: int) -> bool:
-    """Write and sync `data` in one system call; return False after a short write, or if the OS lacks support."""
-    try:
-        return _DSYNC != 0 and os.pwritev(fd, [data], at, _DSYNC) == len(data)
-    except OSError as error:
-        if error.errno in (errno.EOPNOTSUPP, errno.ENOSYS):
-            return False
-        raise
+    native.sync_data(fd)

@@ -43,6 +43,7 @@ from pyraft.host.log.segments.reading import FoundInSegments, read_segments
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
 from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
+from pyraft.util import native
 
 SEGMENT_BYTES: Final = 64 << 20
 """The size at which a segment of a large log is full. A smaller log uses an eighth of its live bytes, or of their last
@@ -282,7 +283,7 @@ class SegmentLog(CheckedStore, HasFiles):
 
     def _delete(self, segment: Segment) -> None:
         self._take(segment).close()
-        segment.path.unlink()
+        native.remove(segment.path)
 
     def _take(self, segment: Segment) -> Segment:
         """Remove a free segment from the log, after a sync so that no power failure can make it needed again."""
