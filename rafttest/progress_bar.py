@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Final, TextIO
 
@@ -20,6 +21,7 @@ class ProgressBar:
         self.done = 0
         self.stream = stream
         self.shown = stream.isatty()
+        self._drawn = ""
         self._next_seconds = 0.0
         self._next_line_seconds = time.monotonic() + _LINE_SECONDS
 
@@ -32,8 +34,7 @@ class ProgressBar:
             self._next_seconds = now + _INTERVAL_SECONDS
             filled = _WIDTH * self.done // self.total
             bar = "#" * filled + "." * (_WIDTH - filled)
-            self.stream.write(f"\r\x1b[K[{bar}] {self.done}/{self.total} {printable(text)[-40:]}")
-            self.stream.flush()
+            self._draw(f"[{bar}] {self.done}/{self.total} {printable(text)[-40:]}")
         elif not self.shown and now >= self._next_line_seconds:
             self._next_line_seconds = now + _LINE_SECONDS
             self.stream.write(f"{self.done}/{self.total} {printable(text)}\n")
@@ -46,5 +47,11 @@ class ProgressBar:
         """Erase the bar so that other text can be printed. The next `show` redraws it at once."""
         if self.shown and self._next_seconds:
             self._next_seconds = 0.0
-            self.stream.write("\r\x1b[K")
-            self.stream.flush()
+            self._draw("")
+
+    def _draw(self, line: str) -> None:
+        """Replace the terminal's last line. The classic console of Windows would print an escape sequence as text."""
+        erase = f"\r{' ' * len(self._drawn)}\r" if sys.platform == "win32" else "\r\x1b[K"
+        self._drawn = line
+        self.stream.write(erase + line)
+        self.stream.flush()

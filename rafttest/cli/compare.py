@@ -11,7 +11,7 @@ from rafttest.etcd.compare import compare
 from rafttest.etcd.compare_generated import compare_generated
 from rafttest.etcd.compare_state_traces import compare_state_traces
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
-from rafttest.trace.paths import UsageError, trace_files
+from rafttest.trace.paths import UsageError, expand_wildcards, trace_files
 from rafttest.trace.replay import check_rewritable, is_typo, replay, typo_report
 
 
@@ -54,7 +54,7 @@ def run(options: argparse.Namespace) -> int:
     if state_traces and rewrite:
         return _refuse("--rewrite records outputs, and --state-traces looks at none")
     try:
-        files = [file for path in paths for file in trace_files(path)]
+        files = [file for path in expand_wildcards(paths) for file in trace_files(path)]
         if rewrite:
             for trace in map(read_trace, files):
                 check_rewritable(trace)

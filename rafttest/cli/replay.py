@@ -22,7 +22,7 @@ from rafttest.trace.comparison import visible
 from rafttest.trace.environment import Environment
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
 from rafttest.trace.interaction.env import InteractionEnv
-from rafttest.trace.paths import UsageError, files_below, trace_files
+from rafttest.trace.paths import UsageError, expand_wildcards, files_below, trace_files
 from rafttest.trace.replay import begins_as_trace, check_rewritable, is_typo, replay, typo_report
 from rafttest.trace.rewrite import replace_file, rewritten
 from rafttest.trace.state_trace_writer import StateTraceWriter
@@ -59,7 +59,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 
 def run(options: argparse.Namespace) -> int:
-    paths = [str(path) for path in options.paths]
+    paths = expand_wildcards(map(str, options.paths))
     rewrite: bool = options.rewrite
     state_trace: Path | None = options.state_trace
     until: int | None = options.until

@@ -9,7 +9,6 @@ what was not checked. Exit code: 0 if nothing failed, 1 if something did, 2 if t
 from __future__ import annotations
 
 import argparse
-import shlex
 import sys
 from dataclasses import replace
 from functools import partial, reduce
@@ -24,6 +23,7 @@ from rafttest.loop_sim.options import FAULT_NAMES, SECONDS, SIZE, TICK_SECONDS, 
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.run import Result, simulate, write_page
+from rafttest.seeds import shell
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, names, positive
 from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
@@ -72,7 +72,7 @@ def run_command(options: argparse.Namespace) -> int:
         options.error(str(error))
     first: int = options.seed if options.seed is not None else 1
     simulator = Simulator(
-        command=f"python -m rafttest sim-loop {shlex.quote(target)}",
+        command=f"python -m rafttest sim-loop {shell.quote(target)}",
         simulate=partial(_simulate, target),
         shrink=partial(_shrink, target),
         explain=partial(_write_page, target, options.pages.absolute()),

@@ -48,7 +48,7 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
 
 def run(options: argparse.Namespace) -> int:
-    # Imported late because it needs the host package, which some platforms cannot run.
+    # Imported late because it loads the host package, which `--help` does not need.
     from rafttest.storage import command
 
     return command.run(options)

@@ -127,7 +127,7 @@ def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Tim
     if [file, seed, host_seed].count(None) != 2:
         raise _UsageError("give either a file or --seed, or --host-seed")
     if host_seed is not None:
-        from rafttest.host_sim.seeded_run import SeededRun  # Imported late because the host needs POSIX.
+        from rafttest.host_sim.seeded_run import SeededRun  # Imported late, since only this needs the host.
         from rafttest.host_sim.timeline import timeline_of_host_seed
 
         return timeline_of_host_seed(SeededRun(host_seed))[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import errno
 import os
 import pickle
 import reprlib
@@ -19,8 +20,11 @@ from pyraft.host import Request
 from rafttest.determinism import worker
 from rafttest.determinism.worker import Job, Source, Step
 
-_SETTINGS: Final = (("1", "WEST+11", 0), ("2", "EAST-13", 400 * 86400 + 18433))
-"""For each worker process: its hash seed, its time zone, and its clock offset in seconds."""
+_SETTINGS: Final = (("1", "WWW+11", 0), ("2", "EEE-13", 400 * 86400 + 18433))
+"""For each worker process: its hash seed, its time zone, and its clock offset in seconds.
+
+Windows understands a zone only if its name has three letters.
+"""
 WORKER: Final = "RAFTTEST_REPLAYS"
 """Name of the environment variable that marks a worker process."""
 
@@ -56,7 +60,8 @@ class _Workers:
             return [pickle.load(process.stdout) for process in self._processes if process.stdout]  # noqa: S301
         except BaseException as error:
             self.close()
-            if isinstance(error, EOFError | BrokenPipeError):
+            is_closed_on_windows = isinstance(error, OSError) and error.errno == errno.EINVAL
+            if isinstance(error, EOFError | BrokenPipeError) or is_closed_on_windows:
                 raise RuntimeError("a process that replays the log has ended; its output says why") from None
             raise
 
@@ -76,7 +81,8 @@ class _Workers:
 
 _WORKERS: Final = _Workers()
 atexit.register(_WORKERS.close)
-os.register_at_fork(after_in_child=_WORKERS.disown)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_WORKERS.disown)
 
 
 def check_replay(

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import Ready
+from pyraft.util import native
 from rafttest.etcd.compare import NoReferenceError, build_reference
 from rafttest.generate.random_script import random_script
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
@@ -103,13 +104,13 @@ def _answered(program: str, folder: Path, seeds: range, restarts: bool) -> dict[
     """Return each seed's script with etcd/raft's outputs, cut short where etcd/raft panics. Raises NoReferenceError."""
     paths = {seed: folder / f"seed_{seed}.txt" for seed in seeds}
     for seed, path in paths.items():
-        path.write_text(random_script(seed, restarts=restarts), encoding="utf-8")
+        path.write_text(random_script(seed, restarts=restarts), encoding="utf-8", newline="\n")
     done = subprocess.run([program, "-rewrite", "--", *paths.values()], capture_output=True, check=False)
     if done.returncode != 0:
         raise NoReferenceError(f"the etcd/raft driver failed: {done.stderr.decode(errors='replace')}", 2)
     traces = {seed: read_trace(path) for seed, path in paths.items()}
     for path in paths.values():
-        path.unlink()
+        native.remove(path)
     return traces
 
 

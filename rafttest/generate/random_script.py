@@ -53,4 +53,4 @@ def main(arguments: Sequence[str] | None = None) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for seed in range(options.seed, options.seed + options.runs):
         script = random_script(seed, options.commands, restarts=options.restarts)
-        (folder / f"seed_{seed:06}.txt").write_text(script, encoding="utf-8")
+        (folder / f"seed_{seed:06}.txt").write_text(script, encoding="utf-8", newline="\n")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import importlib
-import shlex
 from dataclasses import dataclass, replace
 from typing import Final
 
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run, run_slow
+from rafttest.seeds import shell
 from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
@@ -48,7 +48,7 @@ class SeededRun(Seed):
         if self.until is not None:
             parts.append(f"--until {self.until}")
         if self.machine:
-            parts.append(f"--machine {shlex.quote(self.machine)}")
+            parts.append(f"--machine {shell.quote(self.machine)}")
         return " ".join(parts)
 
 

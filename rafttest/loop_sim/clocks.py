@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
+import sys
 import time
 from datetime import UTC, date, datetime, tzinfo
 from functools import partial
@@ -53,6 +55,14 @@ def replace_clocks(patches: Patches, sim: Simulation) -> None:
     substitute(datetime, "now", now)
     substitute(datetime, "utcnow", now)
 
-    patches.callback(time.tzset)
+    patches.callback(_read_time_zone)
     patches.enter_context(patch.dict(os.environ, TZ="UTC"))
-    time.tzset()
+    _read_time_zone()
+
+
+def _read_time_zone() -> None:
+    """Let the C library read the variable TZ again."""
+    if sys.platform == "win32":
+        ctypes.cdll.ucrtbase._tzset()
+    else:
+        time.tzset()

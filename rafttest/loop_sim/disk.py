@@ -13,12 +13,14 @@ from __future__ import annotations
 import os
 import shutil
 import stat
+import sys
 from collections.abc import Callable, Collection
 from enum import Enum
 from pathlib import Path
 from random import Random
 from typing import Final, Protocol
 
+from pyraft.util import native
 from rafttest.loop_sim.own_databases import SUFFIXES, OwnDatabase
 from rafttest.loop_sim.own_files import OwnFiles
 from rafttest.loop_sim.simulation import Simulation
@@ -78,8 +80,11 @@ class Disk:
 
     def name_of(self, path: str | Path) -> str | None:
         """Return the relative path of an own file, or None if it is elsewhere or belongs to a `SqliteStorage`."""
-        name = os.path.relpath(os.path.realpath(path), self.directory)
-        return None if name.partition("/")[0] == ".." or self._is_in_log(name) else name
+        real = Path(os.path.realpath(path))
+        if not real.is_relative_to(self.directory):
+            return None
+        name = real.relative_to(self.directory).as_posix()
+        return None if self._is_in_log(name) else name
 
     def _is_in_log(self, name: str) -> bool:
         return f"{name}-".startswith(self._log_prefixes)
@@ -103,7 +108,7 @@ class Disk:
     def open_log(self, log: _Closable, path: Path) -> None:
         """Note that a `SqliteStorage` opens its files, whose names begin with `path`."""
         self._open_logs.append(log)
-        self._log_prefixes = tuple({*self._log_prefixes, f"{path.relative_to(self.directory)}-"})
+        self._log_prefixes = tuple({*self._log_prefixes, f"{path.relative_to(self.directory).as_posix()}-"})
 
     @property
     def has_unsynced(self) -> bool:
@@ -198,7 +203,7 @@ class Disk:
         """Copy what a crash leaves of the files, for the next process."""
         self._flush()
         copy = self._home / "next"
-        shutil.copytree(self.directory, copy, symlinks=True)
+        shutil.copytree(self.directory, copy, symlinks=True, copy_function=_copy_file)
         opaque = self.find_opaque_directories()
         lost = self._undo_unsynced(copy, opaque) if loses_power and self._sim.options.allows("unsynced") else []
         self._lost_files = list(dict.fromkeys([*lost, *self._lost_files]))[:_NAMED_FILES]
@@ -230,11 +235,19 @@ class Disk:
         return " ".join(sentences)
 
     def prepare_restart(self) -> None:
-        """Replace the dead process's directory with the copy made at its crash."""
+        """Replace the dead process's directory with the copy made at its crash.
+
+        Windows cannot rename a directory in which that process has left a file open. The copy then gets a new path.
+        """
         self.close_files()
         self._crashes += 1
-        self.directory.rename(self._home / f"discarded-{self._crashes}")
-        (self._home / "next").rename(self.directory)
+        if sys.platform == "win32":
+            os.chdir(self._home)  # The working directory counts as open.
+        try:
+            self.directory.rename(self._home / f"discarded-{self._crashes}")  # Retries would wait in vain.
+        except PermissionError:
+            self.directory = self._home / f"disk-{self._crashes}"
+        native.rename(self._home / "next", self.directory)
         self._databases = {}
         self.files = OwnFiles(self.directory, self._is_database)
 
@@ -242,3 +255,12 @@ class Disk:
         """Close the logs of a dead process."""
         while self._open_logs:
             self._open_logs.pop().close()
+
+
+def _copy_file(source: str, target: str) -> None:
+    """Copy a file. During a write, Windows lets nobody read SQLite's index of a WAL, which SQLite can rebuild."""
+    try:
+        shutil.copy2(source, target)
+    except PermissionError:
+        if not source.endswith("-shm"):
+            raise

@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import builtins
-import fcntl
 import mmap
 import os
 import re
 import sqlite3
 import stat
+import sys
 import weakref
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from pyraft.util import native
 from rafttest.loop_sim.disk import Point
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.own_databases import Synchronous, level_set_by
 from rafttest.loop_sim.patches import Patches, Substitute
 
+if sys.platform != "win32":
+    import fcntl
+
 _QUERY: Final = re.compile(r"\s*select\b", re.I)
+_WRITES_THROUGH: Final[int] = getattr(os, "O_SYNC", 0) | getattr(os, "O_DSYNC", 0)
 _FACTORY_POSITION: Final = 5
 """The place of `factory` among the arguments of `sqlite3.connect`."""
 
@@ -40,17 +45,24 @@ def watch_files(patches: Patches) -> None:
     for name, function in functions.items():
         if hasattr(os, name):
             patches.substitute(os, name, function)
-    if hasattr(fcntl, "F_FULLFSYNC"):
-        patches.substitute(fcntl, "fcntl", _control)
+    if sys.platform == "win32":
+        patches.substitute(native, "open_file", _open)  # There it does not call `os.open`.
+    elif (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        patches.substitute(fcntl, "fcntl", partial(_control, full_sync))
 
 
 def _open(node: NodeProcess, real: Any, /, *arguments: Any, **options: Any) -> Any:
     file = real(*arguments, **options)
     descriptor = _descriptor_of(file)
-    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+    if sys.platform != "win32":
+        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+    elif isinstance(file, int):  # Windows does not tell the flags of a descriptor.
+        flags = arguments[1] if len(arguments) > 1 else options["flags"]
+    else:
+        flags = os.O_WRONLY if file.writable() else os.O_RDONLY
     if flags & (os.O_WRONLY | os.O_RDWR) and node.process.is_alive:
         if stat.S_ISREG((status := os.fstat(descriptor)).st_mode):
-            node.disk.open_file(node.process, status, writes_through=bool(flags & (os.O_SYNC | os.O_DSYNC)))
+            node.disk.open_file(node.process, status, writes_through=bool(flags & _WRITES_THROUGH))
     return file
 
 
@@ -63,9 +75,9 @@ def _sync(node: NodeProcess, _: Any, fd: Any) -> None:
         node.disk.sync_file(node.process, os.fstat(_descriptor_of(fd)))
 
 
-def _control(node: NodeProcess, real: Any, fd: Any, command: int, *arguments: Any) -> Any:
+def _control(full_sync: int, node: NodeProcess, real: Any, fd: Any, command: int, *arguments: Any) -> Any:
     """Handle the full sync of macOS."""
-    if command != getattr(fcntl, "F_FULLFSYNC", None):
+    if command != full_sync:
         return real(fd, command, *arguments)
     _sync(node, real, fd)
     return 0

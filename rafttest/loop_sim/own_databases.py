@@ -11,6 +11,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+from pyraft.util import native
 from rafttest.loop_sim.own_files import MAX_FILE_BYTES
 
 SUFFIXES: Final = ("", "-wal", "-journal", "-shm")
@@ -75,7 +76,7 @@ class OwnDatabase:
         if self._synced is None or not self._can_go_back() or self._synced == self._read():
             return False
         for suffix in SUFFIXES:
-            Path(f"{copy}{suffix}").unlink(missing_ok=True)
+            native.remove(Path(f"{copy}{suffix}"), missing_ok=True)
         for suffix, content in self._synced.items():
             Path(f"{copy}{suffix}").write_bytes(content)
         return True

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import io
 import os
-import shutil
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from typing import Final
+
+from pyraft.util import native
 
 MAX_FILE_BYTES: Final = 1 << 20
 _SECTOR: Final = 512
@@ -145,7 +146,7 @@ class OwnFiles:
             if name not in names or (names[name] is None) != (self._names[name] is None)
         ]
         for name in reversed(lost):
-            shutil.rmtree(copy / name) if self._names[name] is None else (copy / name).unlink()
+            native.remove_tree(copy / name) if self._names[name] is None else native.remove(copy / name)
         current = {file: self._read(name) or b"" for name, file in self._files() if os.path.dirname(name) not in opaque}
         for name, file in sorted(names.items()):
             if file is None:
@@ -155,7 +156,7 @@ class OwnFiles:
                 is_torn = choices and (tears or random.random() < 0.7)
                 content = _torn(file.synced, current[file], random.choice(choices)) if is_torn else file.synced
                 if content != current.get(file) or file is not self._names.get(name):
-                    (copy / name).unlink(missing_ok=True)
+                    native.remove(copy / name, missing_ok=True)
                     (copy / name).write_bytes(content)
                     (copy / name).chmod(file.mode)
                     lost.append(name)

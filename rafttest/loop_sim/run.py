@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import shlex
 import sys
 import threading
 import warnings
@@ -28,7 +27,7 @@ from rafttest.loop_sim.seams import watch_pyraft
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.loop_sim.stdlib import replace_stdlib
 from rafttest.loop_sim.timeline import Drawing
-from rafttest.seeds import scratch
+from rafttest.seeds import scratch, shell
 from rafttest.seeds.violation import Violation
 from rafttest.view.page import page
 from rafttest.view.timeline import WORLD
@@ -252,6 +251,6 @@ def _how_to_repeat(one: LoopSeed, program: Program) -> str:
     name = path.stem if cls.__module__ == "__main__" else cls.__module__
     root = path.parents[name.count(".") + (path.stem == "__init__")]
     is_found = root == Path.cwd().resolve() or root.name == "site-packages"
-    search_path = "" if is_found else f"PYTHONPATH={shlex.quote(str(root))} "
-    target = shlex.quote(f"{name}:{cls.__qualname__}")
-    return f"{search_path}python -m rafttest sim-loop {target} {one.arguments()}"
+    target = shell.quote(f"{name}:{cls.__qualname__}")
+    command = f"python -m rafttest sim-loop {target} {one.arguments()}"
+    return command if is_found else shell.importing_from(root, command)

@@ -52,7 +52,8 @@ def replace_stdlib(patches: Patches, sim: Simulation) -> None:
     _capture_logs(patches)
     _exempt_imports(patches)
     for owner, name, action, advice in _REFUSED:
-        patches.substitute(owner, name, partial(_refuse, sim, action, advice))
+        if hasattr(owner, name):  # Windows has no `os.fork`.
+            patches.substitute(owner, name, partial(_refuse, sim, action, advice))
 
 
 def _refuse(sim: Simulation, action: str, advice: str, *_: object, **__: object) -> None:

@@ -3,11 +3,14 @@
 Invariants: the node's segments stay below `total_bytes` in total, unless only one is left (a segment can hold its
 initial state, plus `segment_bytes`, plus one write); nothing is overwritten; a file that this node's ring did not write
 is never touched. The caller must handle OSError.
+
+Windows cannot delete a segment that a reader has open. It then stays, beyond the total, until a later write.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -46,6 +49,8 @@ class Ring:
         """Number of the segment that is being written."""
         self._older: list[tuple[int, Path, int]] = []
         self._older_bytes = 0
+        self._expired: list[Path] = []
+        """The segments that count no longer, and are still to be deleted."""
 
     def open(self) -> None:
         """Create the directory if necessary, and scan it for this node's existing segments."""
@@ -67,7 +72,7 @@ class Ring:
         path = self._directory / segment_name(self._node, self.number)
         self._chain = Chain()
         self._file_bytes = 0
-        self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_CLOEXEC", 0), 0o644)
+        self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o644)
         numbers = b"".join(map(encoded_number, (self._node, self.life, self.number, self.inputs)))
         self._parts = [MAGIC, self._chain.record(bytes((RecordKind.HEADER,)) + numbers + header)]
         self._pending_bytes = sum(map(len, self._parts))
@@ -132,7 +137,20 @@ class Ring:
         while self._older and self._older_bytes + self._file_bytes + more > self._total_bytes:
             _, path, size = self._older.pop(0)
             self._older_bytes -= size
-            path.unlink(missing_ok=True)
+            self._expired.append(path)
+        if self._expired:
+            self._expired = [path for path in self._expired if not _try_to_delete(path)]
+
+
+def _try_to_delete(path: Path) -> bool:
+    """Delete a file. Return False if Windows refuses, as it does while another program has the file open."""
+    try:
+        path.unlink(missing_ok=True)
+    except PermissionError:
+        if sys.platform != "win32":
+            raise
+        return False
+    return True
 
 
 def segment_name(node: int, number: int) -> str:

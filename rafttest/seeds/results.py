@@ -69,7 +69,7 @@ class Results:
     def add(self, one: Kept) -> None:
         """Append a result to the file, if there is one."""
         if self._path is not None:
-            with self._path.open("a", encoding="utf-8") as file:
+            with self._path.open("a", encoding="utf-8", newline="\n") as file:
                 file.write(one.line())
 
 

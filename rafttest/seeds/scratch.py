@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from pyraft.util import native
 
 _MEMORY_DIRECTORY: Final = "/dev/shm"
 
@@ -24,8 +25,8 @@ def remove_leftovers(workers_suffix: str) -> None:
     """Remove the directories of a worker that has ended."""
     with suppress(OSError):  # A system without a place for temporary files has no leftovers.
         for path in Path(_parent()).glob(f"*{workers_suffix}"):
-            shutil.rmtree(path, ignore_errors=True)
+            native.remove_tree(path, ignore_errors=True)
 
 
 def _parent() -> str:
-    return _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else tempfile.gettempdir()
+    return _MEMORY_DIRECTORY if os.name == "posix" and os.access(_MEMORY_DIRECTORY, os.W_OK) else tempfile.gettempdir()

@@ -192,6 +192,8 @@ def _live_recorded(open_store: OpenStore, life: Life) -> None:
 
 def main() -> None:
     """Fork one process run for each line on stdin, and reply with its exit code."""
+    if sys.platform == "win32":
+        raise NotImplementedError("Windows cannot fork")
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # Keep output from the store or its module out of the replies.
     openers: dict[str, OpenStore] = {}

@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from pyraft import WritableStorage
 from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+from rafttest.seeds.scratch import directory as scratch_directory
 from rafttest.storage import tour
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import OpenStore, try_function
@@ -209,5 +210,4 @@ def _check_sizes(open_store: OpenStore) -> None:
 
 def scratch() -> tempfile.TemporaryDirectory[str]:
     """Return a temporary directory, in memory if possible, because sync latency is not under test."""
-    memory = Path("/dev/shm")
-    return tempfile.TemporaryDirectory(prefix="storage-", dir=memory if memory.is_dir() else None)
+    return scratch_directory("storage-")

@@ -81,7 +81,8 @@ class Recorder:
     def __init__(self) -> None:
         """Compile the library and start the process. Raises RecordingError."""
         compiler = shutil.which("cc")
-        if compiler is None or not sys.platform.startswith("linux") or sys.maxsize < 1 << 32:
+        is_64_bit_linux = sys.platform.startswith("linux") and sys.maxsize >= 1 << 32
+        if compiler is None or not is_64_bit_linux:
             raise RecordingError("crash states need 64-bit Linux and a C compiler `cc`")
         self._home = tempfile.TemporaryDirectory(prefix="recorder-")
         library = Path(self._home.name, "recorder.so")

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+import glob
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 
 class UsageError(Exception):
     """The command line is wrong."""
+
+
+def expand_wildcards(paths: Iterable[str]) -> list[str]:
+    """Expand `*` and `?`, which the shells of Windows leave to the program.
+
+    A path stays as it is if it exists, or if it matches nothing. Brackets stand for themselves.
+    """
+    expanded: list[str] = []
+    for path in paths:
+        matches = [] if os.path.lexists(path) else sorted(glob.glob(path.replace("[", "[[]")))
+        expanded += matches or [path]
+    return expanded
 
 
 def trace_files(path: str) -> list[str]:

@@ -8,12 +8,18 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from rafttest.trace.comparison import significant_lines
 from rafttest.trace.file import SEPARATOR, MalformedTraceError, Trace
+
+_RETRY_SECONDS: Final = (0.02, 0.1, 0.3, 1.0)
 
 
 def rewritten(trace: Trace, outputs: Mapping[int, str]) -> str:
@@ -54,8 +60,19 @@ def replace_file(path: str | os.PathLike[str], text: str) -> None:
     try:
         with open(descriptor, "w", encoding="utf-8", newline="\n") as file:
             file.write(text)
-        shutil.copymode(target, name)
-        os.replace(name, target)
+        if sys.platform != "win32":  # There the only mode is read-only, and such a file could not be deleted below.
+            shutil.copymode(target, name)
+        _with_retries(os.replace, name, target)
     except BaseException:
-        os.unlink(name)
+        _with_retries(os.unlink, name)
         raise
+
+
+def _with_retries(change: Callable[..., object], *paths: str | Path) -> None:
+    """Rename or delete. On Windows, that fails for a moment while a virus scanner has the file open."""
+    for seconds in _RETRY_SECONDS if sys.platform == "win32" else ():
+        with suppress(PermissionError):
+            change(*paths)
+            return
+        time.sleep(seconds)
+    change(*paths)

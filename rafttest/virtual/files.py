@@ -14,6 +14,7 @@ from random import Random
 from typing import Any, Final
 
 from pyraft.host.snapshots.files import PLENTY
+from pyraft.util import native
 from rafttest.virtual.process import Process
 
 
@@ -106,7 +107,7 @@ class VirtualFiles:
     def take(self, source: Path, path: str) -> None:
         """Move the real file `source` to the virtual `path`."""
         self.write(path, 0, source.read_bytes())
-        source.unlink()
+        native.remove(source)
 
     def free(self) -> int:
         return self.free_bytes
