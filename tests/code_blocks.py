@@ -2,6 +2,7 @@
 the headings around it. The manuals of old releases have no titles, but they do not change either.
 """
 
+import re
 import shlex
 from dataclasses import dataclass
 from functools import cache
@@ -13,6 +14,7 @@ from markdown_it import MarkdownIt
 ROOT = Path(__file__).parent.parent
 
 _CONTINUED = " (continued)"
+_FAILS = re.compile(r"<!-- fails: (.*) -->")
 
 
 @dataclass(frozen=True)
@@ -25,20 +27,31 @@ class Block:
     heading: str
     """The nearest heading above the block."""
     code: str
+    failing: tuple[str, ...] = ()
+    """The commands that lines `<!-- fails: COMMAND -->` name, between the previous block and this one."""
+
+    def must_fail(self, command):
+        """Tell whether a command of this block has to fail. Releases up to 0.7 said so with a comment behind it."""
+        return command in self.failing or command.endswith("# fails")
 
 
 @cache
 def _parse(text):
     blocks = []
     heading = ""
+    failing = ()
     for token, following in pairwise([*MarkdownIt().parse(text), None]):
         if token.type == "heading_open":
             heading = following.content
+        elif token.type == "html_block":
+            failing += tuple(_FAILS.findall(token.content))
         elif token.type == "fence":
             language, *words = shlex.split(token.info) or [""]
             title = next((word.removeprefix("title=") for word in words if word.startswith("title=")), "")
             is_continued = title.endswith(_CONTINUED)
-            blocks.append(Block(language, title.removesuffix(_CONTINUED), is_continued, heading, token.content))
+            title = title.removesuffix(_CONTINUED)
+            blocks.append(Block(language, title, is_continued, heading, token.content, failing))
+            failing = ()
     return blocks
 
 

@@ -132,9 +132,7 @@ def present(port, keys, query=""):
 
 
 def back_up_and_restore(terminal, writer):
-    backup, restore = (
-        line.partition(" #")[0] for line in code_of("docs/raftexample.md", "Back up and restore").splitlines()
-    )
+    backup, restore = code_of("docs/raftexample.md", "Back up and restore").splitlines()
     with writer:
         let_one_lag(terminal, writer)
         required = list(writer.keys)

@@ -4,7 +4,7 @@ A fenced block with `title="NAME"` is saved as that file, and one with `title="N
 A `diff` block with `title="NAME (changes)"` edits that file; a line ` ...` separates its hunks.
 A line `<!-- uses: PAGE TITLE -->` first saves the block of that title from another page, whose path begins at docs/.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
-It must succeed, unless it ends with the comment `# fails`.
+It must succeed, unless a line `<!-- fails: COMMAND -->` above the block names it.
 The ports in `PORTS` are replaced by free ones.
 """
 
@@ -38,7 +38,7 @@ def is_as_shown(output, expected):
     return re.fullmatch(pattern, output.strip(), re.DOTALL) is not None
 
 
-def check_command(command, expected, directory):
+def check_command(command, expected, directory, must_fail=False):
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     done = subprocess.run(
         ["bash", "-c", command],
@@ -50,7 +50,7 @@ def check_command(command, expected, directory):
         check=False,
     )
     report = f"$ {command}\n{done.stdout}{done.stderr}"
-    assert bool(done.returncode) == command.endswith("# fails"), report
+    assert bool(done.returncode) == must_fail, report
     assert is_as_shown(done.stdout, expected), report
 
 
@@ -73,6 +73,6 @@ def test_each_step_prints_what_the_page_shows(page, tmp_path):
         elif block.language == "console":
             for step in re.split(r"^\$ ", block.code, flags=re.MULTILINE)[1:]:
                 command, _, expected = step.partition("\n")
-                check_command(command, expected, tmp_path)
+                check_command(command, expected, tmp_path, block.must_fail(command))
                 commands += 1
     assert commands

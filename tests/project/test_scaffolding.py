@@ -34,6 +34,12 @@ def test_blocks_have_their_language_title_and_heading():
     assert blocks_in(PAGE)[2:] == [Block("python", "a.py", True, "Second", "more\n")]
 
 
+def test_a_command_must_fail_only_in_the_block_below_its_mark_or_with_the_comment_of_a_release():
+    marked, later = blocks_in("<!-- fails: false -->\n\n" + "```console\n$ true\n$ false\n```\n" * 2)
+    assert (marked.must_fail("true"), marked.must_fail("false"), later.must_fail("false")) == (False, True, False)
+    assert later.must_fail("false  # fails")
+
+
 def test_a_title_selects_exactly_one_block_and_its_continuations(tmp_path):
     page = tmp_path / "page.md"
     page.write_text(PAGE)

@@ -84,7 +84,7 @@ def test_a_program(reader, program):
 
 @pytest.mark.parametrize("steps", variants(listed.STEPS), ids=str)
 def test_each_step_prints_what_the_page_shows(reader, steps):
-    """`...` stands for any text. A command must succeed, unless it ends with the comment `# fails`."""
+    """`...` stands for any text. A command must succeed, unless the page marks it as failing."""
     assert fences_of(steps.release, steps.page, "console")
     for block in [*blocks_used_by(steps.release, steps.page), *fences_of(steps.release, steps.page)]:
         if block.title:
@@ -93,7 +93,7 @@ def test_each_step_prints_what_the_page_shows(reader, steps):
             for command, expected in commands_in(block.code):
                 done = reader.shell(command)
                 pattern = ".*".join(re.escape(part.strip()) for part in reader.here(expected).split("..."))
-                assert bool(done.returncode) == command.endswith("# fails"), f"$ {command}\n{done.stdout}"
+                assert bool(done.returncode) == block.must_fail(command), f"$ {command}\n{done.stdout}"
                 assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), f"$ {command}\n{done.stdout}"
 
 

@@ -74,13 +74,13 @@ def stable(output):
 
 
 def follow(page, terminal):
-    steps = STEP.findall("".join(block.code for block in blocks_in(page, "console")))
+    steps = [(block, *step) for block in blocks_in(page, "console") for step in STEP.findall(block.code)]
     assert len(steps) == page.count("\n$ ") > 0
-    for command, expected in steps:
+    for block, command, expected in steps:
         code, output = terminal.type(command)
         if "/-/sessions" in command:
             terminal.values[re.search(r"\d+", expected)[0]] = re.search(r"\d+", output)[0]
-        assert code == int(command.endswith("# fails\n")), command + output
+        assert code == int(block.must_fail(command.rstrip())), command + output
         assert stable(output) == stable(terminal.fill(expected)), command + output
         if command.startswith("export RAFTEXAMPLE_ENDPOINTS="):
             terminal.wait_for_all_nodes()
