@@ -7,7 +7,9 @@ import re
 import runpy
 import subprocess
 import sys
+from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
+from types import SimpleNamespace
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
@@ -32,6 +34,38 @@ def test_each_way_to_ask_for_it_compiles_the_same_modules(choice, monkeypatch):
     monkeypatch.setattr(sys, "argv", ["setup.py", "bdist_wheel"])
     monkeypatch.setenv("PYRAFT_COMPILE", choice)
     assert extensions() == extensions.__globals__["MODULES"]
+
+
+def test_on_windows_the_default_is_interpreted_and_says_why(monkeypatch):
+    setup = runpy.run_path(str(ROOT / "setup.py"))
+    windows = SimpleNamespace(platform="win32", argv=["setup.py", "bdist_wheel"])
+    monkeypatch.setitem(setup["extensions"].__globals__, "sys", windows)
+    monkeypatch.setitem(setup["extensions"].__globals__, "translate", lambda modules: modules)
+    monkeypatch.delenv("PYRAFT_COMPILE", raising=False)
+    assert setup["extensions"]() == []
+    assert setup["WHY_INTERPRETED"] == ["the compiled build is untested on Windows."]
+
+
+def test_an_older_python_is_told_which_version_it_needs(monkeypatch):
+    with monkeypatch.context() as patch:
+        import_module("setuptools.command.build_ext")  # It looks at the version, too.
+        patch.setattr(sys, "version_info", (3, 9, 6))
+        with pytest.raises(SystemExit, match=r"needs Python 3\.11 or later"):
+            runpy.run_path(str(ROOT / "setup.py"))
+
+
+@pytest.mark.parametrize("path", ["package/errors.py", r"package\\errors.py"])
+def test_a_class_gets_its_docstring_with_either_separator_in_its_path(path, tmp_path, monkeypatch):
+    put_in_docstrings = runpy.run_path(str(ROOT / "c_passes.py"))["put_in_docstrings"]
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "package").mkdir()
+    (tmp_path / "package" / "errors.py").write_text('class Refused(Exception):\n    """It was refused."""\n')
+    source = tmp_path / "group.c"
+    source.write_text(
+        f'cpy_r_r1 = CPyStatics[2]; /* \'mypyc filler docstring\' */\nCPy_AddTraceback("{path}", "<module>", 1, g);'
+    )
+    put_in_docstrings([source], ["package/errors.py"])
+    assert 'PyUnicode_FromString("It was refused.")' in source.read_text()
 
 
 def test_this_build_has_all_of_these_modules_compiled_or_none():
