@@ -6,8 +6,12 @@ python -m examples.durable_rocksdb        needs the extra `rocksdb`
 from __future__ import annotations
 
 import asyncio
+import sys
 import tempfile
 from pathlib import Path
+
+if sys.platform == "win32":
+    sys.exit("RocksDB needs a POSIX system, such as Linux or macOS; on Windows, use WSL")
 
 from pyraft.host import Host, HostOptions, Request
 from pyraft.host.durable_rocksdb import Pairs, RocksStateMachine

@@ -21,6 +21,7 @@ from pyraft import WritableStorage
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import Admission, GroupRecord, NodesRecord, Record, Write
 from pyraft.host.log.memory import MemoryLog
+from pyraft.host.support import rename, sync_directory
 from raftpb import (
     Snapshot,
     SnapshotMetadata,
@@ -31,6 +32,9 @@ from raftpb import (
     encode_hard_state,
     encode_snapshot,
 )
+
+APPEND_BYTES = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
+"""Without O_BINARY, Windows would change the line ends, and so break the checksums."""
 
 
 class OneFileLog:
@@ -111,17 +115,19 @@ class OneFileLog:
         """Write the current contents to a new file, sync it, and rename it over the old file."""
         new = self.path.with_suffix(".new")
         new.write_bytes(to_line(asdict(self.identity)) + b"".join(to_line([encode(one)]) for one in self._records()))
-        self._file = os.open(new, os.O_WRONLY | os.O_APPEND)
-        self._sync_file()
-        new.rename(self.path)
+        self._file = os.open(new, APPEND_BYTES)
+        try:
+            self._sync_file()
+        finally:
+            os.close(self._file)  # Windows cannot rename an open file
+        rename(new, self.path)
         self._sync_names()
+        self._file = os.open(self.path, APPEND_BYTES)
 
     def _sync_names(self) -> None:
         """Make the directory entries of the file and its directory durable. Syncing the file alone does not."""
-        for directory in (self.path.parent, self.path.parent.parent):
-            opened = os.open(directory, os.O_RDONLY)
-            os.fsync(opened)
-            os.close(opened)
+        sync_directory(self.path.parent)
+        sync_directory(self.path.parent.parent)
 
     def _records(self) -> Iterator[Record]:
         """Yield the records that recreate this store's contents in an empty store."""

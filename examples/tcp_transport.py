@@ -139,7 +139,7 @@ class _Bridge:
         sent: Callable[[Message], None],
         failed: Callable[[Message], None],
     ) -> None:
-        from pyraft.host import Limits  # imported here because only these two modules need POSIX
+        from pyraft.host import Limits  # imported late: the rest of this example needs only the core
         from pyraft.io.network import Network
 
         async def deliver(m: Message) -> None:

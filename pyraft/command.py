@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import importlib
+import io
+import re
 import shlex
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-__all__ = ["command_line", "import_root", "run_command", "what_is_missing"]
+__all__ = ["command_line", "import_root", "run_command", "shell_lines", "shell_word", "what_is_missing"]
 
 EXTRAS: Final = {
     "aiohttp": "examples",
@@ -45,8 +47,11 @@ def run_command(name: str, main: Callable[[list[str]], int]) -> int:
     """Call `main` with the command-line arguments, and return its exit code.
 
     If the command needs an optional dependency or a POSIX module that is missing, print a one-line error that begins
-    with `name`, and return 2.
+    with `name`, and return 2. On Windows, output to a file or a pipe is in UTF-8.
     """
+    for stream in (sys.stdout, sys.stderr):
+        if sys.platform == "win32" and isinstance(stream, io.TextIOWrapper):  # Its code page lacks most letters.
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")
     try:
         return main(sys.argv[1:])
     except ModuleNotFoundError as error:
@@ -62,6 +67,34 @@ def import_root(package: str) -> Path:
 def command_line(package: str) -> str:
     """Return the shell command that runs `package`: the installed script if that is running, else `python -m`."""
     script = Path(sys.argv[0])
-    if script.name == package.rpartition(".")[2]:
-        return shlex.quote(str(script))
-    return shlex.join([sys.executable, "-m", package])
+    if script.name.removesuffix(".exe") == package.rpartition(".")[2]:
+        return shell_word(str(script))
+    return f"{shell_word(sys.executable)} -m {package}"
+
+
+def shell_word(text: str) -> str:
+    """Quote `text`, such as a path, as one word of a command that is printed for the user.
+
+    On Windows, cmd still expands `%NAME%` inside the quotes, and PowerShell `$NAME`.
+    """
+    if sys.platform == "win32":
+        return text if re.fullmatch(r"[\w:./\\-]+", text) else f'"{text}"'
+    return shlex.quote(text)
+
+
+def shell_lines(variables: Mapping[str, str], commands: Sequence[str] = ()) -> list[str]:
+    """Return the lines that a user pastes to set environment `variables`, and then to run `commands`.
+
+    On Windows, they come once for cmd and once for PowerShell, each under a heading.
+    """
+    if sys.platform == "win32":
+        literals = {name: value.replace("'", "''") for name, value in variables.items()}
+        return [
+            "In cmd:",
+            *(f'    set "{name}={value}"' for name, value in variables.items()),
+            *(f"    {command}" for command in commands),
+            "In PowerShell:",
+            *(f"    $env:{name} = '{literal}'" for name, literal in literals.items()),
+            *(f"    & {command}" for command in commands),
+        ]
+    return [*(f"export {name}={shlex.quote(value)}" for name, value in variables.items()), *commands]

@@ -15,7 +15,7 @@ from examples.counter.options import (
     errors_in_a_line,
     host_options,
 )
-from examples.counter.server import run
+from examples.counter.server import run, run_server
 
 
 def arguments() -> Namespace:
@@ -46,4 +46,4 @@ if __name__ == "__main__":
     else:
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
         with suppress(KeyboardInterrupt), errors_in_a_line("counter", *CANNOT_START):
-            asyncio.run(run(host_options(given, "counter")))
+            run_server(run(host_options(given, "counter")))

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Protocol
 
 from pyraft.host import (
@@ -128,6 +128,12 @@ async def serve(host: Host, group: Group, application: Application) -> None:
         raise await host.failure
     finally:
         server.close()
+
+
+def run_server(main: Coroutine[None, None, None]) -> None:
+    """Like `asyncio.run`, but not on the default loop of Windows, where one early reset can close a port for good."""
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(main)
 
 
 async def run(options: HostOptions) -> None:

@@ -17,6 +17,7 @@ from examples.counter.options import (
     errors_in_a_line,
     host_options,
 )
+from examples.counter.server import run_server
 from examples.lock.client import Lock, LockClient
 from examples.lock.server import run
 
@@ -66,4 +67,4 @@ if __name__ == "__main__":
             sys.exit(asyncio.run(run_locked(given)))
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     with suppress(KeyboardInterrupt), errors_in_a_line("lock", *CANNOT_START):
-        asyncio.run(run(host_options(given, "lock")))
+        run_server(run(host_options(given, "lock")))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
-import signal
 import sys
 from contextlib import suppress
 from importlib import import_module
@@ -16,6 +15,7 @@ from typing import Final
 from aiohttp import web
 
 from pyraft import RaftError
+from pyraft.processes import on_stop
 
 from .http_api import make_application
 from .members import parse_address
@@ -78,10 +78,10 @@ def main() -> None:
     """Run a node, on uvloop if that is installed. SIGTERM stops it as Ctrl-C does."""
     flags = parse_flags()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    loop = import_module("uvloop" if find_spec("uvloop") else "asyncio").new_event_loop()
+    # With the default loop of Windows, one client that resets its connection early can close the HTTP port for good.
+    loop = import_module("uvloop").new_event_loop() if find_spec("uvloop") else asyncio.SelectorEventLoop()
     serving = loop.create_task(serve(flags))
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, serving.cancel)
+    on_stop(loop, serving.cancel)
     try:
         with suppress(asyncio.CancelledError):
             loop.run_until_complete(serving)

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import random
-import shutil
 import signal
 import sys
 import tempfile
 import time
 from pathlib import Path
 from types import FrameType
+
+from pyraft.host.support import remove_tree
 
 from .bookkeeping import Bookkeeping
 from .client import Client, ConditionFailedError, ProtocolError, RefusedError, UnknownOutcomeError
@@ -258,7 +259,7 @@ def main() -> int:
     if scenario.failures:
         print(f"\n{len(scenario.failures)} of the claims above do not hold; the nodes' logs are in {directory}.")
         return 1
-    shutil.rmtree(directory)
+    remove_tree(directory)
     print(f"\nAll of it held, in {time.monotonic() - began:.0f} s.")
     return 0
 

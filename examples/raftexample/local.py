@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from pyraft.admin import read_secret
-from pyraft.command import command_line, import_root
+from pyraft.command import command_line, import_root, shell_lines
 from pyraft.processes import Child, Process, Supervisor, check_one_cluster, is_port_free
 from pyraft.user_input import argument, printable, printable_lines, typed_path
 
@@ -121,16 +120,17 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
     if not serving:
         return
     variables = {"ENDPOINTS": ",".join(urls[id] for id in serving), "CA_FILE": authority, "TOKEN_FILE": token_file}
-    exports = [f"    export RAFTEXAMPLE_{name}={shlex.quote(str(value))}" for name, value in variables.items() if value]
+    exports = {f"RAFTEXAMPLE_{name}": str(value) for name, value in variables.items() if value}
+    ctl = f"{command_line(__package__)} ctl"
+    kill = "taskkill /f /pid" if sys.platform == "win32" else "kill -9"
     page = f"The dashboard is at {urls[serving[0]]}/-/dashboard"
     lines = [
         f"\n{len(serving)} nodes serve, and node {leader} leads. Ctrl-C stops them.",
-        f"To try kill -9: {', '.join(f'node {id} is process {processes[id].pid}' for id in serving)}.",
+        f"To try {kill}: {', '.join(f'node {id} is process {processes[id].pid}' for id in serving)}.",
         f"{page}." if token_file is None else f"{page}; its token is in {token_file}.",
         "In another terminal:\n",
-        *exports,
-        f"    {command_line(__package__)} ctl put colour green",
-        f"    {command_line(__package__)} ctl status\n",
+        *(f"    {line}" for line in shell_lines(exports, [f"{ctl} put colour green", f"{ctl} status"])),
+        "",
     ]
     print(printable_lines("\n".join(lines)), flush=True)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host import Group, Host, NotServedError
-from pyraft.host.support import sync_directory
+from pyraft.host.support import rename, sync_directory
 
 from .revisions import revision_beyond
 from .store import Store, advance_revision, formats
@@ -71,5 +71,5 @@ def _write(path: Path, data: bytes) -> None:
     part = path.with_suffix(".part")
     part.write_bytes(data)
     sync_directory(part)  # also fsyncs a regular file
-    part.replace(path)
+    rename(part, path)
     sync_directory(path.parent)

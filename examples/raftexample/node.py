@@ -7,7 +7,6 @@ import contextlib
 import errno
 import logging
 import os
-import signal
 import socket
 import sys
 import time
@@ -36,6 +35,7 @@ from pyraft.host import (
     tune_garbage_collector,
 )
 from pyraft.host.support import QuietLog, is_of_disk, raise_open_files_limit, report_crash
+from pyraft.processes import on_stop
 from pyraft.user_input import printable
 
 from . import logs
@@ -293,8 +293,7 @@ async def run(options: Settings) -> int:
         starting.cancel()  # startup may be waiting for other nodes
         stop.set()
 
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, end)
+    on_stop(loop, end)
     try:
         await starting
     except asyncio.CancelledError:

@@ -19,7 +19,7 @@ from struct import Struct
 from typing import IO, Final
 
 from pyraft.host.backup import ArchiveError
-from pyraft.host.support import sync_directory
+from pyraft.host.support import remove, rename, sync_directory
 
 from .meta.cluster_map import ClusterMap
 from .shard.records import decode_records, encode_records
@@ -61,13 +61,15 @@ class Writer:
         self._file.write(self._digest.digest())
         self._file.close()
         sync_directory(self._unfinished)
-        self._unfinished.replace(self._path)
+        rename(self._unfinished, self._path)
         sync_directory(self._path.parent)
 
     def close(self) -> None:
         """Remove the file unless it is finished."""
-        self._unfinished.unlink(missing_ok=True)
-        self._file.close()
+        try:
+            self._file.close()
+        finally:
+            remove(self._unfinished, missing_ok=True)
 
 
 def _piece(slot: int, data: bytes) -> bytes:

@@ -14,6 +14,7 @@ from functools import partial
 from itertools import groupby
 from typing import Final
 
+from pyraft.command import shell_lines
 from pyraft.host import NotServedError
 from pyraft.user_input import for_terminal, printable, quoted, typed_list, typed_text
 
@@ -204,7 +205,8 @@ async def _wait_until_replaced(routes: Routes, node: int) -> None:
             reported_at = now()
             print(f"{await _pending(routes)}; the replacement continues after Ctrl-C", flush=True)
     print(f"version {routes.map.version}; node {node} is in no group any more, and can be switched off")
-    print(f"export SHARDKV_SERVERS={printable(','.join(address for _, address in sorted(routes.map.nodes.items())))}")
+    servers = printable(",".join(address for _, address in sorted(routes.map.nodes.items())))
+    print("\n".join(shell_lines({"SHARDKV_SERVERS": servers})))
 
 
 def _version(text: str) -> int:

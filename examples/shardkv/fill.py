@@ -189,6 +189,8 @@ class _Trial:
 
     def _measure(self) -> str:
         """Record each node's peak memory use and return it as text."""
+        if sys.platform != "linux":
+            return "memory is measured only on Linux"
         for id in self._processes.running():
             with suppress(OSError):
                 status = Path(f"/proc/{self._processes.process(id).pid}/status").read_text(encoding="utf-8")

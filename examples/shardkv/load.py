@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from argparse import ArgumentParser, Namespace
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -131,6 +132,8 @@ async def measure(client: ShardClient, keys: Sequence[bytes], given: Namespace, 
 
 def _cpu_seconds(pid: int) -> float:
     """Return the CPU seconds that a process has used; 0 if /proc is unavailable."""
+    if sys.platform != "linux":
+        return 0.0
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     except OSError:

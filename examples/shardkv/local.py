@@ -11,7 +11,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from pyraft.command import command_line, what_is_missing
+from pyraft.command import command_line, shell_lines, what_is_missing
 from pyraft.host import new_event_loop
 from pyraft.processes import check_one_cluster, is_port_free
 from pyraft.user_input import argument, printable, typed_path
@@ -81,11 +81,10 @@ async def _greet(processes: Processes, groups: int, page: str) -> None:
         count = len(routes.map.groups)
     if page:
         print(f"\nhttp://{page}/ shows the map of slots.")
+    ctl = f"{command_line(__package__)} ctl"
+    lines = shell_lines({"SHARDKV_SERVERS": ",".join(servers)}, [f"{ctl} put colour green", f"{ctl} status"])
     print(
         f"\n{len(servers)} nodes serve {count} groups; their data is in {printable(str(processes.directory))}.\n"
-        "Ctrl-C stops them. In another terminal:\n\n"
-        f"    export SHARDKV_SERVERS={','.join(servers)}\n"
-        f"    {command_line(__package__)} ctl put colour green\n"
-        f"    {command_line(__package__)} ctl status\n",
+        "Ctrl-C stops them. In another terminal:\n\n" + "".join(f"    {line}\n" for line in lines),
         flush=True,
     )

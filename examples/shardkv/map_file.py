@@ -13,7 +13,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from pyraft.host.support import sync_directory
+from pyraft.host.support import rename, sync_directory
 
 from .meta.cluster_map import ClusterMap
 
@@ -56,5 +56,5 @@ def _write(path: Path, data: bytes) -> None:
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
-    part.replace(path)
+    rename(part, path)
     sync_directory(path.parent)

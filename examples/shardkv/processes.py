@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -12,6 +11,7 @@ from typing import Final
 
 from pyraft.command import import_root
 from pyraft.host import NotServedError
+from pyraft.host.support import remove_tree
 from pyraft.processes import Child, Supervisor
 
 from .meta.changes import RefusedError
@@ -60,7 +60,7 @@ class Processes(Supervisor[Child]):
     def delete_data(self) -> None:
         """Delete the directories of these nodes, and nothing else that is in `directory`."""
         for id in self.servers:
-            shutil.rmtree(self.directory / f"node-{id}", ignore_errors=True)
+            remove_tree(self.directory / f"node-{id}", ignore_errors=True)
 
 
 async def found_groups(routes: Routes, hosts: int, groups: int) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import signal
 from argparse import ArgumentParser, Namespace
 from collections.abc import Coroutine
 from contextlib import AsyncExitStack
@@ -15,6 +14,7 @@ from typing import Final
 
 from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop, tune_garbage_collector
 from pyraft.host.support import raise_open_files_limit
+from pyraft.processes import on_stop
 from pyraft.user_input import argument, escape_record, printable, typed_list, typed_members, typed_path, typed_text
 
 from . import certificates, exits, open_ports, settings
@@ -187,10 +187,8 @@ def _grpc_credentials(options: HostOptions, given: Namespace) -> object:
 
 
 async def _run_until_signal(work: Coroutine[None, None, None], node: int) -> int:
-    loop = asyncio.get_running_loop()
     task = asyncio.create_task(work)
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, task.cancel)
+    on_stop(asyncio.get_running_loop(), task.cancel)
     try:
         await task
     except asyncio.CancelledError:

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import os
 import shutil
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -19,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host import RequestRefusedError
+from pyraft.host.support import remove_tree
 
 from .routes import group_name
 from .shard import Shard
@@ -129,7 +131,7 @@ class States:
                 if number in self._durable:
                     self._durable.pop(number).close()
                 for path in self._paths(number).values():
-                    shutil.rmtree(path, ignore_errors=True)  # the next start tries again
+                    remove_tree(path, ignore_errors=True)  # the next start tries again
 
         self.kinds.pop(number, None)
         self._found_empty.pop(number, None)
@@ -154,7 +156,7 @@ class States:
             with suppress(OSError):  # the directory may not exist yet
                 has_states = reusable > 0 and path.stat().st_dev == self._disks[-1].stat().st_dev
                 is_short = shutil.disk_usage(path).free + (reusable if has_states else 0) < least
-                if is_short and os.statvfs(path).f_blocks:  # Some file systems report no size.
+                if is_short and _reports_size(path):
                     shortage = f"node {self._node} has less than {least} bytes free at {path}"
         if shortage != self.shortage:
             logger.warning(
@@ -177,3 +179,8 @@ class States:
             raise RequestRefusedError(
                 "no_space", f"the group has more than {most} bytes; delete pairs, or move slots away"
             )
+
+
+def _reports_size(path: Path) -> bool:
+    """Return whether the file system of `path` reports its size. Some report none, and thus no free space either."""
+    return sys.platform == "win32" or os.statvfs(path).f_blocks > 0

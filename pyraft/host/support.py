@@ -4,6 +4,7 @@ outlive, report_crash, abort, QuietLog                tasks, transports, and log
 TcpServer                                             a listening socket with the same protections as the host's ports
 is_loopback                                           whether only this machine can reach a host:port address
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
+rename, remove, remove_tree                           change files; on Windows, retry while a virus scanner has them
 errno_of, is_of_disk                                  the cause of an error from the OS, SQLite or RocksDB
 crc32                                                 zlib's checksum, faster with the extra `fast`
 FailedRequestError, open_store                        only for `pyraft.service`: skip a command, read a directory's id
@@ -29,6 +30,7 @@ from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpServer, abort
 from pyraft.host.runtime.opening import open_store
+from pyraft.util.native import remove, remove_tree, rename
 
 __all__ = [
     "HELLO_BYTES",
@@ -55,6 +57,9 @@ __all__ = [
     "quorum_against",
     "raise_open_files_limit",
     "refuse_traces",
+    "remove",
+    "remove_tree",
+    "rename",
     "report_crash",
     "split_frame",
     "sync_directory",

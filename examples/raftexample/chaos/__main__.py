@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import sys
 
-from .run import main
+from pyraft.command import run_command
+
+from ..__main__ import main
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_command("raftexample", lambda arguments: main(["chaos", *arguments])))

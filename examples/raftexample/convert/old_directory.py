@@ -5,7 +5,6 @@ The database is copied first, because SQLite writes to a WAL-mode database even 
 
 from __future__ import annotations
 
-import fcntl
 import shutil
 import sqlite3
 import struct
@@ -83,6 +82,8 @@ def _later(path: Path) -> ConversionError:
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Lock a directory against the old version and other conversions. Raises ConversionError."""
+    import fcntl  # imported late: Windows lacks it, and every node imports this module
+
     if not (path / "raft.db").is_file() and not (path / "raft.mark").is_file():
         raise ConversionError(f"{path} holds no data of format 1. Give each node's --data-dir, which has raft.db")
     lock = path / "raft.lock"

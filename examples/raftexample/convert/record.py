@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import shlex
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from pyraft.command import shell_word
 from pyraft.host import DataDirectoryError
 from pyraft.host.conversion import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host.support import sync_directory
@@ -49,14 +49,14 @@ def read_record(path: Path) -> Record | None:
     except OSError as error:
         raise DataDirectoryError(path, f"cannot be used: {error}", "Check the path and its permissions") from error
     except (ValueError, TypeError) as error:
-        way_out = f"Start the node with --data-dir {shlex.quote(str(new))}, which does not need this file"
+        way_out = f"Start the node with --data-dir {shell_word(str(new))}, which does not need this file"
         raise DataDirectoryError(new / CONVERSION_FILE, f"is damaged: {error}", way_out) from error
     if is_outdated:
         raise DataDirectoryError(
             path,
             "the old version has written to it after the conversion",
             f"To keep those writes, move the folder {CONVERTED} out of every node's directory, and run `raftexample "
-            f"convert` again. To go on without them, start this node with --data-dir {shlex.quote(str(new))}",
+            f"convert` again. To go on without them, start this node with --data-dir {shell_word(str(new))}",
         )
     return record
 

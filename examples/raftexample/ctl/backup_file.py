@@ -35,31 +35,24 @@ class Backup(NamedTuple):
 
 def write(path: Path, revision: int, values: Mapping[bytes, bytes]) -> None:
     """Atomically replace the file at `path` and fsync it. Raises InputError, or OSError naming `path`."""
+    from pyraft.host.support import remove, rename, sync_directory  # imported late: the host is slow to load
+
     if path.exists() and not path.is_file():
         raise InputError("expected the name of a regular file", str(path))
     target = path.resolve()
     part = target.with_name(f"{target.name}.{os.getpid()}.part")
     try:
-        with part.open("w", encoding="utf-8") as file:
+        with part.open("w", encoding="utf-8", newline="\n") as file:
             file.writelines(json.dumps(line) + "\n" for line in _lines(revision, sorted(values.items())))
             file.flush()
             os.fsync(file.fileno())
-        part.replace(target)
-        _sync_directory(target.parent)
+        rename(part, target)
+        sync_directory(target.parent)
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(path)) from error
     finally:
         if part.exists():
-            part.unlink()
-
-
-def _sync_directory(path: Path) -> None:
-    if os.name == "posix":
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+            remove(part)
 
 
 def _lines(revision: int, pairs: Sequence[Pair]) -> Iterator[dict[str, object]]:

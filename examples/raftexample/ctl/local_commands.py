@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
+import re
 import sys
 from argparse import Namespace
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from pyraft.command import shell_word
 from pyraft.user_input import printable, typed_list
 
 _CERTIFICATES: Final = """Made in {directory}: ca.pem, node-1.pem to node-{last}.pem with their keys, and tokens.
@@ -37,7 +38,10 @@ def certs(options: Namespace) -> int:
     except OSError as error:
         print(printable(f"ctl: {error.filename}: {error.strerror}"), file=sys.stderr)
         return 1
-    print(_CERTIFICATES.format(directory=printable(shlex.quote(str(options.directory))), last=options.nodes))
+    text = _CERTIFICATES.format(directory=printable(shell_word(str(options.directory))), last=options.nodes)
+    if sys.platform == "win32":  # PowerShell ends a word at its closing quote, so that goes after the file's name.
+        text = re.sub(r'"(/\S+)', r'\1"', text)
+    print(text)
     return 0
 
 

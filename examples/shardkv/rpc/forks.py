@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 from contextlib import suppress
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -36,4 +37,5 @@ def _give_up_sockets() -> None:
     os.close(nothing)
 
 
-os.register_at_fork(after_in_child=_give_up_sockets)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_give_up_sockets)
