@@ -30,7 +30,7 @@ from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpServer, abort
 from pyraft.host.runtime.opening import open_store
-from pyraft.util.native import remove, remove_tree, rename
+from pyraft.util import native
 
 __all__ = [
     "HELLO_BYTES",
@@ -64,3 +64,10 @@ __all__ = [
     "split_frame",
     "sync_directory",
 ]
+
+rename = native.rename
+"""`rename(old, new)` renames a file or a directory atomically, and replaces a file at `new`. Close its files first."""
+remove = native.remove
+"""`remove(path, missing_ok=False)` deletes a file. Close it first."""
+remove_tree = native.remove_tree
+"""`remove_tree(path, ignore_errors=False)` deletes a directory with all that is in it."""
