@@ -4,8 +4,8 @@ PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
 CODE := raftpb pyraft rafttest examples benchmarks tests setup.py c_passes.py
-# What runs on Windows, too; mypy follows its imports.
-PORTABLE := raftpb pyraft/core pyraft/aio pyraft/util pyraft/__main__.py pyraft/pem_files.py rafttest/__main__.py rafttest/cli/replay.py
+# The libraries, whose types are also checked for macOS and Windows.
+PORTABLE := raftpb pyraft rafttest
 # What tests in one process can reach wholly. Tests in other processes reach more of the rest, and are not counted.
 IN_ONE_PROCESS := raftpb/*,pyraft/core/*,pyraft/aio/*,pyraft/util/*,pyraft/moved.py,pyraft/pem_files.py,pyraft/user_input.py
 TRACES ?= tests/traces
@@ -71,6 +71,7 @@ check: $(VENV)/.ready  ## lint, format and types, in seconds
 	@$(VENV)/bin/ruff format --check $(CODE)
 	@said=$$($(VENV)/bin/lint-imports --no-cache) || { echo "$$said"; exit 1; }
 	@$(VENV)/bin/mypy
+	@$(VENV)/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin $(PORTABLE)
 	@$(VENV)/bin/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
 
 coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do not reach
