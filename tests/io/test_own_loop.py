@@ -61,6 +61,7 @@ def test_the_steps_add_up_to_the_complete_program():
 
 
 @pytest.mark.long
+@pytest.mark.posix
 def test_the_commands_print_what_the_page_says(tmp_path):
     base = free_ports(20)[0]
     _, script, expected = follow_steps()

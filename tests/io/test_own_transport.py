@@ -242,6 +242,7 @@ async def test_a_port_beyond_loopback_without_tls_is_logged(start, caplog, monke
     assert caplog.text.count("is open: it has no TLS") == 1
 
 
+@pytest.mark.posix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @in_loop
 async def test_a_forked_child_has_neither_the_port_nor_the_connections(start):

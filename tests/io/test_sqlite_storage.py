@@ -187,6 +187,7 @@ def test_a_file_has_one_owner(tmp_path):
     assert SqliteStorage(tmp_path / "log").last_index() == 5
 
 
+@pytest.mark.posix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_child_cannot_use_it(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:

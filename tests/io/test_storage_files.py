@@ -130,6 +130,7 @@ def test_logs_with_similar_names_share_a_directory(pair, tmp_path):
     assert snapshot_files(tmp_path) == sorted(f"{name}-snapshot-2" for name in pair)
 
 
+@pytest.mark.posix
 def test_a_snapshot_is_as_private_as_its_database(tmp_path):
     (tmp_path / "log").touch(0o600)
     with SqliteStorage(tmp_path / "log") as log:
