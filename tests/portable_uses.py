@@ -20,14 +20,14 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 from code_blocks import ROOT, code_of
-from waiting import SECONDS, blocking_until
+from waiting import blocking_until
 
 from pyraft.host import Secret
 from pyraft.processes import LOOPBACK, Child, Supervisor, free_ports
 
 IDS = (1, 2, 3)
-COMMAND_SECONDS = 600
-"""Only a command that hangs takes so long, even under Wine on a busy machine."""
+SECONDS = 600
+"""Only a use that fails waits so long for a step, even under Wine on a busy machine."""
 
 BYTES_THAT_TEXT_MODE_CHANGES = b"\n \r\n \x1a "
 
@@ -48,7 +48,7 @@ def run_python(folder, *arguments, **variables):
         capture_output=True,
         text=True,
         errors="replace",
-        timeout=COMMAND_SECONDS,
+        timeout=SECONDS,
         check=False,
     )
 
@@ -71,9 +71,18 @@ def log_of(child):
     return child.log.read_text(errors="replace")
 
 
+def wait_until(nodes, condition):
+    """Return the first true result of `condition`. Fail at once if a node has died."""
+    return blocking_until(condition, seconds=SECONDS, every=0.2, check=nodes.check, explain=partial(tails_of, nodes))
+
+
+def tails_of(nodes):
+    return "".join(f"\nnode {id}:\n{nodes.tail(id)}" for id in nodes.nodes)
+
+
 def stop_in_good_order(nodes):
     """Stop all nodes. None may have logged a traceback, or a file that Windows has refused."""
-    assert nodes.stop_all(SECONDS), "\n".join(map(nodes.tail, nodes.nodes))
+    assert nodes.stop_all(SECONDS), tails_of(nodes)
     for child in nodes.nodes.values():
         log = log_of(child)
         found = re.search(r"Traceback|\[WinError (3|5|32|145)\]", log)
@@ -92,9 +101,7 @@ def request(nodes, port, method, key, body=None):
         except (OSError, HTTPException):
             return None
 
-    status, data = blocking_until(
-        attempt, every=0.2, check=nodes.check, explain=lambda: "\n".join(map(nodes.tail, nodes.nodes))
-    )
+    status, data = wait_until(nodes, attempt)
     assert status in (200, 204), f"{method} /{key} at port {port}: {status} {data!r}"
     return data
 
@@ -142,7 +149,7 @@ def run_a_local_cluster(folder):
     with Supervisor({1: local}) as nodes:
         nodes.start_all()
         try:
-            blocking_until(lambda: "3 nodes serve" in log_of(local), check=nodes.check, explain=lambda: log_of(local))
+            wait_until(nodes, lambda: "3 nodes serve" in log_of(local))
             request(nodes, ports[0], "PUT", "colour", b"green")
             assert request(nodes, ports[1], "GET", "colour") == b"green"
         finally:  # A kill would leave its nodes running.
@@ -176,19 +183,16 @@ def restart_the_first_tables(folder):
     with Supervisor({1: server}) as nodes:
         for sold in (1, 2):
             nodes.start_all()
-            wait_for_port(nodes, clients)
+            wait_until(nodes, lambda: is_listening(clients) and is_listening(admin))
             assert output_of(folder, "sell.py", **variables) == f"{sold}\nno other process is in here\n"
             output_of(folder, "-m", "pyraft", "backup", f"{sold}.backup", "--admin", admin, **variables)
             stop_in_good_order(nodes)
 
 
-def wait_for_port(nodes, address):
-    def is_open():
-        with suppress(OSError), socket.create_connection(address.split(":"), timeout=30):
-            return True
-        return False
-
-    blocking_until(is_open, every=0.2, check=nodes.check)
+def is_listening(address):
+    with suppress(OSError), socket.create_connection(address.split(":"), timeout=30):
+        return True
+    return False
 
 
 def run_a_test_with_raft_cluster(folder):
