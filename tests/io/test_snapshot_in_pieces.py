@@ -105,7 +105,7 @@ def test_old_snapshot_is_freed_in_steps(start, monkeypatch):
     assert sizes == [2 * len(PIECE), len(PIECE)]
 
 
-@pytest.mark.parametrize("how", ["hard link", "open file"])
+@pytest.mark.parametrize("how", ["hard link", pytest.param("open file", marks=pytest.mark.posix)])
 def test_backup_of_the_old_snapshot_stays_whole(start, tmp_path, monkeypatch, how):
     monkeypatch.setattr(snapshot_files, "_STEP_BYTES", len(PIECE))
     node, storage = start()

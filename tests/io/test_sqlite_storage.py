@@ -341,6 +341,7 @@ def test_it_serves_a_ready_loop():
 
 
 @pytest.mark.parametrize("suffix", ["", "-wal", "-synced"])
+@pytest.mark.posix
 def test_nothing_is_saved_to_a_file_that_was_deleted(suffix, tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)

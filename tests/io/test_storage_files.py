@@ -117,7 +117,14 @@ def test_only_the_last_snapshot_takes_space(tmp_path):
 
 @pytest.mark.parametrize(
     "pair",
-    [("n.1", "n-1"), ("log", "my-log"), ("log", "log2"), ("log (1)", "log 1"), ("log[1]", "log1"), ("l*g", "l?g")],
+    [
+        ("n.1", "n-1"),
+        ("log", "my-log"),
+        ("log", "log2"),
+        ("log (1)", "log 1"),
+        ("log[1]", "log1"),
+        pytest.param(("l*g", "l?g"), marks=pytest.mark.posix),
+    ],
     ids=" and ".join,
 )
 def test_logs_with_similar_names_share_a_directory(pair, tmp_path):
