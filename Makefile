@@ -3,7 +3,7 @@
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
-CODE := raftpb pyraft rafttest examples benchmarks tests setup.py c_passes.py
+CODE := raftpb pyraft rafttest examples benchmarks tests setup.py c_passes.py .ci/portable.py
 # The libraries, whose types are also checked for macOS and Windows.
 PORTABLE := raftpb pyraft rafttest
 # What tests in one process can reach wholly. Tests in other processes reach more of the rest, and are not counted.

@@ -9,7 +9,7 @@ import pytest
 from code_blocks import ROOT
 from markdown_it import MarkdownIt
 
-FOLDERS = ("docs", "examples", "benchmarks")
+FOLDERS = ("docs", "examples", "benchmarks", "tests")
 PAGES = sorted([*ROOT.glob("*.md"), *(page for name in FOLDERS for page in (ROOT / name).rglob("*.md"))])
 SHELLS = ("", "sh", "bash", "zsh", "shell")
 SAVED_SCRIPT = re.compile(r'title="[^"]+\.sh"')
