@@ -78,8 +78,7 @@ def main() -> None:
     """Run a node, on uvloop if that is installed. SIGTERM stops it as Ctrl-C does."""
     flags = parse_flags()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    # With the default loop of Windows, one client that resets its connection early can close the HTTP port for good.
-    loop = import_module("uvloop").new_event_loop() if find_spec("uvloop") else asyncio.SelectorEventLoop()
+    loop = import_module("uvloop" if find_spec("uvloop") else "asyncio").new_event_loop()
     serving = loop.create_task(serve(flags))
     on_stop(loop, serving.cancel)
     try:
