@@ -69,7 +69,7 @@ def command_line(package: str) -> str:
     script = Path(sys.argv[0])
     if script.name.removesuffix(".exe") == package.rpartition(".")[2]:
         return shell_word(str(script))
-    return f"{shell_word(sys.executable)} -m {package}"
+    return f"{shell_word(sys.executable)} -m {shell_word(package)}"
 
 
 def shell_word(text: str) -> str:

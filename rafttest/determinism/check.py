@@ -60,7 +60,7 @@ class _Workers:
             return [pickle.load(process.stdout) for process in self._processes if process.stdout]  # noqa: S301
         except BaseException as error:
             self.close()
-            is_closed_on_windows = isinstance(error, OSError) and error.errno == errno.EINVAL
+            is_closed_on_windows = sys.platform == "win32" and getattr(error, "errno", 0) == errno.EINVAL
             if isinstance(error, EOFError | BrokenPipeError) or is_closed_on_windows:
                 raise RuntimeError("a process that replays the log has ended; its output says why") from None
             raise

@@ -124,7 +124,7 @@ def check_crashes(
             f"check_crashes imports the module of {target}, which calls check_crashes again: "
             'put that call into a test function, or under `if __name__ == "__main__":`'
         )
-    with scratch.directory("crashes-") as home:
+    with scratch.directory("crashes-", ignore_errors=False) as home:
         explorer = _Explorer(target, Path(home).resolve(), states, progress, has_journal=has_journal)
         last_new = 0
         for number in count():

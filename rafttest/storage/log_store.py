@@ -13,6 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 
 from pyraft import WritableStorage
 from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
+from pyraft.util import native
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.seeds.scratch import directory as scratch_directory
 from rafttest.storage import tour
@@ -210,4 +211,4 @@ def _check_sizes(open_store: OpenStore) -> None:
 
 def scratch() -> tempfile.TemporaryDirectory[str]:
     """Return a temporary directory, in memory if possible, because sync latency is not under test."""
-    return scratch_directory("storage-")
+    return scratch_directory("storage-", ignore_errors=not native.CAN_DELETE_OPEN_FILES)

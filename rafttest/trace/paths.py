@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import sys
 from collections.abc import Iterable, Iterator
 
 
@@ -14,11 +15,13 @@ class UsageError(Exception):
 def expand_wildcards(paths: Iterable[str]) -> list[str]:
     """Expand `*` and `?`, which the shells of Windows leave to the program.
 
-    A path stays as it is if it exists, or if it matches nothing. Brackets stand for themselves.
+    A path that matches nothing stays as it is. Brackets stand for themselves.
     """
+    if sys.platform != "win32":
+        return list(paths)
     expanded: list[str] = []
     for path in paths:
-        matches = [] if os.path.lexists(path) else sorted(glob.glob(path.replace("[", "[[]")))
+        matches = sorted(glob.glob(path.replace("[", "[[]")))
         expanded += matches or [path]
     return expanded
 

@@ -87,7 +87,7 @@ def test_on_posix_a_segment_that_cannot_be_deleted_stops_the_recording(tmp_path,
 
 
 @pytest.mark.parametrize(("pattern", "count"), [("old [1]/*.txt", 2), ("old [1]/?.txt", 1), ("*", 3)])
-def test_replay_expands_wildcards(here, capsys, pattern, count):
+def test_replay_expands_wildcards(here, capsys, windows, pattern, count):
     (here / "old [1]").mkdir()
     for name in ("a.txt", "bb.txt", "c.trace"):
         (here / "old [1]" / name).write_text(GOOD, newline="\r\n")
@@ -95,16 +95,16 @@ def test_replay_expands_wildcards(here, capsys, pattern, count):
     assert capsys.readouterr().out.startswith(f"{count} of {count} traces match")
 
 
-def test_wildcards_that_match_nothing_are_an_error(here, capsys):
+def test_wildcards_that_match_nothing_are_an_error(here, capsys, windows):
     assert main(["replay", "*.txt"]) == 2
     assert capsys.readouterr().err == "error: *.txt: there is no such file or folder\n"
 
 
 @pytest.mark.posix
-def test_a_name_that_exists_is_not_expanded(here):
-    (here / "*.txt").write_text(GOOD)
+def test_wildcards_are_left_to_the_shells_of_other_systems(here):
     (here / "bad.txt").write_text(BAD)
-    assert main(["replay", "*.txt"]) == 0
+    assert main(["replay", "--rewrite", "*.txt"]) == 2
+    assert (here / "bad.txt").read_text() == BAD
 
 
 @pytest.mark.parametrize(("refusals", "code"), [(2, 0), (1000, 2)])

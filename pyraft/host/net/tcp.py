@@ -211,7 +211,7 @@ class TcpServer:
 
     def _listen(self) -> None:
         if self._socket is not None and not self._is_paused and self._end_watch is None:
-            self._end_watch = native.watch_listener(self._socket, self._accept)
+            self._end_watch = native.watch_listener(asyncio.get_running_loop(), self._socket, self._accept)
 
     def _unwatch(self) -> None:
         if self._end_watch is not None:

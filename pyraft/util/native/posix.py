@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import fcntl
 import os
@@ -18,7 +17,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    import asyncio
 
 assert sys.platform != "win32"
 
@@ -182,9 +184,10 @@ def allow_rebinding(listening: socket.socket) -> None:
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
-def watch_listener(listening: socket.socket, accept: Callable[[], object]) -> Callable[[], object]:
-    """Call `accept` in the running loop as long as a connection waits. Return a function that ends this."""
-    loop = asyncio.get_running_loop()
+def watch_listener(
+    loop: asyncio.AbstractEventLoop, listening: socket.socket, accept: Callable[[], object]
+) -> Callable[[], object]:
+    """Call `accept` in `loop` as long as a connection waits. Return a function that ends this."""
     loop.add_reader(listening, accept)
     return partial(loop.remove_reader, listening)
 

@@ -220,9 +220,10 @@ def allow_rebinding(listening: socket.socket) -> None:
     """That is the default. SO_REUSEADDR would let two nodes listen at one port."""
 
 
-def watch_listener(listening: socket.socket, accept: Callable[[], object]) -> Callable[[], object]:
+def watch_listener(
+    loop: asyncio.AbstractEventLoop, listening: socket.socket, accept: Callable[[], object]
+) -> Callable[[], object]:
     """The default loop has no `add_reader`, and its own servers stop for good at an early reset (CPython gh-93821)."""
-    loop = asyncio.get_running_loop()
     try:
         loop.add_reader(listening, accept)
     except NotImplementedError:
