@@ -224,6 +224,11 @@ class Disk:
             lost, key=lambda name: not (copy / name).exists()
         )  # A name that is gone is often a temporary one.
 
+    @property
+    def has_lost_files(self) -> bool:
+        """True if a power loss has undone writes to own files."""
+        return bool(self._lost_files)
+
     def describe_crashes(self, owner: str) -> str:
         """Say what crashes have done to the own files. The result is empty if they have not touched any."""
         sentences = [f"A process of {owner} has died {self._last_point}."] if self._last_point else []
