@@ -68,7 +68,7 @@ class Cluster:
             point, text = "orderly stops", "has exited"
         else:
             point, text = "kills", "is killed"
-            if node.has_deferred_write:
+            if node.core.has_deferred_write:
                 report.count("kills before a deferred write")
         report.count(point)
         outside().run(node.disk.copy_at_death, loses_power=node.process.loses_power)
@@ -104,10 +104,10 @@ class Cluster:
     def find_shared_state(self) -> str:
         """Return a sentence if the states of two nodes contain the same object, and otherwise an empty string."""
         for one, other in combinations(self.running.values(), 2):
-            for key in one.state_collections.keys() & other.state_collections.keys():
+            for key in one.state.collections.keys() & other.state.collections.keys():
                 return (
                     f"The states of nodes {one.id} and {other.id} contain the same "
-                    f"{type(one.state_collections[key]).__name__}. All nodes share module and class variables here, "
+                    f"{type(one.state.collections[key]).__name__}. All nodes share module and class variables here, "
                     "so create the state in Program.start."
                 )
         return ""
@@ -122,7 +122,7 @@ class Cluster:
 
     def leader(self) -> NodeProcess | None:
         """Return the running leader with the highest term, if there is one."""
-        term, id = max(((node.view_core().leader_term, id) for id, node in self.running.items()), default=(0, 0))
+        term, id = max(((node.core.view().leader_term, id) for id, node in self.running.items()), default=(0, 0))
         return self.running[id] if term else None
 
     def unwind(self) -> None:

@@ -104,9 +104,11 @@ class Scenario:
     async def _cut_power_at_rare_moments(self) -> None:
         """Cut the power in a write, and then that of all nodes, and then just after votes and acknowledgements."""
         options, aimed, nodes = self._sim.options, self._aimed, self._cluster.running.values()
-        has_own_log = any(node.has_own_log for node in nodes)
+        has_own_log = any(node.core.has_own_log for node in nodes)
         # With `SqliteStorage` and `Transport`, each promise is compared with the disk as it leaves.
-        breaks_promises = options.allows("power") and (has_own_log or not all(node.has_transport for node in nodes))
+        breaks_promises = options.allows("power") and (
+            has_own_log or not all(node.core.has_transport for node in nodes)
+        )
         if has_own_log and options.allows("power", "unsynced") and any(node.disk.files.is_in_use for node in nodes):
             aimed.tear_next_write()
             for _ in range(_TEAR_ATTEMPTS):
@@ -154,7 +156,7 @@ class Scenario:
 
     def _missed_snapshot(self) -> str:
         for node in self._cluster.serving():
-            if self._sim.snapshots_sent[node.id] == 1 and node.applied < self._sim.checker.index:
+            if self._sim.snapshots_sent[node.id] == 1 and node.core.applied < self._sim.checker.index:
                 return (
                     f" Node {node.id} has missed a snapshot, and was sent no other. After you have sent one, call "
                     "report_snapshot, so that the leader tries again."
@@ -170,7 +172,7 @@ class Scenario:
             node = self._cluster.running.get(id)
             if node is None or node.is_stopping:
                 return id, f"node {id} keeps exiting. Program.start must run it until it is stopped."
-            if node.raw is None:
+            if node.core.raw is None:
                 return id, f"node {id} has not created a RawNode."
             if not node.is_serving:
                 return id, f"the context manager of node {id} has not yielded."
@@ -191,7 +193,7 @@ class Scenario:
             if self._sim.loop.now > begin + _ANSWER_SECONDS or not (outcome.is_answered or outcome.is_refused):
                 problem_text = "its answer came late" if outcome.is_answered else outcome.problem
                 return node.id, (
-                    f"calls at node {node.id} still fail ({problem_text}). It has applied {node.applied} of "
+                    f"calls at node {node.id} still fail ({problem_text}). It has applied {node.core.applied} of "
                     f"{self._sim.checker.index} entries. If it refuses calls on purpose, define Program.has_no_effect."
                 )
             answers, refusal = answers + outcome.is_answered, outcome.problem
@@ -199,8 +201,8 @@ class Scenario:
 
     async def _find_laggard(self, index: int) -> Problem | None:
         for node in self._cluster.serving():
-            if node.applied < index:
-                return node.id, f"node {node.id} has applied only {node.applied} of {index} entries."
+            if node.core.applied < index:
+                return node.id, f"node {node.id} has applied only {node.core.applied} of {index} entries."
         return None
 
     async def _find_learner(self) -> Problem | None:
@@ -225,7 +227,7 @@ class Scenario:
         for node in self._cluster.running.values():
             node.disk.find_opaque_directories()
         sees_syncs = any(disk.has_own_data for disk in disks) and not any(disk.has_unseen_syncs for disk in disks)
-        has_own_log = any(node.has_own_log for node in self._cluster.processes.values())
+        has_own_log = any(node.core.has_own_log for node in self._cluster.processes.values())
         gaps = {
             "The nodes' states were not compared, because Program.state gave none.": not report.counts[
                 "states compared"

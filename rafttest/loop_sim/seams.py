@@ -19,8 +19,9 @@ from pyraft.io import SqliteStorage, Transport
 from pyraft.io import network as io_network
 from pyraft.io.log_file import LogFile
 from raftpb import Message
+from rafttest.loop_sim.core_watcher import CoreView
 from rafttest.loop_sim.event_loop import NO_TLS
-from rafttest.loop_sim.node import CoreView, NodeProcess
+from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.patches import Patches
 from rafttest.loop_sim.promises import Stored
 from rafttest.record import RecordingNode
@@ -36,7 +37,7 @@ def _create_config(node: NodeProcess, real: Any, config: Config) -> None:
 def _create_raw_node(node: NodeProcess, real: Any, raw: RawNode, *arguments: Any, **options: Any) -> None:
     real(raw, *arguments, **options)
     core = raw._raft  # `basic_status` would read the storage, and a recorder would add that to the program's next call.
-    node.found(
+    node.core.found(
         raw,
         lambda: CoreView(core.log.applied, core.term if core.role is Role.StateLeader else 0),
         lambda: Stored(core.term, core.vote, core.log.unstable.last),
@@ -45,18 +46,18 @@ def _create_raw_node(node: NodeProcess, real: Any, raw: RawNode, *arguments: Any
 
 def _ready(node: NodeProcess, real: Any, raw: RawNode) -> Ready:
     ready: Ready = real(raw)
-    node.takes_ready(ready)
+    node.core.takes_ready(ready)
     return ready
 
 
 def _step(node: NodeProcess, real: Any, raw: RawNode, m: Message) -> None:
-    if not node.misses(m):
-        node.receives(m)
+    if not node.core.misses(m):
+        node.core.receives(m)
         real(raw, m)
 
 
 def _record_step(node: NodeProcess, real: Any, recorder: RecordingNode, m: Message) -> None:
-    if not node.misses(m):  # A recording must not have a message that its node has missed.
+    if not node.core.misses(m):  # A recording must not have a message that its node has missed.
         real(recorder, m)
 
 
@@ -84,13 +85,13 @@ def _open_log_file(node: NodeProcess, real: Any, file: LogFile, create: bool) ->
 
 
 def _commit(node: NodeProcess, real: Any, file: LogFile, records: Any, **options: Any) -> None:
-    node.commit(partial(real, file, records, **options), sync=options["sync"])
-    node.has_deferred_write = False
+    node.core.commit(partial(real, file, records, **options), sync=options["sync"])
+    node.core.has_deferred_write = False
 
 
 def _defer(node: NodeProcess, real: Any, *arguments: Any) -> None:
     real(*arguments)
-    node.has_deferred_write = True
+    node.core.has_deferred_write = True
 
 
 def _needs_snapshot(node: NodeProcess, real: Any, storage: SqliteStorage, *arguments: Any, **options: Any) -> Any:
@@ -110,7 +111,7 @@ def _create_transport(node: NodeProcess, real: Any, transport: Transport, *argum
     if options.pop("tls", None) is not None:
         node.sim.report.note_unchecked(NO_TLS)
     real(transport, *arguments, **options)
-    node.has_transport = True
+    node.core.has_transport = True
 
 
 def _create_streams(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -> Any:
@@ -122,12 +123,12 @@ async def _resolve(_: NodeProcess, __: Any, ___: Resolver, host: str, port: int)
 
 
 def _begin_loop(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -> Any:
-    node.compare_restored_state()
+    node.begins_ready_loop()
     return real(*arguments, **options)
 
 
 def _send(node: NodeProcess, real: Any, network: io_network.Network, m: Message) -> None:
-    node.sends(m)
+    node.core.sends(m)
     real(network, m)
 
 

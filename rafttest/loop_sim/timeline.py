@@ -79,9 +79,11 @@ class Drawing:
 
     def _look(self, id: int) -> NodeState | None:
         node, before = self._cluster.running.get(id), self._recorder.known(id)
-        if node is None or node.raw is None:
+        if node is None or node.core.raw is None:
             return None if before is None else replace(before, is_up=False)
         try:
-            return self._inspector.see(id, node.raw, node.raw.storage, node.applied, before.conf if before else "")
+            return self._inspector.see(
+                id, node.core.raw, node.core.raw.storage, node.core.applied, before.conf if before else ""
+            )
         except Exception:  # The program has closed its storage, or the storage is faulty.
             return before
