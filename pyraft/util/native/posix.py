@@ -135,6 +135,11 @@ def remove_tree(path: Path | str, *, ignore_errors: bool = False) -> None:
     shutil.rmtree(path, ignore_errors=ignore_errors)
 
 
+def remove_tree_without_waiting(path: Path) -> None:
+    """Delete what can be deleted of a directory at once, and ignore errors. On Windows, an open file stays."""
+    shutil.rmtree(path, ignore_errors=True)
+
+
 def give_to_owner(directory: Path, like: Path) -> None:
     """If running as root, chown `directory` and the root-owned files in it to the owner of `like`."""
     if os.geteuid() != 0 or (owner := like.stat()).st_uid == 0:

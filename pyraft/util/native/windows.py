@@ -171,6 +171,10 @@ def remove_tree(path: Path | str, *, ignore_errors: bool = False) -> None:
     shutil.rmtree(path, onerror=retry)
 
 
+def remove_tree_without_waiting(path: Path) -> None:
+    shutil.rmtree(path, ignore_errors=True)
+
+
 def give_to_owner(directory: Path, like: Path) -> None:
     """A new file has the permissions of its directory anyway."""
 
