@@ -6,7 +6,7 @@ from functools import partial
 
 from raftpb import Message, MessageType
 from rafttest.loop_sim.cluster import Cluster
-from rafttest.loop_sim.disk import Point
+from rafttest.loop_sim.disk import AimedFault, Point
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.simulation import Simulation
 
@@ -20,6 +20,8 @@ class AimedFaults:
         self._crashed_in_restore: set[int] = set()
         self._promises: list[tuple[MessageType, int | None]] = []
         """The promises after which the power is yet to fail: their type, and their sender if that matters."""
+        self._tears: dict[NodeProcess, AimedFault] = {}
+        """The faults that wait to tear a write. The first that strikes withdraws the others."""
         sim.on_promise = self._aim_at_promise
         if sim.options.allows("crash", "reload"):
             sim.on_snapshot_received = self._crash_in_restore
@@ -27,8 +29,9 @@ class AimedFaults:
     def cancel(self) -> None:
         """Withdraw the faults that have not met their moment."""
         self._promises.clear()
+        self._tears.clear()
         for node in self._cluster.running.values():
-            node.disk.on_point = None
+            node.disk.aimed_faults.clear()
             self._sim.network.on_write.pop(node.process, None)
 
     # -- between two writes
@@ -39,11 +42,11 @@ class AimedFaults:
         def crash_soon(point: Point, _: str) -> None:
             if point is not Point.STORAGE:
                 random = self._sim.random
-                node.disk.on_point = None
+                node.disk.aimed_faults.remove(crash_soon)
                 node.process.loses_power |= self._sim.options.allows("power") and random.random() < 0.5
                 node.process.doom_after_calls(random.choice((1, 1, 1, 2, 2, 3, 4, 5, 6, 7, 8)) if may_wait else 1)
 
-        node.disk.on_point = crash_soon
+        node.disk.aimed_faults.append(crash_soon)
 
     def crash_in_next_vote(self) -> None:
         """Let a follower die in its next write. Call this as the leader is cut off, so that it writes a new term."""
@@ -67,18 +70,25 @@ class AimedFaults:
 
         def tear(node: NodeProcess, point: Point, name: str) -> None:
             if point is Point.SYNCS and node.disk.files.can_tear(name):
-                self.cancel()
+                self._withdraw_tears()
                 self._promises.append((MessageType.MsgAppResp, node.id))
                 self._sim.report.count("torn writes")
                 node.disk.tears = node.process.loses_power = True
                 node.process.die()
 
         for node in self._cluster.serving():
-            node.disk.on_point = partial(tear, node)
+            self._tears[node] = partial(tear, node)
+            node.disk.aimed_faults.append(self._tears[node])
+
+    def _withdraw_tears(self) -> None:
+        for node, tear in self._tears.items():
+            if node.process.is_alive:
+                node.disk.aimed_faults.remove(tear)
+        self._tears.clear()
 
     @property
     def waits_to_tear(self) -> bool:
-        return any(node.disk.on_point is not None for node in self._cluster.running.values())
+        return any(node.process.is_alive for node in self._tears)
 
     # -- just after a promise
 
@@ -98,4 +108,4 @@ class AimedFaults:
         self._sim.report.count("power losses after a promise")
         node.process.loses_power = True
         node.process.doom_after_steps(1)
-        node.disk.on_point = lambda *_: node.process.die()
+        node.disk.aimed_faults.append(lambda *_: node.process.die())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import warnings
 from functools import partial
 from itertools import combinations
@@ -90,7 +89,7 @@ class Cluster:
     def _release(self, node: NodeProcess) -> None:
         """Run the `finally` blocks of a dead process on its discarded files, so that it releases their locks."""
         loop = self._sim.loop
-        os.chdir(node.place.directory)
+        self._sim.switch_to(node.process, node.disk.directory)
         self._sim.last_process = None
         with warnings.catch_warnings(action="ignore"):  # such as of coroutines that were never awaited
             for task in reversed(loop.tasks_of(node.process)):

@@ -46,6 +46,10 @@ class Point(Enum):
     BEGINS = "just before a transaction in {}"
 
 
+AimedFault = Callable[[Point, str], None]
+"""Gets each point that a process reaches, and the file's name."""
+
+
 class Disk:
     """The disk of a virtual machine. `home` is an empty directory for it and its copies."""
 
@@ -53,8 +57,8 @@ class Disk:
         self.directory = home / "disk"
         self.slow_seconds = 0.0
         """The longest time that a sync takes."""
-        self.on_point: Callable[[Point, str], None] | None = None
-        """An aimed fault. It gets each point that the running process reaches, and the file's name."""
+        self.aimed_faults: list[AimedFault] = []
+        """The faults that wait for a point of the running process. They end with that process."""
         self.tears = False
         """If True, the next power loss tears each file that can be torn."""
         self.has_own_data = False
@@ -75,6 +79,8 @@ class Disk:
         self._unsynced: list[Callable[[], None]] = []
         self._point = self._last_point = ""
         self._crashes = 0
+        self._dead_directories: list[Path] = []
+        """The directories of dead processes that are not yet deleted."""
         self.directory.mkdir(parents=True)
         self.files = OwnFiles(self.directory, self._is_database)
 
@@ -97,8 +103,9 @@ class Disk:
         if not process.is_alive:
             return False
         self._point = point.value.format(name)
-        if self.on_point is not None:
-            self.on_point(point, name)
+        for fault in tuple(self.aimed_faults):
+            if process.is_alive:
+                fault(point, name)
         is_alive = process.call_system()
         self._point = ""
         return is_alive
@@ -209,7 +216,8 @@ class Disk:
         self._lost_files = list(dict.fromkeys([*lost, *self._lost_files]))[:_NAMED_FILES]
         parts = [self._point, f"which undoes unsynced changes of {', '.join(lost)}" if lost else ""]
         self.last_crash = ", ".join(filter(None, parts))
-        self._last_point, self.on_point, self.tears = self._point or self._last_point, None, False
+        self._last_point, self.tears = self._point or self._last_point, False
+        self.aimed_faults.clear()
 
     def _undo_unsynced(self, copy: Path, opaque: set[str]) -> list[str]:
         # The draws depend on the files' bytes, which may differ between builds. So the run's generator is not used.
@@ -245,16 +253,25 @@ class Disk:
         Windows cannot rename a directory in which that process has left a file open. The copy then gets a new path.
         """
         self.close_files()
+        self._delete_dead_directories()  # The newest one stays until the next restart: it is the working directory.
         self._crashes += 1
         if sys.platform == "win32":
             os.chdir(self._home)  # The working directory counts as open.
         try:
-            self.directory.rename(self._home / f"discarded-{self._crashes}")  # Retries would wait in vain.
+            dead = self.directory.rename(self._home / f"discarded-{self._crashes}")  # Retries would wait in vain.
         except PermissionError:
+            dead = self.directory
             self.directory = self._home / f"disk-{self._crashes}"
+        self._dead_directories.append(dead)
         native.rename(self._home / "next", self.directory)
         self._databases = {}
         self.files = OwnFiles(self.directory, self._is_database)
+
+    def _delete_dead_directories(self) -> None:
+        """Free their space. A file that a dead process has left open may stay so for the whole run."""
+        for directory in self._dead_directories:
+            native.remove_tree_without_waiting(directory)
+        self._dead_directories = [directory for directory in self._dead_directories if directory.exists()]
 
     def close_files(self) -> None:
         """Close the logs of a dead process."""

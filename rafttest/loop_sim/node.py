@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager
@@ -45,7 +44,6 @@ class NodeProcess:
         """True if the program exited without being asked to stop."""
         self.last_warning = ""
         self.signal_handlers: dict[int, Any] = {}
-        self._directory = str(place.directory)
         self._moment, self._steps_before_moment = 0.0, 0
         self._stop_requested: asyncio.Future[None] | None = None
         process.before_step = self._before_step
@@ -171,8 +169,7 @@ class NodeProcess:
     def _before_step(self) -> None:
         sim, now = self.sim, self.sim.loop.now
         if sim.last_process is not self.process:
-            os.chdir(self._directory)
-            sim.last_process = self.process
+            sim.switch_to(self.process, self.place.directory)
         if self._moment != now:
             self._moment, self._steps_before_moment = now, self.process.steps
         elif self.process.steps > self._steps_before_moment + _MAX_STEPS:

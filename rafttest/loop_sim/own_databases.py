@@ -50,14 +50,19 @@ class OwnDatabase:
         self._inode = 0
         self._synced: dict[str, bytes] | None = None
         """The content of each file before the first unsynced commit, by its suffix. None if all commits are synced."""
+        self._before_syncing: dict[str, bytes] | None = None
+        """The files before the last transaction, if that syncs earlier commits provided that it changes something."""
 
     def before_transaction(self) -> None:
         """Note that a transaction begins with the setting `level`."""
+        self._sync_if_changed()
         is_unsynced = self.level is Synchronous.OFF or (
             self.level is Synchronous.NORMAL and self._file("-wal").exists()
         )
-        if not is_unsynced or not self._path.exists():
+        if not self._path.exists():
             self.sync()
+        elif not is_unsynced:
+            self._before_syncing = None if self._synced is None else self._read()
         elif self._path.stat().st_size > MAX_FILE_BYTES:
             self.is_opaque = True
             self.sync()
@@ -66,13 +71,20 @@ class OwnDatabase:
 
     def sync(self) -> None:
         """Make all commits durable."""
-        self._synced = None
+        self._synced = self._before_syncing = None
+
+    def _sync_if_changed(self) -> None:
+        """Settle the last transaction. SQLite syncs nothing in one that changes no page, whatever the setting."""
+        before, self._before_syncing = self._before_syncing, None
+        if before is not None and before != self._read():
+            self.sync()
 
     def has_file(self, inode: int) -> bool:
         return any(file.exists() and file.stat().st_ino == inode for file in map(self._file, SUFFIXES))
 
     def lose_power(self, copy: Path) -> bool:
         """Undo the unsynced commits in `copy`, a copy of the database. Return True if there were any."""
+        self._sync_if_changed()
         if self._synced is None or not self._can_go_back() or self._synced == self._read():
             return False
         for suffix in SUFFIXES:

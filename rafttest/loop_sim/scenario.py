@@ -89,7 +89,10 @@ class Scenario:
             await self._wait_for(self._find_outage)
 
     async def _add_last_member(self) -> None:
-        """Add a member. If it is to be promoted, it is still a learner when all other nodes restart."""
+        """Add a member. If it is to be promoted, it is still a learner when all other nodes restart.
+
+        It must catch up before any call, because calls bring about a snapshot that the program may have left out.
+        """
         sim, cluster = self._sim, self._cluster
         others, id = sorted(cluster.running), cluster.add_machine()
         is_held = sim.program.promotes_learners and sim.options.allows("last-blackout")
@@ -99,6 +102,8 @@ class Scenario:
         if is_held:
             self._cut_power(others)
             cluster.machines[id].resume()
+        index = sim.checker.index
+        await self._wait_for(lambda: self._find_lag_of_new_member(id, index))
         await self._recover()
 
     async def _cut_power_at_rare_moments(self) -> None:
@@ -204,6 +209,18 @@ class Scenario:
             if node.core.applied < index:
                 return node.id, f"node {node.id} has applied only {node.core.applied} of {index} entries."
         return None
+
+    async def _find_lag_of_new_member(self, id: int, index: int) -> Problem | None:
+        node = self._cluster.running.get(id)
+        if node is None or node.core.raw is None or self._cluster.leader() is None:
+            return await self._find_outage()
+        if node.core.applied >= index:
+            return None
+        return id, (
+            f"the new node {id} has applied only {node.core.applied} of {index} entries, while no calls were made. If "
+            "you compact the log, make a snapshot after each change of members, because a new member ignores a "
+            "snapshot that does not list it."
+        )
 
     async def _find_learner(self) -> Problem | None:
         for id in self._sim.checker.learners:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
 from random import Random
 from typing import Any, Final
 
@@ -42,6 +45,8 @@ class Simulation:
         """Called with a node's ID when a Ready gives it a vote or an acknowledgement to send."""
         self.snapshots_sent: Counter[int] = Counter()
         """How many snapshots have arrived at each node, including the one that it has missed."""
+        self._working_directories: dict[Process, str] = {}
+        """Where each process was when another took over."""
         self._delays = Random(f"{options.seed} delays")
         self.loop = ProgramLoop(self._thread_seconds, program.errors)
         self.ended = self.loop.create_future()
@@ -49,6 +54,17 @@ class Simulation:
         self.network = self.loop.network = Network(self.loop, self._delays, self._latency)
         self.promises = Promises(self.report)
         self.checker = Checker(self.report, options.size, knows_applied=defines(program, "applied"))
+
+    def switch_to(self, process: Process, home: Path) -> None:
+        """Give `process` its own working directory back. That is `home` at first, and if it has removed its own."""
+        if self.last_process is not None:
+            with suppress(OSError):
+                self._working_directories[self.last_process] = os.getcwd()
+        try:
+            os.chdir(self._working_directories.pop(process, home))
+        except OSError:
+            os.chdir(home)
+        self.last_process = process
 
     def loses(self, m: Message) -> bool:
         """Return True if a fault drops `m` as it arrives. Each node misses its first snapshot."""
