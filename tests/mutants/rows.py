@@ -63,6 +63,7 @@ FILES: Final = (
     "readiness.toml",
     "operator.toml",
     "kit.toml",
+    "loop_sim_disks.toml",
     "async_apply.toml",
     "restarts.toml",
     "ports.toml",
