@@ -45,6 +45,8 @@ _ROUNDING_SECONDS: Final = 1e-9
 """Added to each timer, so that rounding cannot fire it before its deadline on the process's clock."""
 _RETRIEVAL_SECONDS: Final = 1.0
 """A task's exception counts as unhandled if nobody has retrieved it this long after the task has ended."""
+_MIN_SLEEP_SECONDS: Final = 1e-6
+"""A shorter sleep in a job could be lost to rounding, above all on the wall clock, whose readings are large."""
 _MAX_SLEEPS: Final = 10_000
 """A job that sleeps more often is taken for a loop. Nothing else runs during a job, so it would never end."""
 
@@ -159,6 +161,8 @@ class ProgramLoop(ApplicationLoop):
         self._sleeps += 1
         if self._sleeps > _MAX_SLEEPS:
             self.refuse("runs a loop in a thread", USE_TASK)
+        if seconds > 0:
+            seconds = max(seconds, _MIN_SLEEP_SECONDS)
         self.slept += seconds
         self.spend(seconds)
 
@@ -178,6 +182,9 @@ class ProgramLoop(ApplicationLoop):
 
     def remove_reader(self, fd: Any) -> bool:
         return isinstance(fd, VirtualSocket) and super().remove_reader(fd)
+
+    def _listen_without_tls(self) -> None:
+        self._leave_out_tls()
 
     def _leave_out_tls(self) -> None:
         self.report.note_unchecked(NO_TLS)

@@ -6,6 +6,7 @@ All processes share the loop, so each has its own task factory, exception handle
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import sys
 import threading
@@ -20,7 +21,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from rafttest.virtual.application_socket import ApplicationSocket, resolve
 from rafttest.virtual.executors import Job, Pool, initializer_of
-from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.loop import Step, VirtualLoop
 from rafttest.virtual.network import VirtualNetwork, VirtualSocket
 from rafttest.virtual.process import PROCESS, Process
 
@@ -56,6 +57,20 @@ class ApplicationLoop(VirtualLoop):
 
     def set_debug(self, enabled: bool) -> None:
         """Do nothing, because debug mode only adds warnings."""
+
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> Step:
+        """Set a timer. One for the present moment moves the clock by the least amount, as a real clock would move.
+
+        Otherwise a rate limiter would wait forever for a remainder that is lost to rounding.
+        """
+        context = self._context_for_timer(context)
+        process = context.get(PROCESS)
+        if when == self._time_of(process):
+            while self._moment_of(when, process) <= self._now:
+                when = math.nextafter(when, math.inf)
+        return self.schedule_at(when, callback, *args, context=context)
 
     # -- contexts: one that the application has made does not say which process it belongs to
 
@@ -223,7 +238,9 @@ class ApplicationLoop(VirtualLoop):
         self, protocol_factory: Callable[[], Any], host: Any = None, port: Any = None, *, sock: Any = None, **more: Any
     ) -> Any:
         """Listen on the virtual network. The result is asyncio's own `Server`, which calls the next two methods."""
-        self._check_options(sock, more)
+        self._check_options(sock, {})
+        if more.get("ssl"):
+            self._listen_without_tls()
         listening = ApplicationSocket(self.network, self.refuse)
         try:
             listening.bind((resolve(host[0] if isinstance(host, list | tuple) else host), int(port or 0)))
@@ -265,6 +282,9 @@ class ApplicationLoop(VirtualLoop):
             self.refuse("uses a real socket", USE_STREAMS)
         if options.get("ssl"):
             self._leave_out_tls()
+
+    def _listen_without_tls(self) -> None:
+        """Allow a listener that asks for TLS. No client can use TLS with it, because that is refused."""
 
     def _leave_out_tls(self) -> None:
         self.refuse("uses TLS", "Leave it out of the options.")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from collections import deque
-from collections.abc import Callable
-from concurrent.futures import Executor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor
+from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -41,9 +43,17 @@ class Pool:
         self.running: list[Job] = []
         self.is_shut_down = False
         self._initializer: Callable[[], object] | None = initializer_of(executor)
+        self._has_processes = isinstance(executor, ProcessPoolExecutor)
 
     def work_on(self, job: Job) -> None:
         """Do the work of `job`, and keep its outcome in it."""
+        if self._has_processes:
+            with _restoring_signal_handlers():
+                self._work_on(job)
+        else:
+            self._work_on(job)
+
+    def _work_on(self, job: Job) -> None:
         job.has_worked = True
         try:
             if self._initializer is not None:
@@ -52,6 +62,19 @@ class Pool:
             job.result = job.work()
         except Exception as error:
             job.failure = error
+
+
+@contextmanager
+def _restoring_signal_handlers() -> Iterator[None]:
+    """Undo changes to signal handlers. Code for a worker process runs in its parent here, which must not keep them."""
+    handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            # None stands for a handler that was not set from Python, which cannot be set again.
+            if handler is not None and signal.getsignal(number) is not handler:
+                signal.signal(number, handler)
 
 
 def initializer_of(executor: Any) -> Callable[[], object]:

@@ -228,6 +228,12 @@ class VirtualLoop(_Loop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
+        return self.schedule_at(when, callback, *args, context=context)
+
+    def schedule_at(
+        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> Step:
+        """Set a timer for exactly `when`. Unlike an application's `call_at`, this may fire without any time passing."""
         context = self._context_for_timer(context)
         process = context.get(PROCESS)
         step = Step(callback, args, context, process, when)
@@ -247,7 +253,8 @@ class VirtualLoop(_Loop):
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
         context = self._context_for_timer(context)
-        return self.call_at(self._time_of(context.get(PROCESS)) + delay, callback, *args, context=context)
+        set_timer = self.call_at if delay > 0 else self.schedule_at
+        return set_timer(self._time_of(context.get(PROCESS)) + delay, callback, *args, context=context)
 
     def run_until_complete(self, future: Any) -> Any:
         """Run until `future`, or the coroutine, is done; return its result."""

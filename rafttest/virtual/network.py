@@ -245,7 +245,7 @@ class VirtualNetwork:
     def _later(self, sender: int, to: int, call: Callable[[], None], at: float = 0.0) -> float:
         """Schedule `call` after the network delay from `sender` to `to`, but not before `at`. Return its time."""
         moment = max(at, self.loop.now + self._seconds_between(sender, to))
-        self.loop.call_at(moment, self._pass, sender, to, call, context=self._outside)
+        self.loop.schedule_at(moment, self._pass, sender, to, call, context=self._outside)
         return moment
 
     def _seconds_between(self, sender: int, to: int) -> float:
