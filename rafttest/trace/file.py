@@ -15,6 +15,7 @@ Source: cockroachdb datadriven test_data_reader.go.
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -26,6 +27,10 @@ SEPARATOR: Final = "----"
 
 _RECORDING: Final = b"RAFTREC"
 """The magic bytes that start a `rafttest.record` segment file, in every format version."""
+
+_UTF_16_TEXT: Final = re.compile(rb"(?:[ -~\r\n]\0){3}")
+_UTF_8_TEXT: Final = re.compile(rb"----|[ -~]{2}\r?\n\Z")
+"""A separator, or the end of the last line. In UTF-16, each of these characters has a zero byte next to it."""
 
 MAX_FILE_SIZE: Final = 64 << 20
 """The maximum size of a trace file in bytes, so that a wrong path cannot exhaust memory."""
@@ -79,6 +84,10 @@ def read_trace(path: str | os.PathLike[str]) -> Trace:
         raise MalformedTraceError(shown, 1, f"this is a recording of a node, not a trace: {advice}")
     if len(content) > MAX_FILE_SIZE:
         raise MalformedTraceError(shown, 1, f"larger than {MAX_FILE_SIZE >> 20} MiB: not a trace")
+    if b"\0" in content and _UTF_16_TEXT.search(content) and _UTF_8_TEXT.search(content):
+        # The appended part would be read as the last command's output, which a rewrite replaces.
+        advice = "remove the part that was appended, as by `>>` in PowerShell, and add it again in an editor"
+        raise MalformedTraceError(shown, 1, f"the file mixes UTF-8 and UTF-16: {advice}")
     try:
         text = decode_text(content)
     except InputError as error:

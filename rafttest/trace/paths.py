@@ -41,12 +41,14 @@ def trace_files(path: str) -> list[str]:
 
 
 def files_below(folder: str) -> Iterator[str]:
-    """Yield the files under `folder` recursively, skipping hidden files, editor backups, Markdown documentation, and
-    the pages and screenshots that `view` writes.
+    """Yield the files under `folder` recursively, skipping hidden files, editor backups, Markdown documentation,
+    Python's files, and the pages and screenshots that `view` writes.
     """
     for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
         name = entry.name
         if name.startswith((".", "#")) or name.endswith(("~", ".md", ".html", ".png")):
+            continue
+        if name == "__pycache__" or (name.endswith((".py", ".pyc")) and entry.is_file()):
             continue
         if entry.is_dir(follow_symlinks=False):
             yield from files_below(entry.path)

@@ -120,7 +120,8 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
         declare(
             propose_conf_change,
             "ID [v1=BOOL] [transition=auto|implicit|explicit]",
-            "Propose the membership change on the next line. Without one, propose leaving the joint configuration.",
+            "Propose the membership change on the next line. Without one, propose leaving the joint configuration. "
+            "Other words on the command's line, such as `add 4`, are ignored.",
             takes_input=True,
         ),
         max_words=None,
@@ -143,20 +144,32 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
         "[ID...] [log-level=LEVEL]",
         "Run the listed nodes (by default, all nodes) and deliver their messages until no work is left.",
     ),
-    "process-ready": declare(process_ready, "[ID...]", "Handle one Ready of each listed node."),
+    "process-ready": declare(
+        process_ready, "[ID...]", "Handle one Ready of each listed node. Without ids, nothing happens."
+    ),
     "process-append-thread": declare(
-        process_append_thread, "[ID...]", "Perform one queued storage write on each listed node."
+        process_append_thread,
+        "[ID...]",
+        "Perform one queued storage write on each listed node. Without ids, nothing happens.",
     ),
     "process-apply-thread": declare(
-        process_apply_thread, "[ID...]", "Apply one queued batch of committed entries on each listed node."
+        process_apply_thread,
+        "[ID...]",
+        "Apply one queued batch of committed entries on each listed node. Without ids, nothing happens.",
     ),
     "deliver-msgs": declare(
         deliver_msgs,
         "[ID...] [type=TYPE] [drop=(ID,...)] [count=N]",
-        "Deliver the pending messages for the listed nodes, and discard those for the nodes in `drop`. With `count`, "
-        "take only the oldest `N` of these messages for each node. `count` is pyraft's own; etcd's runner ignores it.",
+        "Deliver the pending messages for the listed nodes, and discard those for the nodes in `drop`. Without any "
+        "ids, nothing happens. With `count`, take only the oldest `N` of these messages for each node. `count` is "
+        "pyraft's own; etcd's runner ignores it.",
     ),
-    "send-snapshot": declare(send_snapshot, "ID PEER", "Queue the node's snapshot for a peer, bypassing the core."),
+    "send-snapshot": declare(
+        send_snapshot,
+        "ID PEER",
+        "Queue the node's snapshot for a peer, bypassing the core. This frees a follower that restarted before it "
+        "saved a snapshot: the leader still waits for its answer, and sends no other.",
+    ),
     "compact": declare(compact, "ID INDEX", "Discard the log up to and including the index."),
     "raft-log": declare(raft_log, "ID", "Show the stored entries."),
     "raft-state": declare(raft_state, "", "Show each node's role, term and leader."),

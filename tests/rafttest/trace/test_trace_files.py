@@ -1,0 +1,40 @@
+"""Which files `rafttest replay` takes for traces, and which it refuses to rewrite."""
+
+import pytest
+from sample_traces import GOOD, write
+
+from rafttest import run_trace
+from rafttest.__main__ import main
+
+
+@pytest.fixture(autouse=True)
+def in_own_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize("more", ["\r\ncampaign 1\r\n----\r\n", "campaign 1\r\n", "# a comment\n"])
+@pytest.mark.parametrize(
+    ("first", "second"), [("utf-8", "utf-16-le"), ("utf-8", "utf-16"), ("utf-16", "utf-8"), ("utf-16-be", "utf-8")]
+)
+def test_a_file_of_mixed_encodings_is_refused_and_kept(tmp_path, capsys, first, second, more):
+    content = GOOD.encode(first) + more.encode(second)
+    (path := tmp_path / "a.txt").write_bytes(content)
+    assert main(["replay", "--rewrite", "a.txt"]) == 2
+    assert path.read_bytes() == content
+    assert "mixes UTF-8 and UTF-16" in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-be", "utf-32"])
+def test_a_file_of_one_encoding_is_read(tmp_path, encoding):
+    (path := tmp_path / "a.txt").write_bytes(f"{GOOD}\n# \u4e2d\u6587 \u0a97\u0ac1".encode(encoding))
+    assert run_trace(path)
+
+
+def test_replay_of_a_directory_skips_python_files_but_no_misspelt_trace(tmp_path):
+    write(tmp_path / "a.txt", GOOD)
+    (tmp_path / "__pycache__").mkdir()
+    for name in ("test_a.py", "old.pyc", "__pycache__/test_a.pyc.123"):
+        write(tmp_path / name, "import rafttest\n")
+    assert main(["replay", "."]) == 0
+    write(tmp_path / "b", "ad-nodes 3\n----\n")
+    assert main(["replay", "."]) == 2
