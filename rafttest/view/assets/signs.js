@@ -1,5 +1,8 @@
 // Signs: what a node does by itself, above, on or below its bar.
 
+/** The least distance in pixels from a crash's cross to the next start's triangle, at which neither covers the other. */
+const RESTART_GAP = 15;
+
 class Signs {
   /** @param {Lanes} lanes */
   constructor(lanes) {
@@ -9,6 +12,8 @@ class Signs {
   draw() {
     const { axis, timeline } = this.lanes;
     const isNear = axis.scale >= 5;
+    /** @type {Map<number, number>} where each node's latest cross is */
+    const crosses = new Map();
     for (let n = axis.low; n <= axis.high; n++) {
       const event = timeline.events[n];
       if (event.node === 0) continue;
@@ -16,7 +21,10 @@ class Signs {
       if (!isLoud && (!isNear || this.lanes.visible[n] === 0 || event.message !== null)) continue;
       if (this.lanes.visible[n] === 0 && n !== this.lanes.cursor) continue;
       this.lanes.drawn.signs += 1;
-      this.drawSign(event, axis.x(n), this.lanes.y(event.node));
+      let x = axis.x(n);
+      if (event.kind === "crash") crosses.set(event.node, x);
+      if (event.kind === "start") x = Math.max(x, (crosses.get(event.node) ?? -Infinity) + RESTART_GAP);
+      this.drawSign(event, x, this.lanes.y(event.node));
     }
   }
 

@@ -315,6 +315,22 @@ def test_drops_and_crashes_are_marked(
     assert drawn(browser, "crashes") == len(large[0].of_kind(Kind.CRASH)) > 20
 
 
+def test_a_restart_leaves_the_cross_of_its_crash_visible(browser: Browser, tmp_path: Path) -> None:
+    trace = tmp_path / "restart.txt"
+    trace.write_text("add-nodes 1 voters=(1) index=2\n----\n\nrestart 1\n----\n", encoding="utf-8")
+    browser.open(written(tmp_path, timeline_of_trace(trace)))
+    cross, triangle = browser.run(
+        """(() => {
+            const { lanes } = raftView, places = [];
+            lanes.axis.scale = 1;
+            lanes.signs.drawSign = (event, x) => places.push(x);
+            lanes.signs.draw();
+            return places.slice(-2);
+        })()"""
+    )
+    assert triangle - 5 > cross + 8  # the triangle's left edge, and the radius of the cross
+
+
 def test_a_large_timeline_draws_only_what_is_in_view(browser: Browser, large: tuple[Timeline, Path]) -> None:
     timeline, path = large
     assert len(timeline.events) >= 10_000
