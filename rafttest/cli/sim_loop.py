@@ -22,7 +22,7 @@ from rafttest.loop_sim.hash_seeds import compare_hash_seeds
 from rafttest.loop_sim.options import FAULT_NAMES, SECONDS, SIZE, TICK_SECONDS, LoopSeed
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
-from rafttest.loop_sim.run import Result, simulate, write_page
+from rafttest.loop_sim.run import Result, reported_run, simulate, write_page
 from rafttest.seeds import shell
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, names, positive
 from rafttest.seeds.load_error import LoadError
@@ -74,6 +74,7 @@ def run_command(options: argparse.Namespace) -> int:
     simulator = Simulator(
         command=f"python -m rafttest sim-loop {shell.quote(target)}",
         simulate=partial(_simulate, target),
+        reported_run=reported_run,
         shrink=partial(_shrink, target),
         explain=partial(_write_page, target, options.pages.absolute()),
         last_check=partial(compare_hash_seeds, partial(_load, target), replace(pattern, seed=first)),

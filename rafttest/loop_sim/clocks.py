@@ -6,7 +6,7 @@ import ctypes
 import os
 import sys
 import time
-from datetime import UTC, date, datetime, tzinfo
+from datetime import UTC, datetime, tzinfo
 from functools import partial
 from typing import Any, Final
 from unittest.mock import patch
@@ -51,9 +51,11 @@ def replace_clocks(patches: Patches, sim: Simulation) -> None:
         substitute(time, name, convert)
     substitute(time, "asctime", lambda _, real, moment=None: real(moment or time.localtime()))
     substitute(time, "strftime", lambda _, real, text, moment=None: real(text, moment or time.localtime()))
-    substitute(date, "today", lambda node, _, cls: cls.fromtimestamp(wall_clock(node)))
-    substitute(datetime, "now", now)
-    substitute(datetime, "utcnow", now)
+    # A library such as freezegun may have put subclasses in the place of the real classes.
+    classes = {cls.__name__: cls for cls in datetime.__mro__}
+    substitute(classes["date"], "today", lambda node, _, cls: cls.fromtimestamp(wall_clock(node)))
+    substitute(classes["datetime"], "now", now)
+    substitute(classes["datetime"], "utcnow", now)
 
     patches.callback(_read_time_zone)
     patches.enter_context(patch.dict(os.environ, TZ="UTC"))

@@ -12,13 +12,14 @@ import sys
 import weakref
 from collections.abc import Callable
 from functools import partial
+from types import BuiltinFunctionType
 from typing import Any, Final
 
 from pyraft.util import native
 from rafttest.loop_sim.disk import Point
 from rafttest.loop_sim.node import NodeProcess
 from rafttest.loop_sim.own_databases import Synchronous, level_set_by
-from rafttest.loop_sim.patches import Patches, Substitute
+from rafttest.loop_sim.patches import Patches, Substitute, find_holder
 
 if sys.platform != "win32":
     import fcntl
@@ -49,6 +50,19 @@ def watch_files(patches: Patches) -> None:
         patches.substitute(native, "open_file", _open)  # There it does not call `os.open`.
     elif (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
         patches.substitute(fcntl, "fcntl", partial(_control, full_sync))
+
+
+def describe_unseen_syncs() -> str:
+    """During a run, return a sentence for `unchecked` if a program can sync unseen, and otherwise an empty string."""
+    for name in ("fsync", "fdatasync", "sync"):
+        real = getattr(getattr(os, name, None), "__wrapped__", None)
+        # If the test has put a mock in the function's place, its holders say nothing about the program.
+        if isinstance(real, BuiltinFunctionType) and (holder := find_holder(real)) is not None:
+            return (
+                f"Missing syncs were not looked for, because an object of type {holder.__name__} has held os.{name} "
+                "since before the run, and calls through it are not seen. Store a function of your own that calls it."
+            )
+    return ""
 
 
 def _open(node: NodeProcess, real: Any, /, *arguments: Any, **options: Any) -> Any:

@@ -10,10 +10,20 @@ import ctypes
 import gc
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
+from dataclasses import Field
 from functools import update_wrapper
 from itertools import compress
-from types import ClassMethodDescriptorType, FunctionType, ModuleType
-from typing import Any, Final
+from types import (
+    AsyncGeneratorType,
+    CellType,
+    ClassMethodDescriptorType,
+    CoroutineType,
+    FrameType,
+    FunctionType,
+    GeneratorType,
+    ModuleType,
+)
+from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
 from rafttest.loop_sim.node import NodeProcess
@@ -44,7 +54,18 @@ class _StandIn:
         return str(vars(self)["__name__"])
 
 
+class _Pair(NamedTuple):
+    real: object
+    stand_in: object
+
+
 _STAND_INS: Final[dict[object, _StandIn]] = {}
+
+_FRAMES: Final = (FrameType, GeneratorType, CoroutineType, AsyncGeneratorType)
+_HARMLESS_HOLDERS: Final = (_Pair, _StandIn, type(patch("os.fsync")), CellType, Field, *_FRAMES)
+"""No program calls a real function through these. `install` has reached all closures but the simulator's own."""
+_HARMLESS_ATTRIBUTES: Final = ("__wrapped__", "temp_original")
+"""Where a decorator and `mock.patch` remember the function that they stand for."""
 
 
 class Patches(ExitStack):
@@ -55,7 +76,7 @@ class Patches(ExitStack):
         self.is_importing = False
         """True while a process loads a module. Most substitutes then step aside."""
         self._calling_node = calling_node
-        self._pairs: list[tuple[object, object]] = []
+        self._pairs: list[_Pair] = []
 
     def substitute(self, owner: object, name: str, replacement: Substitute, *, in_imports: bool = False) -> None:
         """Send the calls of `owner.name` that come from a simulated process to `replacement`.
@@ -88,15 +109,28 @@ class Patches(ExitStack):
 
     def replace(self, real: object, stand_in: object) -> None:
         """Let `install` put `stand_in` in the place of `real`, which is a function or a class of a module."""
-        self._pairs.append((real, stand_in))
+        self._pairs.append(_Pair(real, stand_in))
 
     def install(self) -> None:
         """Replace the functions and classes of modules. Only objects that the collector has not frozen are reached."""
         changed: list[Any] = []
-        restored = {id(stand_in): real for real, stand_in in self._pairs}
         # The collector is off, so whatever is created during the run stays in the youngest generation.
-        self.callback(lambda: _swap(changed + gc.get_objects(0), restored, []))
+        self.callback(lambda: _swap(changed + gc.get_objects(0), {id(new): real for real, new in self._pairs}, []))
         _swap(gc.get_objects(), {id(real): stand_in for real, stand_in in self._pairs}, changed)
+
+
+def find_holder(real: object) -> type | None:
+    """Return the type of an object through which a program can call the function `real` in spite of `install`."""
+    return next((type(holder) for holder in gc.get_referrers(real) if not _is_harmless(holder, real)), None)
+
+
+def _is_harmless(holder: Any, real: object) -> bool:
+    if holder is _STAND_INS or type(holder) in _HARMLESS_HOLDERS:
+        return True
+    if type(holder) is tuple:  # pytest's `monkeypatch` remembers an owner, a name and the original.
+        return len(holder) == 3 and isinstance(holder[0], ModuleType | type) and isinstance(holder[1], str)
+    names = [name for name, value in holder.items() if value is real] if type(holder) is dict else []
+    return bool(names) and all(name in _HARMLESS_ATTRIBUTES for name in names)
 
 
 def _set_in_built_in_class(cls: type, name: str, value: object) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import traceback
 from collections import Counter
@@ -20,6 +21,12 @@ UNSUPPORTED: Final = "unsupported"
 
 _STILL_OPEN: Final = ("lock hold by current process", "is already open in this process")
 """How RocksDB and LMDB refuse a path that the real process has open."""
+_ONE_PROCESS: Final = "All nodes and their restarts share one real process."
+
+
+def is_out_of_descriptors(error: BaseException) -> bool:
+    """Return True if `error`, or its direct cause, says that the real process has no file descriptor left."""
+    return any(isinstance(one, OSError) and one.errno == errno.EMFILE for one in (error, error.__cause__))
 
 
 class Refusal(BaseException):
@@ -122,7 +129,10 @@ class Report:
             self.fail(UNSUPPORTED, f"{sentence}. Install that module where the simulator runs.", node)
         elif any(words in text for words in _STILL_OPEN):
             way_out = "Open the database by a path in place.directory, and close it in a `finally` or `with` block."
-            self.fail(UNSUPPORTED, f"{sentence}. All nodes and their restarts share one real process. {way_out}", node)
+            self.fail(UNSUPPORTED, f"{sentence}. {_ONE_PROCESS} {way_out}", node)
+        elif is_out_of_descriptors(error):
+            way_out = "Close each file descriptor in a `finally` or `with` block."
+            self.fail(UNSUPPORTED, f"{sentence}. {_ONE_PROCESS} {way_out}", node)
         else:
             self.fail("no-exception", f"{sentence}. {advice}".strip(), node)
 
@@ -135,6 +145,7 @@ class Report:
         """End the run because the running process does something that cannot be simulated, and raise Refusal."""
         process = self._loop.current_process()
         if process is not None and process.is_alive:
-            sentence = f"Node {process.machine} {action}{line or line_of_call()}, which cannot be simulated. {advice}"
+            line = line or line_of_call(names_library=True)
+            sentence = f"Node {process.machine} {action}{line}, which cannot be simulated. {advice}"
             self.fail(UNSUPPORTED, sentence, process.machine)
         raise Refusal(action)

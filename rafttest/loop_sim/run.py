@@ -8,7 +8,7 @@ import os
 import sys
 import threading
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, chdir, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -18,14 +18,16 @@ from unittest.mock import patch
 from pyraft.user_input import StrPath
 from rafttest.loop_sim.checker import History
 from rafttest.loop_sim.cluster import Cluster
+from rafttest.loop_sim.file_calls import describe_unseen_syncs
 from rafttest.loop_sim.options import SECONDS, SIZE, LoopSeed, Options
 from rafttest.loop_sim.patches import Patches
 from rafttest.loop_sim.program import Program
-from rafttest.loop_sim.report import UNSUPPORTED
+from rafttest.loop_sim.report import UNSUPPORTED, is_out_of_descriptors
 from rafttest.loop_sim.scenario import Scenario
 from rafttest.loop_sim.seams import watch_pyraft
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.loop_sim.stdlib import replace_stdlib
+from rafttest.loop_sim.time_limit import obey_time_limit
 from rafttest.loop_sim.timeline import Drawing
 from rafttest.seeds import scratch, shell
 from rafttest.seeds.violation import Violation
@@ -74,6 +76,10 @@ class _Run(NamedTuple):
     result: Result
     html: str
     history: History
+    has_lost_files: bool
+    """True if a power loss has undone unsynced changes of a node's own files."""
+    unseen_syncs: str
+    """The sentence of `describe_unseen_syncs`, if the run was asked for it."""
 
 
 def run(
@@ -89,6 +95,9 @@ def run(
 
     The run stops at the first violation. Unless `pages` is None, it is then repeated to render an HTML timeline that
     opens at the cause. The violation `unsupported` gets neither a page nor a command.
+
+    A seed that fails after own files have lost data is repeated without `unsynced`. The repeat is reported if it
+    violates the same invariant, or if the program may have synced in a way that the simulator cannot see.
 
     Args:
         seed: The seed for all random choices.
@@ -116,29 +125,44 @@ def run(
     if not isinstance(program, Program):
         raise TypeError(f"program is {program!r}; expected an instance of a subclass of rafttest.loop_sim.Program")
     one = LoopSeed(seed, (without,) if isinstance(without, str) else tuple(without), size=size, fault_seconds=seconds)
-    how_to_repeat = _how_to_repeat(one, program)
+    command = _command_for(program)  # The run may add attributes to the program.
     result = simulate(one, program)
     if result.violation is None or result.violation.invariant == UNSUPPORTED:
         return result
-    lines = [result.violation.detail, f"again: {how_to_repeat}"]
+    one = reported_run(one, result)
+    again = f"run({seed}, program=...), with the same arguments" if command is None else command(one)
+    lines = [result.violation.detail, f"again: {again}"]
     if pages is not None:
         lines.append(write_page(one, program, result, Path(pages)))
     return replace(result, violation=Violation(result.violation.invariant, "\n  ".join(lines)))
 
 
 def simulate(one: LoopSeed, program: Program, *, keeps_all: bool = False) -> Result:
-    """Run a seed. With `keeps_all`, `last_events` has every event."""
-    return _simulate(one, program, keeps_all=keeps_all, draws=False).result
+    """Run a seed, and repeat it without `unsynced` as `run` says. With `keeps_all`, `last_events` has every event."""
+    first = _simulate(one, program, keeps_all=keeps_all)
+    violation = first.result.violation
+    if violation is None or violation.invariant == UNSUPPORTED or not first.has_lost_files:
+        return first.result
+    second = _simulate(one.leave_out(["unsynced"]), program, keeps_all=keeps_all, seeks_unseen_syncs=True)
+    if second.unseen_syncs:
+        return replace(second.result, unchecked=[second.unseen_syncs, *second.result.unchecked])
+    is_same = second.result.violation is not None and second.result.violation.invariant == violation.invariant
+    return second.result if is_same else first.result
+
+
+def reported_run(one: LoopSeed, result: Result) -> LoopSeed:
+    """Return the run that `result` describes. That is `one`, or its repeat without `unsynced`."""
+    return replace(one, without=result.options.without)
 
 
 def history_of(one: LoopSeed, program: Program) -> History:
     """Run a seed, and return its committed entries and its states."""
-    return _simulate(one, program, keeps_all=False, draws=False).history
+    return _simulate(one, program).history
 
 
 def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path) -> str:
     """Repeat a failed run to write its HTML timeline. Return a line with the page's path, or why there is no page."""
-    again, html, _ = _simulate(one, program, keeps_all=False, draws=True)
+    again, html, *_ = _simulate(one, program, draws=True)
     if again.violation is None or again.trace_hash != failure.trace_hash:
         return (
             "no page: a second run of this seed went differently. The program depends on something that is not "
@@ -153,15 +177,21 @@ def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path
     return f"page: {path}"
 
 
-def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool, draws: bool) -> _Run:
+def _simulate(
+    one: LoopSeed, program: Program, *, keeps_all: bool = False, draws: bool = False, seeks_unseen_syncs: bool = False
+) -> _Run:
     options = one.options()
     if asyncio._get_running_loop() is not None:
         raise RuntimeError("the simulator has its own event loop; call run() from a function that is not async")
-    with _ONE_RUN_AT_A_TIME, _temporary_home() as home, _own_garbage():
-        return outside().run(_simulate_in, home, options, program, keeps_all=keeps_all, draws=draws)
+    with _ONE_RUN_AT_A_TIME, obey_time_limit(), _temporary_home() as home, _own_garbage():
+        if seeks_unseen_syncs:
+            gc.collect()  # Garbage that holds a sync function must not count.
+        return outside().run(_simulate_in, home, options, program, keeps_all, draws, seeks_unseen_syncs)
 
 
-def _simulate_in(home: Path, options: Options, program: Program, *, keeps_all: bool, draws: bool) -> _Run:
+def _simulate_in(
+    home: Path, options: Options, program: Program, keeps_all: bool, draws: bool, seeks_unseen_syncs: bool
+) -> _Run:
     sim = Simulation(options, program)
     cluster = Cluster(sim, home)
     drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
@@ -169,10 +199,12 @@ def _simulate_in(home: Path, options: Options, program: Program, *, keeps_all: b
         replace_stdlib(patches, sim)
         watch_pyraft(patches)
         patches.install()
+        unseen_syncs = describe_unseen_syncs() if seeks_unseen_syncs else ""
         try:
             _play(sim, cluster)
             html = "" if drawing is None else page(drawing.finish())
-            return _Run(_result(sim, keeps_all), html, sim.checker.history())
+            has_lost_files = any(disk.has_lost_files for disk in cluster.disks.values())
+            return _Run(_result(sim, keeps_all), html, sim.checker.history(), has_lost_files, unseen_syncs)
         finally:
             cluster.unwind()
 
@@ -190,6 +222,10 @@ def _play(sim: Simulation, cluster: Cluster) -> None:
                 node.fail(error)
             else:
                 node.exit()
+        except OSError as error:  # The simulated disks need descriptors too.
+            if not is_out_of_descriptors(error):
+                raise
+            sim.report.fail_by_exception(error, WORLD)
     violation, disk = sim.report.violation, cluster.disks.get(sim.report.blamed_node)
     if violation is not None and disk is not None and violation.invariant not in ("linearizable", "unchanged-messages"):
         sim.report.add_hint(disk.describe_crashes(f"node {sim.report.blamed_node}"))
@@ -228,7 +264,7 @@ def _own_garbage() -> Iterator[None]:
         if gc.isenabled():
             stack.callback(gc.enable)
             gc.disable()
-        if gc.get_freeze_count():
+        if _is_heap_frozen():
             stack.callback(gc.freeze)
             gc.unfreeze()
         stack.enter_context(warnings.catch_warnings(action="ignore", category=ResourceWarning))
@@ -240,17 +276,29 @@ def _own_garbage() -> Iterator[None]:
             gc.collect(0)  # The collector was off, so all objects of the run are in the youngest generation.
 
 
-def _how_to_repeat(one: LoopSeed, program: Program) -> str:
-    """Return a command that repeats the run, or a call if a command could not create the same Program."""
+def _is_heap_frozen() -> bool:
+    """Return True if `gc.freeze` is in effect, which hides an object as old as `sys.modules` from the collector.
+
+    The count alone does not tell, because Python 3.12 counts its immortal objects as frozen.
+    """
+    return gc.get_freeze_count() > 0 and not any(holder is sys.modules for holder in gc.get_referrers(gc))
+
+
+def _command_for(program: Program) -> Callable[[LoopSeed], str] | None:
+    """Return a function that gives the command for a run, or None if a command could not create the same Program."""
     cls = type(program)
     module = sys.modules.get(cls.__module__)
     file = getattr(module, "__file__", None)
     if file is None or getattr(module, cls.__qualname__, None) is not cls or getattr(program, "__dict__", None):
-        return f"run({one.seed}, program=...), with the same arguments"
+        return None
     path = Path(file).resolve()
     name = path.stem if cls.__module__ == "__main__" else cls.__module__
     root = path.parents[name.count(".") + (path.stem == "__init__")]
     is_found = root == Path.cwd().resolve() or root.name == "site-packages"
     target = shell.quote(f"{name}:{cls.__qualname__}")
-    command = f"python -m rafttest sim-loop {target} {one.arguments()}"
-    return command if is_found else shell.importing_from(root, command)
+
+    def command(one: LoopSeed) -> str:
+        line = f"python -m rafttest sim-loop {target} {one.arguments()}"
+        return line if is_found else shell.importing_from(root, line)
+
+    return command

@@ -1,0 +1,208 @@
+"""A run blames a program only on certain evidence, obeys the test's time limit, and leaves the collector as it was."""
+
+import asyncio
+import datetime
+import errno
+import gc
+import os
+import runpy
+import signal
+import weakref
+from dataclasses import dataclass
+from functools import partial, wraps
+from types import ModuleType, SimpleNamespace
+from unittest.mock import patch
+
+import pytest
+from loop_programs import LogFile, OwnIo, Tutorial, doing
+
+from rafttest.__main__ import main
+from rafttest.loop_sim import run
+from rafttest.loop_sim.disk import Disk
+from rafttest.loop_sim.options import FAULT_SHARES
+
+pytestmark = pytest.mark.long
+
+ONLY_POWER = [name for name in FAULT_SHARES if name not in ("power", "crash", "last-blackout")]
+
+
+def run_power_losses(program, pages=None):
+    return run(1, program=program, seconds=0, without=ONLY_POWER, pages=pages)
+
+
+def run_calmly(program):
+    return run(1, program=program, seconds=0, without=list(FAULT_SHARES), pages=None)
+
+
+def syncing_by(sync):
+    return type("Syncs", (OwnIo,), {"log_class": type("Log", (LogFile,), {"sync": lambda _, file: sync(file)})})()
+
+
+def assert_missing_sync_is_found():
+    result = run_power_losses(syncing_by(lambda _: None))
+    assert not result, str(result)
+    assert "unsynced changes of log" in result.violation.detail
+
+
+def interrupt():
+    raise KeyboardInterrupt
+
+
+class Forgets(OwnIo):
+    """It loses unsynced data, but would fail without that too."""
+
+    class log_class(LogFile):
+        def load(self):
+            return []
+
+        def sync(self, file):
+            pass
+
+
+class Interrupted(Tutorial):
+    def create_node(self, place, storage):
+        interrupt()
+
+
+@pytest.mark.parametrize(
+    "store",
+    [partial, lambda real: wraps(real)(partial(real)), lambda real: SimpleNamespace(func=real)],
+    ids=["partial", "decorated partial", "attribute"],
+)
+def test_log_that_syncs_through_a_stored_function_passes_as_unchecked(store):
+    holder = store(os.fsync)
+    result = run_power_losses(syncing_by(lambda file: holder.func(file.fileno())))
+    assert result, str(result)
+    assert "has held os.fsync" in result.unchecked[0]
+
+
+def test_missing_sync_is_found_beside_references_that_nobody_calls(monkeypatch):
+    @dataclass
+    class Settings:
+        sync: object = os.fsync
+
+    def fixture(real):
+        yield real
+
+    patched, monkeypatched = ModuleType("patched"), ModuleType("monkeypatched")
+    patched.fsync = monkeypatched.fsync = os.fsync
+    monkeypatch.setattr(monkeypatched, "fsync", None)
+    with pytest.raises(KeyboardInterrupt) as earlier_run:
+        run_calmly(Interrupted())
+    _kept = Settings, earlier_run, fixture(os.fsync), wraps(os.fsync)(lambda _: None)
+    with patch.object(patched, "fsync"):
+        assert_missing_sync_is_found()
+
+
+def test_missing_sync_is_found_beside_garbage_that_holds_the_function():
+    garbage = [os.fsync]
+    garbage.append(garbage)
+    gc.collect()  # Now it is too old for the collection at the end of a run.
+    del garbage
+    assert_missing_sync_is_found()
+
+
+def test_missing_sync_is_found_while_the_function_is_mocked():
+    with patch("os.fsync") as mock:
+        _kept = [mock]
+        assert_missing_sync_is_found()
+
+
+def test_failure_that_needs_no_lost_data_is_reported_without_it(tmp_path):
+    detail = run_power_losses(Forgets(), tmp_path).violation.detail
+    assert "unsynced changes" not in detail
+    assert ",unsynced --seconds 0" in detail
+    assert f"page: {tmp_path}" in detail
+
+
+def test_command_repeats_shrinks_and_draws_the_reported_run(tmp_path, capsys):
+    flags = ["--seed", "1", "--seconds", "0", "--without", ",".join(ONLY_POWER), "--pages", str(tmp_path)]
+    assert main(["sim-loop", f"{__name__}:Forgets", *flags]) == 1
+    output = capsys.readouterr().out
+    assert [line.count("unsynced") for line in output.splitlines() if "again: " in line] == [1, 1]
+    assert f"page: {tmp_path}" in output
+
+
+@pytest.mark.skipif(not hasattr(signal, "SIGALRM"), reason="needs the signals of timers")
+@pytest.mark.parametrize("name", ["SIGALRM", "SIGVTALRM"])
+def test_time_limit_of_the_test_leaves_the_run(name, request):
+    def time_out(*_):
+        pytest.fail("too slow")
+
+    number = getattr(signal, name)
+    request.addfinalizer(partial(signal.signal, number, signal.signal(number, time_out)))
+    send = partial(signal.raise_signal, number)  # A stored function stays real.
+    with pytest.raises(pytest.fail.Exception, match="too slow"):
+        run_calmly(doing(send))
+    assert signal.getsignal(number) is time_out
+
+
+def test_failed_check_in_the_program_is_a_violation():
+    assert run_calmly(doing(lambda: pytest.fail("wrong"))).violation.invariant == "no-exception"
+
+
+def test_run_freezes_nothing_although_immortal_objects_count_as_frozen(monkeypatch, request):
+    def cycle():
+        pass
+
+    request.addfinalizer(gc.unfreeze)
+    gc.unfreeze()
+    monkeypatch.setattr(gc, "get_freeze_count", lambda: 375)  # as on Python 3.12
+    cycle.itself, reference = cycle, weakref.ref(cycle)
+    assert run_calmly(Tutorial())
+    del cycle
+    gc.collect()
+    assert reference() is None
+
+
+def test_objects_that_the_user_has_frozen_stay_frozen(request):
+    request.addfinalizer(gc.unfreeze)
+    frozen = []
+    gc.freeze()
+    assert run_calmly(Tutorial())
+    assert not any(one is frozen for one in gc.get_objects())
+
+
+def test_clock_is_virtual_although_a_subclass_stands_for_datetime(monkeypatch):
+    class Frozen(datetime.datetime):
+        """Like the class of freezegun, which takes the place of `datetime` in all modules."""
+
+        @classmethod
+        def now(cls, tz=None):
+            return super().now(tz).replace(microsecond=0)
+
+    monkeypatch.setattr("rafttest.loop_sim.clocks.datetime", Frozen)
+    moments = set()
+    result = run_calmly(doing(lambda: moments.add(str(Frozen.now(datetime.UTC)))))
+    assert result, str(result)
+    assert min(moments).startswith("2026-12-31 23:59:")
+
+
+def run_out_of_descriptors(*_, **__):
+    raise OSError(errno.EMFILE, "Too many open files")
+
+
+def test_lack_of_descriptors_is_unsupported():
+    violation = run_calmly(doing(run_out_of_descriptors)).violation
+    assert violation.invariant == "unsupported"
+    assert "Close each file descriptor" in violation.detail
+
+
+def test_lack_of_descriptors_in_a_simulated_disk_is_unsupported(monkeypatch):
+    monkeypatch.setattr(Disk, "prepare_restart", run_out_of_descriptors)
+    assert run_power_losses(OwnIo()).violation.invariant == "unsupported"
+
+
+def test_interrupted_command_names_its_seed(capsys):
+    assert main(["sim-loop", f"{__name__}:Interrupted", "--seed", "7"]) == 130
+    assert capsys.readouterr().err.endswith(":Interrupted --seed 7\n")
+
+
+def test_refusal_in_an_installed_library_names_that_library(tmp_path):
+    path = tmp_path / "site-packages/threaded/core.py"
+    path.parent.mkdir(parents=True)
+    path.write_text("import threading\nasync def connect():\n    threading.Thread().start()\n")
+    connect = runpy.run_path(str(path))["connect"]
+    violation = run_calmly(doing(lambda: asyncio.wait_for(asyncio.create_task(connect()), 1))).violation
+    assert "starts a thread at threaded/core.py:3," in violation.detail
+    assert "(in a library at threaded/core.py:3)" in run_calmly(doing(connect)).violation.detail
