@@ -123,4 +123,5 @@ def test_later_aimed_fault_leaves_an_earlier_one_in_place(monkeypatch):
     monkeypatch.setattr(AimedFaults, "tear_next_write", aim_crashes_and_tears)
     result = simulate(LoopSeed(1, ("last-lag", "last-member"), fault_seconds=0), OwnIo(), keeps_all=True)
     assert result, str(result)
-    assert any("just after it has opened log" in event for event in result.last_events)
+    first_death = next(event for event in result.last_events if "loses power" in event or "is killed" in event)
+    assert "just after it has opened log" in first_death
