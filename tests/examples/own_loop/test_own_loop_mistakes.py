@@ -14,6 +14,7 @@ from examples.own_loop.startup import running_node
 from examples.own_loop.store import Store
 from examples.own_loop.test_simulation import Simulated
 from pyraft.io import Transport
+from pyraft.io.transport import _may_send_appends_early
 from raftpb import MessageType
 from rafttest.loop_sim import run
 from rafttest.record import Player, read_segment
@@ -35,7 +36,8 @@ def test_a_copy_runs_its_test_under_its_new_name(tmp_path):
 
 def test_an_acknowledgement_before_the_sync_is_found(monkeypatch):
     async def acknowledge_early(transport, ready, **_):
-        early = (MessageType.MsgApp, MessageType.MsgAppResp) if transport._may_send_appends_early(ready) else ()
+        is_early = _may_send_appends_early(transport._storage, ready)
+        early = (MessageType.MsgApp, MessageType.MsgAppResp) if is_early else ()
         transport.send([m for m in ready.messages if m.type in early])
         transport._storage.save(ready)
         transport.send([m for m in ready.messages if m.type not in early])
