@@ -212,6 +212,22 @@ def test_read_that_a_newer_snapshot_overtakes_blocks_no_write_and_is_no_damage(s
     assert "cannot be read" not in caplog.text
 
 
+def test_read_that_ends_after_a_newer_snapshot_does_not_replace_it(start, monkeypatch):
+    leader, load = start(), SnapshotFiles.load
+    before = leader.storage.snapshot_metadata()
+
+    def load_and_be_overtaken(files, reference):
+        monkeypatch.undo()
+        data = load(files, reference)
+        leader.make_snapshot(NEW)
+        return data
+
+    monkeypatch.setattr(SnapshotFiles, "load", load_and_be_overtaken)
+    first, second = leader.storage.snapshot(), leader.storage.snapshot()
+    assert (first.data, first.metadata) == (OLD, before)
+    assert (second.data, second.metadata.index) == (NEW, before.index + 1)
+
+
 def test_damage_that_the_thread_finds_asks_for_a_new_snapshot(start, tmp_path):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)

@@ -188,6 +188,19 @@ def test_generator_of_a_failed_attempt_is_refused_and_a_new_one_is_stored(start,
     assert storage.snapshot().data == PIECE * count
 
 
+@pytest.mark.parametrize("in_pieces", [False, True])
+@pytest.mark.parametrize("size", [3 * len(PIECE), 4 * len(PIECE), 4 * len(PIECE) + 1, 9 * len(PIECE)])
+def test_snapshot_is_synced_to_its_last_byte(start, tmp_path, monkeypatch, size, in_pieces):
+    monkeypatch.setattr(snapshot_files, "_STEP_BYTES", 4 * len(PIECE))
+    node, storage = start()
+    durable = {}
+    monkeypatch.setattr(DiskFiles, "sync", lambda _, name: durable.update({name: (tmp_path / name).stat().st_size}))
+    data = bytes(size)
+    parts = [data[at : at + len(PIECE)] for at in range(0, size, len(PIECE))]
+    storage.make_snapshot(node, iter(parts) if in_pieces else data)
+    assert durable == {"log-snapshot-1": size}
+
+
 def test_writes_follow_the_bytes_and_not_the_pieces(start, monkeypatch):
     node, storage = start()
     checks = []

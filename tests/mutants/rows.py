@@ -68,6 +68,7 @@ FILES: Final = (
     "restarts.toml",
     "ports.toml",
     "loop_sim_runs.toml",
+    "blind.toml",
 )
 
 

@@ -52,6 +52,7 @@ class Stored(Copied):
     """A durable state machine that needs `save_seconds` for a commit, and is empty after a restart."""
 
     save_seconds = 0.0
+    failing_copies = 0
     _saved = b""
 
     def saved(self):
@@ -68,6 +69,9 @@ class Stored(Copied):
         data = super().capture()()
 
         def write(writer):
+            if self.failing_copies:
+                self.failing_copies -= 1
+                raise OSError("the disk is busy")
             with writer.open("lines") as file:
                 file.write(data)
 
@@ -207,7 +211,8 @@ def test_the_leader_stays_and_captures_once_for_a_new_member(make):
 
 
 @pytest.mark.slow
-def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_down():
+@pytest.mark.parametrize("failures", [0, 1])
+def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_down(failures):
     async def scenario(hosts):
         machines = await start(hosts, Stored, SHORT_LOG)
         term = hosts.group(1).term
@@ -216,10 +221,11 @@ def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_
         await hosts.propose(1)
         await asyncio.sleep(3)
         await compact(hosts, machines)
+        machines[1].failing_copies = failures
         async with writes(hosts, 0.25):
             await hosts.start(3, "main")
             assert await hosts.serves(3)
-            assert (hosts.group(2).leader, hosts.group(2).term, machines[1].captures) == (1, term, 1)
+            assert (hosts.group(2).leader, hosts.group(2).term, machines[1].captures) == (1, term, 1 + failures)
             machines[1].save_seconds = 20
             await hosts.until(lambda: hosts.group(2).leader in (2, 3), 9)
 

@@ -66,6 +66,17 @@ def test_a_bad_argument_is_refused_and_changes_nothing(command: str, error: str)
     assert (len(env.messages), leader_of(env, 1)) == (4, 1)
 
 
+@pytest.mark.parametrize(("restarted", "other"), [(2, 3), (3, 2)])
+def test_a_restart_drops_the_storage_responses_of_that_node_alone(restarted: int, other: int) -> None:
+    env = run("propose 1 a", "process-ready 1", "deliver-msgs 2 3", env=led(3, "async-storage-writes=true"))
+    run("process-ready 2 3", "process-append-thread 2 3", env=env)
+    before = list(env.messages)
+    responses = {message.to: message for message in before if message.type is MessageType.MsgStorageAppendResp}
+    assert responses.keys() == {restarted, other}
+    env.handle(f"restart {restarted}")
+    assert env.messages == [message for message in before if message is not responses[restarted]]
+
+
 def test_a_restart_after_compacting_unapplied_entries_is_refused() -> None:
     env = run(*TWO_APPENDS, "compact 1 5", env=led())
     with pytest.raises(CommandError, match="node 1 cannot restart: entry 4 was compacted but not applied"):
