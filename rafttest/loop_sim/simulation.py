@@ -6,7 +6,6 @@ import asyncio
 import os
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -58,8 +57,10 @@ class Simulation:
     def switch_to(self, process: Process, home: Path) -> None:
         """Give `process` its own working directory back. That is `home` at first, and if it has removed its own."""
         if self.last_process is not None:
-            with suppress(OSError):
+            try:  # noqa: SIM105 - this runs at nearly every step, and `suppress` is slow
                 self._working_directories[self.last_process] = os.getcwd()
+            except OSError:
+                pass
         try:
             os.chdir(self._working_directories.pop(process, home))
         except OSError:

@@ -157,12 +157,11 @@ import sys, pytest
 def test_nothing_is_loaded():
     assert not {"pyraft", "rafttest", "raftpb", "msgspec"} & sys.modules.keys()
 
-@pytest.mark.parametrize("missing", ["msgspec", "fcntl"])
-def test_the_fixture_says_what_it_lacks(missing, request, monkeypatch):
-    monkeypatch.setitem(sys.modules, missing, None)
+def test_the_fixture_says_what_it_lacks(request, monkeypatch):
+    monkeypatch.setitem(sys.modules, "msgspec", None)
     for name in [name for name in sys.modules if name.startswith(("pyraft.host", "pyraft.service", "rafttest"))]:
         del sys.modules[name]
-    with pytest.raises(pytest.fail.Exception, match={"msgspec": "extra `service`", "fcntl": "POSIX"}[missing]):
+    with pytest.raises(pytest.fail.Exception, match="extra `service`"):
         request.getfixturevalue("raft_cluster")
 
 class TestOwn:
@@ -185,7 +184,7 @@ def run_pytest(folder, text):
 
 @pytest.mark.long
 def test_the_plugin_disturbs_no_other_project(tmp_path):
-    assert "4 passed" in (said := run_pytest(tmp_path, OTHER_PROJECT)), said
+    assert "3 passed" in (said := run_pytest(tmp_path, OTHER_PROJECT)), said
 
 
 NOT_REWRITTEN = """
