@@ -3,7 +3,7 @@
 import pytest
 from environments import leader_of, led, run, say
 
-from raftpb import Message, MessageType
+from raftpb import HardState, Message, MessageType
 from rafttest import InteractionEnv
 from rafttest.trace.command import CommandError
 from rafttest.trace.interaction.cluster import InteractionCluster
@@ -27,6 +27,16 @@ def test_count_counts_only_messages_of_the_given_type() -> None:
     env = run("tick-heartbeat 1", *TWO_APPENDS, env=led())
     (line,) = say(env, "deliver-msgs 2 type=MsgApp count=1")
     assert '"a"' in line
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_count_of_a_drop_skips_storage_responses(count: int) -> None:
+    env = run("propose 1 a", "process-ready 1", "deliver-msgs 2 3", env=led(3, "async-storage-writes=true"))
+    run("process-ready 2", "process-append-thread 2", *TWO_APPENDS, "tick-heartbeat 1", "process-ready 1", env=env)
+    response, *sent = (message for message in env.messages if message.to == 2)
+    assert response.type is MessageType.MsgStorageAppendResp
+    env.handle(f"deliver-msgs drop=(2) count={count}")
+    assert [message for message in env.messages if message.to == 2] == [response, *sent[count:]]
 
 
 def test_a_subclass_that_overrides_take_sees_only_the_counted_messages() -> None:
@@ -83,7 +93,7 @@ def test_a_restart_after_compacting_unapplied_entries_is_refused() -> None:
         env.handle("restart 1")
 
 
-def test_a_node_that_compacted_beyond_its_stored_commit_index_restarts() -> None:
+def test_a_node_that_compacted_beyond_its_stored_commit_index_restarts_with_its_term_and_vote() -> None:
     env = run("propose 1 a", "stabilize 1", "stabilize 2", env=led(2, "async-storage-writes=true"))
     run("deliver-msgs 1", "process-ready 1", "process-apply-thread 1", "compact 1 4", "restart 1", env=env)
-    assert env.nodes[0].raw.basic_status().hard_state.commit == 4
+    assert env.nodes[0].raw.basic_status().hard_state == HardState(term=1, vote=1, commit=4)

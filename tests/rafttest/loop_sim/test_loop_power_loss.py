@@ -1,0 +1,163 @@
+"""What a simulated power loss leaves of a few operations on a program's own files and databases."""
+
+import asyncio
+import os
+import sqlite3
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from loop_programs import Tutorial
+
+from rafttest.loop_sim import run
+from rafttest.loop_sim.scenario import Scenario
+
+pytestmark = pytest.mark.slow
+
+needs_sync_of_all = pytest.mark.skipif(not hasattr(os, "sync"), reason="there is no os.sync")
+
+
+@pytest.fixture
+def after_power_loss(monkeypatch):
+    """Give a function that lets one node call `act`, cuts its power, and returns what `look` sees at its restart.
+
+    `act` gets an ExitStack for what must stay open until the power fails.
+    """
+
+    async def cut_power_once(scenario):
+        cluster = scenario._cluster
+        machine = cluster.machines[cluster.add_machine()]
+        await asyncio.sleep(1)
+        machine.kill(loses_power=True)
+        await asyncio.sleep(5)
+        scenario._sim.report.end()
+
+    def play(act, look):
+        seen = []
+
+        class Acting(Tutorial):
+            async def start(self, place):
+                with ExitStack() as stack:
+                    if place.is_first_start:
+                        act(stack)
+                    else:
+                        seen.append(look())
+                    await asyncio.Event().wait()
+
+        result = run(1, program=Acting(), size=1, pages=None)
+        assert result, str(result)
+        (left,) = seen
+        return left
+
+    monkeypatch.setattr(Scenario, "play", cut_power_once)
+    return play
+
+
+def write(name, text, mode="w", *, sync=True):
+    with open(name, mode, encoding="ascii") as file:
+        file.write(text)
+        file.flush()
+        if sync:
+            os.fsync(file)
+
+
+def read_files():
+    return {path.name: path.read_text(encoding="ascii") for path in Path().iterdir()}
+
+
+@pytest.mark.parametrize(
+    ("mode", "sync", "left"),
+    [
+        ("w", False, ""),
+        ("w", True, "new"),
+        ("r+", False, "old"),
+        ("r+", True, "new"),
+        ("a", False, "old"),
+        ("a", True, "oldnew"),
+    ],
+)
+def test_unsynced_write_is_lost_but_its_truncation_is_not(after_power_loss, mode, sync, left):
+    def act(_):
+        write("state", "old")
+        write("state", "new", mode, sync=sync)
+
+    assert after_power_loss(act, read_files) == {"state": left}
+
+
+@pytest.mark.parametrize("move", ["rename", "replace", "remove", "unlink"])
+def test_sync_counts_for_a_file_that_has_lost_its_first_name(after_power_loss, move):
+    def act(_):
+        write("first", "old")
+        if move in ("rename", "replace"):
+            getattr(os, move)("first", "second")
+        else:
+            os.link("first", "second")
+            getattr(os, move)("first")
+        write("second", "new", "a")
+
+    assert after_power_loss(act, read_files) == {"second": "oldnew"}
+
+
+def test_sync_counts_for_each_name_of_a_file_and_for_no_other_file(after_power_loss):
+    def act(_):
+        write("other", "unsynced", sync=False)
+        write("first", "old")
+        os.link("first", "second")
+        write("second", "new", "a")
+
+    assert after_power_loss(act, read_files) == {"first": "oldnew", "second": "oldnew", "other": ""}
+
+
+def connect(stack, level, journal="WAL"):
+    database = stack.enter_context(closing(sqlite3.connect("own.db", isolation_level=None)))
+    database.executescript(
+        f"PRAGMA journal_mode = {journal}; CREATE TABLE IF NOT EXISTS log (line); PRAGMA synchronous = {level}"
+    )
+    return database
+
+
+def read_rows():
+    with closing(sqlite3.connect("own.db")) as database:
+        return [line for (line,) in database.execute("SELECT line FROM log")]
+
+
+@pytest.mark.parametrize(
+    ("sync", "left"),
+    [
+        pytest.param(lambda: write("other", "text"), [], id="another file"),
+        pytest.param(lambda: write("own.db", "", "a"), [1], id="the database"),
+        pytest.param(lambda: os.sync(), [1], id="all files", marks=needs_sync_of_all),  # noqa: PLW0108 - a run replaces it
+    ],
+)
+def test_sync_saves_a_commit_only_if_it_covers_the_database(after_power_loss, sync, left):
+    def act(stack):
+        connect(stack, "OFF", "DELETE").execute("INSERT INTO log VALUES (1)")
+        sync()
+
+    assert after_power_loss(act, read_rows) == left
+
+
+@pytest.mark.parametrize(
+    ("level", "later", "left"),
+    [
+        ("NORMAL", "", []),
+        ("NORMAL", "PRAGMA wal_checkpoint", [1]),
+        ("NORMAL", "PRAGMA wal_checkpoint; INSERT INTO log VALUES (2)", [1]),
+        ("OFF", "PRAGMA wal_checkpoint", []),
+    ],
+)
+def test_checkpoint_saves_earlier_commits_unless_syncs_are_off(after_power_loss, level, later, left):
+    def act(stack):
+        connect(stack, level).executescript(f"INSERT INTO log VALUES (1); {later}")
+
+    assert after_power_loss(act, read_rows) == left
+
+
+@pytest.mark.parametrize(("own", "other", "left"), [("FULL", "OFF", [1]), ("OFF", "FULL", [])])
+def test_commit_is_synced_as_its_own_connection_says(after_power_loss, own, other, left):
+    def act(stack):
+        database = connect(stack, own)
+        connect(stack, other)
+        database.execute("INSERT INTO log VALUES (1)")
+
+    assert after_power_loss(act, read_rows) == left
