@@ -64,6 +64,17 @@ def test_a_node_that_ignores_sigterm_is_killed(tmp_path):
         assert cluster.running() == []
 
 
+def test_stop_all_lets_running_and_paused_nodes_exit_in_good_order(tmp_path):
+    text = "trap 'exit 0' TERM; echo up; while :; do sleep 0.01; done"
+    with Supervisor({id: shell(text, tmp_path / str(id)) for id in (1, 2, 3)}) as cluster:
+        cluster.start_all()
+        for id in (1, 2, 3):
+            wait_for_line(cluster, id, "up")
+        cluster.pause(2)
+        cluster.pause(3)
+        assert cluster.stop_all()
+
+
 @pytest.mark.parametrize(("code", "status"), [(0, 0), (4, 1)])
 def test_run_prints_the_logs_and_ends_with_the_last_node(code, status, capsys):
     cluster = Supervisor({1: shell("echo one >&2"), 2: shell(f"exit {code}")})

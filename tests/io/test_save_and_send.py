@@ -151,6 +151,23 @@ async def test_the_commit_of_a_change_is_saved_before_it_is_sent(sender, in_thre
     assert sender.events.index([empty]) == (1 if waits or is_held_during_the_save else 0)
 
 
+@either_way
+@pytest.mark.parametrize(("stored", "commit", "waits"), [(1, 2, True), (2, 2, False), (2, 3, False), (3, 4, True)])
+@connected
+async def test_only_the_first_commit_of_each_change_delays_an_append(sender, in_thread, stored, commit, waits):
+    kinds = [EntryType.EntryNormal, EntryType.EntryConfChange, EntryType.EntryNormal, EntryType.EntryConfChangeV2]
+    entries = [Entry(term=1, index=index, type=kind) for index, kind in enumerate(kinds, 1)]
+    sender.storage.save(Ready(hard_state=HardState(1, 0, stored), entries=entries))
+    sender.events.clear()
+    empty = Message(MessageType.MsgApp, 2, 1, 1, log_term=1, index=4, commit=commit)
+    sender.watched = [empty]
+    ready = Ready(hard_state=HardState(1, 0, commit), messages=[empty], must_sync=False)
+    assert sender.storage.commits_membership_change(ready.hard_state) == waits
+    await sender.net.save_and_send(ready, in_thread=in_thread)
+    await asyncio.sleep(0.1)
+    assert sender.events.index([empty]) == (1 if waits else 0)
+
+
 @connected
 async def test_the_messages_of_one_turn_share_a_socket_write(sender):
     sender.net.send([BEAT])

@@ -12,6 +12,7 @@ import pytest
 from pyraft import Config, Peer, RawNode, SnapshotUnavailableError, StorageError
 from pyraft.host.snapshots.files import DiskFiles
 from pyraft.io import SqliteStorage, snapshot_files
+from pyraft.util import native
 from raftpb import EntryType, Snapshot, decode_change
 from rafttest.storage import check_crashes
 
@@ -212,15 +213,24 @@ def test_writes_follow_the_bytes_and_not_the_pieces(start, monkeypatch):
     assert 5 < len(checks) < 15
 
 
-def test_damaged_file_is_reported_and_replaced_by_the_next_snapshot(start, tmp_path, caplog):
+@pytest.mark.parametrize("damage", ["changed", "EIO", "EACCES"])
+def test_damaged_file_is_reported_and_replaced_by_the_next_snapshot(start, tmp_path, caplog, monkeypatch, damage):
+    def fail_to_open(path, _flags):
+        number = getattr(errno, damage)
+        raise OSError(number, os.strerror(number), str(path))
+
     node, storage = start()
     storage.make_snapshot(node, pieces())
     assert not storage.needs_snapshot(node)
-    with next(tmp_path.glob("*snapshot*")).open("r+b") as file:
-        file.write(b"damage")
-    for _ in range(2):
-        with pytest.raises(SnapshotUnavailableError, match=r"log-snapshot-1.*Make a new snapshot"):
-            storage.snapshot()
+    (path,) = tmp_path.glob("*snapshot*")
+    with monkeypatch.context() as disk:
+        if damage == "changed":
+            path.write_bytes(b"damage" + path.read_bytes()[6:])
+        else:
+            disk.setattr(native, "open_file", fail_to_open)
+        for _ in range(2):
+            with pytest.raises(SnapshotUnavailableError, match=r"log-snapshot-1.*Make a new snapshot"):
+                storage.snapshot()
     assert caplog.text.count("Make a new snapshot") == 1
 
     assert storage.needs_snapshot(node), "although nothing was applied since"

@@ -22,7 +22,8 @@ VALUES = st.recursive(
 
 
 def assert_same_value(value):
-    assert msgpack.decode(b"".join(encode_in_pieces(value))) == msgpack.decode(msgpack.encode(value))
+    """Compare the encodings, because `==` ignores the order of a dict."""
+    assert msgpack.encode(msgpack.decode(b"".join(encode_in_pieces(value)))) == msgpack.encode(value)
 
 
 @pytest.mark.slow
@@ -35,6 +36,12 @@ def test_pieces_decode_to_the_same_value(value):
 def test_collections_of_any_length_decode_to_the_same_value(count):
     pair = namedtuple("Pair", "values ids")(OrderedDict.fromkeys(range(count)), list(range(count)))
     assert_same_value((pair, Members({1: "a:1"}, frozenset({2}))))
+
+
+@pytest.mark.parametrize("items", [[2, 3, 1], [b"b", "a", 1, None]], ids=["unsorted", "mixed types"])
+@pytest.mark.parametrize("collect", [list, tuple, dict.fromkeys], ids=["list", "tuple", "dict"])
+def test_items_keep_their_order(collect, items):
+    assert list(msgpack.decode(b"".join(encode_in_pieces(collect(items))))) == items
 
 
 @pytest.mark.parametrize("small_values", [0, 5000])
