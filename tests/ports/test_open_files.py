@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import resource
 import socket
 import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -20,7 +21,7 @@ from waiting import blocking_until, until
 from examples.raftexample.settings import parse
 from pyraft.admin import http_port
 from pyraft.host import Limits, SqliteStateMachine, new_event_loop
-from pyraft.host.support import TcpServer, open_files_limit, raise_open_files_limit
+from pyraft.host.support import QuietLog, TcpServer, open_files_limit, raise_open_files_limit
 
 HARD = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 HANDSHAKES = Limits().handshakes
@@ -107,16 +108,35 @@ def test_a_pool_of_tls_connections_that_opens_at_once_is_served(tmp_path, name):
     run(scenario())
 
 
+async def connect_without_token(stack, port):
+    """Finish a TLS handshake and a health check, and stay connected."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port.number, ssl=trusting())
+    stack.callback(lambda kept: kept.transport.abort(), writer)  # a writer that is collected closes its connection
+    writer.write(b"GET /-/health HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert b" 200 " in await reader.readline()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("limit", "cap", "kept"), [(1023, 512, HANDSHAKES), (1024, 512, 128 + 32 - 1), (1024, 100, 100)]
+    ("limit", "cap", "strangers", "kept"),
+    [
+        pytest.param(1023, 512, 0, HANDSHAKES, id="low limit"),
+        pytest.param(1024, 512, 0, 128 + 32 - 1, id="empty port"),
+        pytest.param(1024, 100, 0, 100, id="capped"),
+        pytest.param(1024, 512, 10, 128 + 32 - 1 - 10, id="strangers take slots"),
+        pytest.param(1024, 512, 100, HANDSHAKES, id="few free slots"),
+    ],
 )
-def test_silent_connections_get_the_free_slots_only_under_the_usual_limit(tmp_path, monkeypatch, limit, cap, kept):
+def test_silent_connections_get_the_free_slots_only_under_the_usual_limit(
+    tmp_path, monkeypatch, limit, cap, strangers, kept
+):
     monkeypatch.setattr(http_port, "_MAX_HANDSHAKES", cap)
 
     async def scenario():
         async with opened("admin, TLS", tmp_path) as port:  # one caller is connected
             with soft_limit(limit), ExitStack() as stack:
+                for _ in range(strangers):
+                    await connect_without_token(stack, port)
                 ends = sockets(stack, 170)
                 await connect(port, *ends)
                 await until(lambda: not any(map(is_open, ends[:-kept])))
@@ -167,6 +187,29 @@ def test_nodes_and_operators_may_use_the_last_descriptors(tmp_path, name):
                 (end,) = sockets(stack, 1)
                 with descriptors_left(32):
                     await connect(port, end)
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_a_port_accepts_again_after_the_descriptors_have_run_out(caplog):
+    class Greeter(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.write(b"!")
+            transport.close()
+
+    async def scenario():
+        loop, log = asyncio.get_running_loop(), QuietLog(logging.getLogger("pyraft"))
+        server = TcpServer(socket.AF_INET, ("127.0.0.1", 0), Greeter, None, log)
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(server.close)
+            early, late = sockets(stack, 2)
+            with soft_limit(0):
+                await loop.sock_connect(early, server.place)
+                await until(lambda: "cannot accept a connection" in caplog.text)
+            assert "ulimit -n" in caplog.text
+            await loop.sock_connect(late, server.place)
+            assert await loop.sock_recv(late, 1) == b"!"
 
     run(scenario())
 

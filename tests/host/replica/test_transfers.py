@@ -111,6 +111,19 @@ def test_a_transfer_is_refused_if_no_voter_answers_in_half_an_election_timeout_o
     play(scenario)
 
 
+@pytest.mark.parametrize("to", [0, 2])
+def test_a_transfer_that_fails_takes_the_callers_time_including_the_search_for_a_voter(to):
+    async def scenario(hosts: Hosts) -> None:
+        await lead_until_quorum_check(hosts)
+        lose_invitations(hosts)
+        began = hosts.loop.time()
+        with pytest.raises(NotServedError, match="does not lead yet"):
+            await hosts.on(1, hosts.group(1).transfer(to, seconds=0.6))
+        assert hosts.loop.time() - began == pytest.approx(0.6, abs=0.01)
+
+    play(scenario)
+
+
 def test_a_transfer_that_waits_for_an_answer_ends_when_the_host_closes():
     async def scenario(hosts: Hosts) -> None:
         await lead_until_quorum_check(hosts)
