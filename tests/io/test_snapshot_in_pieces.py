@@ -81,6 +81,24 @@ def test_pieces_may_share_one_buffer(start):
     assert storage.snapshot().data == b"".join(bytes([number]) * 100_000 for number in range(6))
 
 
+@pytest.mark.parametrize(("size", "files"), [(100_000, 0), (400_000, 1)])
+def test_piece_of_wide_items_is_measured_in_bytes(start, tmp_path, size, files):
+    node, storage = start()
+    storage.make_snapshot(node, iter([memoryview(bytes(size)).cast("Q")]))
+    assert (storage.snapshot().data, len(list(tmp_path.glob("*snapshot*")))) == (bytes(size), files)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "is_due"), [(0, True), (8, False)])
+def test_snapshot_that_is_only_on_the_disk_counts_with_its_size(start, count, is_due):
+    node, storage = start()
+    storage.make_snapshot(node, pieces(count))
+    for _ in range(10_000):
+        node.propose(b"value")
+    settle(node)
+    assert storage.needs_snapshot(node) is is_due
+
+
 def test_large_snapshot_is_never_in_memory_while_the_node_goes_on(start):
     node, storage = start()
     tracemalloc.start()

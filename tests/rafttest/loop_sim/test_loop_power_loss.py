@@ -108,6 +108,28 @@ def test_sync_counts_for_each_name_of_a_file_and_for_no_other_file(after_power_l
     assert after_power_loss(act, read_files) == {"first": "oldnew", "second": "oldnew", "other": ""}
 
 
+@pytest.mark.posix
+@pytest.mark.parametrize("sync", [False, True])
+def test_file_keeps_its_permissions(after_power_loss, sync):
+    def act(_):
+        os.close(os.open("secret", os.O_WRONLY | os.O_CREAT, 0o600))
+        write("secret", "old")
+        write("secret", "new", "a", sync=sync)
+
+    assert after_power_loss(act, lambda: os.stat("secret").st_mode & 0o777) == 0o600
+
+
+@pytest.mark.skipif(not hasattr(os, "RWF_SYNC"), reason="needs the flags of pwritev")
+@pytest.mark.parametrize(("flag", "left"), [("", "old"), ("RWF_DSYNC", "new"), ("RWF_SYNC", "new")])
+def test_write_with_a_flag_that_syncs_is_durable(after_power_loss, flag, left):
+    def act(_):
+        write("state", "old")
+        with open("state", "r+b") as file:
+            os.pwritev(file.fileno(), [b"new"], 0, getattr(os, flag, 0))
+
+    assert after_power_loss(act, read_files) == {"state": left}
+
+
 def connect(stack, level, journal="WAL"):
     database = stack.enter_context(closing(sqlite3.connect("own.db", isolation_level=None)))
     database.executescript(
