@@ -66,7 +66,7 @@ def sources() -> Iterator[tuple[str, Path]]:
     """Every module of the library, and its source, which lies beside the compiled one."""
     for package in (raftpb, pyraft):
         folder = Path(package.__file__ or "").parent
-        for path in sorted(folder.rglob("*.py")):
+        for path in sorted(set(folder.rglob("*.py")) - {folder / "util" / "native" / "windows.py"}):
             name = ".".join((package.__name__, *path.relative_to(folder).with_suffix("").parts))
             if path.stem not in {"__main__", "raft_pb2"} and not name.startswith("pyraft.examples."):
                 yield name.removesuffix(".__init__"), path

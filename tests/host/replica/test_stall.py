@@ -211,6 +211,25 @@ def test_the_leader_stays_and_captures_once_for_a_new_member(make):
 
 
 @pytest.mark.slow
+def test_a_leader_whose_database_is_down_gives_way_although_a_new_member_waits_for_its_snapshot():
+    async def scenario(hosts):
+        machines = await start(hosts, CopiedRows, SHORT_LOG)
+        await compact(hosts, machines)
+        adding = hosts.on(2, hosts.group(2).change(add={4: address(4)}, seconds=60))
+        await asyncio.sleep(2)
+        machines[1].is_down = True
+        async with writes(hosts, 0.25):
+            await asyncio.sleep(0.6)
+            await hosts.start(4, "main")
+            await hosts.until(lambda: hosts.group(2).leader in (2, 3), 9)
+        assert machines[1].captures == 0
+        machines[1].is_down = False
+        adding.cancel()
+
+    play(scenario)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("failures", [0, 1])
 def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_down(failures):
     async def scenario(hosts):
