@@ -16,9 +16,9 @@ suffix = ""
 """Ends the names of this process's directories. Each worker process gets a unique one from its parent."""
 
 
-def directory(prefix: str, *, ignore_errors: bool = True) -> tempfile.TemporaryDirectory[str]:
+def directory(prefix: str) -> tempfile.TemporaryDirectory[str]:
     """Return a new temporary directory, in memory if possible."""
-    return tempfile.TemporaryDirectory(suffix, prefix, _parent(), ignore_cleanup_errors=ignore_errors)
+    return tempfile.TemporaryDirectory(suffix, prefix, _parent(), ignore_cleanup_errors=True)
 
 
 def remove_leftovers(workers_suffix: str) -> None:

@@ -23,6 +23,7 @@ from __future__ import annotations
 import os
 import random
 import shutil
+import tempfile
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import closing
@@ -32,7 +33,6 @@ from itertools import count, pairwise, product
 from pathlib import Path
 from typing import Final
 
-from rafttest.seeds import scratch
 from rafttest.storage.as_log_store import batch_for, open_as_log_store
 from rafttest.storage.disk import Change, Tree, write_tree
 from rafttest.storage.laws import BrokenLawError, demand
@@ -124,7 +124,8 @@ def check_crashes(
             f"check_crashes imports the module of {target}, which calls check_crashes again: "
             'put that call into a test function, or under `if __name__ == "__main__":`'
         )
-    with scratch.directory("crashes-", ignore_errors=False) as home:
+    memory = Path("/dev/shm")
+    with tempfile.TemporaryDirectory(prefix="crashes-", dir=memory if memory.is_dir() else None) as home:
         explorer = _Explorer(target, Path(home).resolve(), states, progress, has_journal=has_journal)
         last_new = 0
         for number in count():

@@ -15,7 +15,6 @@ from pyraft import WritableStorage
 from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
 from pyraft.util import native
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
-from rafttest.seeds.scratch import directory as scratch_directory
 from rafttest.storage import tour
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import OpenStore, try_function
@@ -211,4 +210,7 @@ def _check_sizes(open_store: OpenStore) -> None:
 
 def scratch() -> tempfile.TemporaryDirectory[str]:
     """Return a temporary directory, in memory if possible, because sync latency is not under test."""
-    return scratch_directory("storage-", ignore_errors=not native.CAN_DELETE_OPEN_FILES)
+    if not native.CAN_DELETE_OPEN_FILES:
+        return tempfile.TemporaryDirectory(prefix="storage-", ignore_cleanup_errors=True)
+    memory = Path("/dev/shm")
+    return tempfile.TemporaryDirectory(prefix="storage-", dir=memory if memory.is_dir() else None)
