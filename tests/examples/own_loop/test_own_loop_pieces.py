@@ -53,8 +53,12 @@ def test_pieces_of_a_large_state_are_neither_large_nor_many(small_values):
         assert len(sizes) < 30
 
 
+FURTHER_SEEDS = (3, 4, 5, 6, 7, 8, 9, 10, 12, 13)
+"""Seeds in which a leader sends a snapshot that is only in its file."""
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in FURTHER_SEEDS)])
 def test_example_survives_faults_with_its_snapshots_in_files(seed, monkeypatch):
     late_reads, load = [], LogFile.load
     monkeypatch.setattr(snapshot_files, "INLINE_BYTES", 0)
