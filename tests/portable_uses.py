@@ -215,6 +215,15 @@ def meet_the_refusals(folder):
         assert "needs a POSIX system" in lines[0], f"{command}:\n{done.stderr}"
 
 
+def open_a_storage_with_a_long_path(folder):
+    """It works where long paths are enabled. Elsewhere the refusal says what to do."""
+    path = str(folder / "log").ljust(246, "x")
+    done = run_python(folder, "-c", "import sys, pyraft.io; pyraft.io.SqliteStorage(sys.argv[1]).close()", path)
+    is_limited = "sitecustomize" in sys.modules and hasattr(sys.modules["sitecustomize"], "MAX_PATH")  # under_wine.py
+    if is_limited or done.returncode != 0:
+        assert "use a shorter path, or enable long paths" in done.stderr, done.stderr
+
+
 USES = {
     "loop": run_the_readme_loop,
     "own_loop": partial(keep_writes_through_kills, example="own_loop", snapshot_flag="--snapshot-entries"),
@@ -228,6 +237,7 @@ USES = {
 }
 if sys.platform == "win32":
     USES["refusals"] = meet_the_refusals
+    USES["long_path"] = open_a_storage_with_a_long_path
 
 
 def main(names):

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import shlex
 import sys
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterable
 
+from pyraft.command import shell_word
 from pyraft.host.backup import Backup, restore, restore_all, verify, verify_all
 from pyraft.host.errors import LogError
 from pyraft.host.identity import MAX_ID, normalize_address
@@ -177,7 +177,7 @@ def _advise(choice: Choice) -> None:
         _say(f"{group} has its quorum: start these nodes, and do not recover it")
         return
     _say(f"{group} has lost its quorum; node {choice.node} has the most, to entry {choice.last} of term {choice.term}")
-    command = f"  pyraft recover {shlex.quote(str(choice.directory))} --group={shlex.quote(choice.group)}"
+    command = f"  pyraft recover {shell_word(str(choice.directory))} --group={shell_word(choice.group)}"
     if choice.needs_new_id:
         _say(f"  node {choice.node} was leaving it, and needs a new id; if it has other groups, recover a copy:")
     _say(f"{command} --as NEW_ID" if choice.needs_new_id else command)

@@ -17,13 +17,13 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+from pyraft.command import shell_word
 from pyraft.user_input import argument, printable_lines, typed_path
 from rafttest.loop_sim.hash_seeds import compare_hash_seeds
 from rafttest.loop_sim.options import FAULT_NAMES, SECONDS, SIZE, TICK_SECONDS, LoopSeed
 from rafttest.loop_sim.program import Program
 from rafttest.loop_sim.report import UNSUPPORTED
 from rafttest.loop_sim.run import Result, reported_run, simulate, write_page
-from rafttest.seeds import shell
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, names, positive
 from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
@@ -72,7 +72,7 @@ def run_command(options: argparse.Namespace) -> int:
         options.error(str(error))
     first: int = options.seed if options.seed is not None else 1
     simulator = Simulator(
-        command=f"python -m rafttest sim-loop {shell.quote(target)}",
+        command=f"python -m rafttest sim-loop {shell_word(target)}",
         simulate=partial(_simulate, target),
         reported_run=reported_run,
         shrink=partial(_shrink, target),

@@ -6,10 +6,10 @@ import importlib
 from dataclasses import dataclass, replace
 from typing import Final
 
+from pyraft.command import shell_word
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run, run_slow
-from rafttest.seeds import shell
 from rafttest.seeds.load_error import LoadError
 from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
@@ -48,7 +48,7 @@ class SeededRun(Seed):
         if self.until is not None:
             parts.append(f"--until {self.until}")
         if self.machine:
-            parts.append(f"--machine {shell.quote(self.machine)}")
+            parts.append(f"--machine {shell_word(self.machine)}")
         return " ".join(parts)
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from unittest.mock import patch
 
+from pyraft.command import shell_word
 from pyraft.user_input import StrPath
 from rafttest.loop_sim.checker import History
 from rafttest.loop_sim.cluster import Cluster
@@ -295,7 +296,7 @@ def _command_for(program: Program) -> Callable[[LoopSeed], str] | None:
     name = path.stem if cls.__module__ == "__main__" else cls.__module__
     root = path.parents[name.count(".") + (path.stem == "__init__")]
     is_found = root == Path.cwd().resolve() or root.name == "site-packages"
-    target = shell.quote(f"{name}:{cls.__qualname__}")
+    target = shell_word(f"{name}:{cls.__qualname__}")
 
     def command(one: LoopSeed) -> str:
         line = f"python -m rafttest sim-loop {target} {one.arguments()}"

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
-import subprocess
 import sys
 from pathlib import Path
 
-
-def quote(word: str) -> str:
-    """Return `word` as one argument. Of the quotes, cmd knows only double ones."""
-    return subprocess.list2cmdline([word]) if sys.platform == "win32" else shlex.quote(word)
+from pyraft.command import shell_word
 
 
 def importing_from(directory: Path, command: str) -> str:
@@ -20,4 +15,4 @@ def importing_from(directory: Path, command: str) -> str:
     """
     if sys.platform == "win32":
         return f"in {directory}, run: {command}"
-    return f"PYTHONPATH={quote(str(directory))} {command}"
+    return f"PYTHONPATH={shell_word(str(directory))} {command}"

@@ -14,6 +14,7 @@ from recordings import Alone, play_all
 from sample_traces import BAD, GOOD
 
 from examples.own_loop.test_simulation import Simulated
+from pyraft.command import shell_word
 from rafttest import loop_sim
 from rafttest.__main__ import main
 from rafttest.progress_bar import ProgressBar
@@ -146,7 +147,7 @@ def test_the_progress_bar_is_erased_with_spaces(windows):
 
 
 def test_a_command_to_repeat_has_no_syntax_of_posix(windows):
-    assert [shell.quote(word) for word in ("zo\xeb:App", "my app:App")] == ["zo\xeb:App", '"my app:App"']
+    assert [shell_word(word) for word in ("zo\xeb:App", "my app:App")] == ["zo\xeb:App", '"my app:App"']
     assert shell.importing_from(Path("my tests"), "python -m rafttest") == "in my tests, run: python -m rafttest"
 
 
