@@ -73,7 +73,7 @@ def _new_map(old: ClusterMap, founders: Mapping[int, str], servers: Mapping[int,
     if servers.keys() != founders.keys():
         raise ValueError(f"expected an address for clients for each of the initial members {sorted(founders)}")
     owners, staying = old.homes(), sorted(old.staying())
-    for slot, home in balance.give_homes(owners, staying).items():
+    for slot, home in balance.assign_homeless_slots(owners, staying).items():
         owners[slot] = home
     for slot, home in balance.rebalance(owners, staying, {}).items() if old.is_balancing else ():
         owners[slot] = home

@@ -83,22 +83,22 @@ __all__ = [
 ]
 
 _MODULES: Final = {
-    "access": ("Access", "AccessRefusedError"),
-    "addresses": ("is_loopback", "join_address"),
-    "client": ("AdminClient",),
-    "dashboard": ("Dashboard",),
-    "data": ("Claimant", "JobRow", "KeyRow", "Listing", "LockRow", "TurnRow"),
-    "errors": ("AdminError", "RefusedError", "UnavailableError", "UnknownOutcomeError"),
-    "health": ("Health",),
-    "http_port": ("HttpConnection", "HttpPort"),
-    "metrics": ("Metrics", "metric_families"),
-    "overview": ("Overview", "describe_members"),
-    "problems": ("Problem", "group_problems"),
-    "secret_files": ("check_secret", "read_secret", "write_secret"),
-    "server": ("AdminServer", "serve_admin"),
-    "state": ("Changed", "Upgraded"),
-    "status": ("ClusterStatus", "GroupSummary", "NodeSummary", "Replica"),
-    "tokens": ("Caller", "Role", "TokenFile", "Tokens"),
+    "admin.access": ("Access", "AccessRefusedError"),
+    "admin.addresses": ("is_loopback", "join_address"),
+    "admin.client": ("AdminClient",),
+    "admin.dashboard": ("Dashboard",),
+    "admin.data": ("Claimant", "JobRow", "KeyRow", "Listing", "LockRow", "TurnRow"),
+    "admin.errors": ("AdminError", "RefusedError", "UnavailableError", "UnknownOutcomeError"),
+    "admin.health": ("Health",),
+    "admin.http_port": ("HttpConnection", "HttpPort"),
+    "admin.metrics": ("Metrics", "metric_families"),
+    "admin.overview": ("Overview", "describe_members"),
+    "admin.problems": ("Problem", "group_problems"),
+    "util.secret_files": ("check_secret", "read_secret", "write_secret"),
+    "admin.server": ("AdminServer", "serve_admin"),
+    "admin.state": ("Changed", "Upgraded"),
+    "admin.status": ("ClusterStatus", "GroupSummary", "NodeSummary", "Replica"),
+    "admin.tokens": ("Caller", "Role", "TokenFile", "Tokens"),
 }
 
 if not TYPE_CHECKING:
@@ -108,6 +108,6 @@ if not TYPE_CHECKING:
         if module is None:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         try:
-            return getattr(importlib.import_module(f"{__name__}.{module}"), name)
+            return getattr(importlib.import_module(f"pyraft.{module}"), name)
         except ModuleNotFoundError as error:
             raise ModuleNotFoundError(f"{__name__} {what_is_missing(error, 'admin')}", name=error.name) from None

@@ -98,7 +98,7 @@ def bootstrap(r: Raft, peers: Sequence[Peer]) -> None:
     changes = [ConfChange(ADD_NODE, peer.id, peer.context) for peer in peers]
     entries: list[Entry] = []
     for change in changes:
-        entries.append(Entry(ENTRY_CONF_CHANGE, 1, len(entries) + 1, encode_conf_change(change)))
+        entries.append(Entry(ENTRY_CONF_CHANGE, term=1, index=len(entries) + 1, data=encode_conf_change(change)))
     r.log.append(entries)
     r.log.commit_to(len(entries))
     for change in changes:

@@ -78,6 +78,9 @@ class Config:
 
     Sizes are in bytes, and times are in ticks. A limit of 0 means unlimited, unless the field says otherwise.
 
+    The switches from `persist_before_vote_request` to `retry_auto_leave`, `back_off_retries` and `retry_transfer` are
+    corrections to etcd/raft. Leave these on: they exist for comparisons with etcd, and some are needed for safety.
+
     Raises:
         ConfigError: A setting is invalid, or contradicts another setting.
 
@@ -214,6 +217,8 @@ class Config:
     removed leader remains the leader and drops all proposals.
     """
 
+    # -- corrections to etcd/raft: leave these on
+
     persist_before_vote_request: bool = True
     """With asynchronous writes, makes a candidate store its term and its own vote before it asks for votes. Otherwise a
     crash could make it ask twice in one term, with two different logs. etcd asks at once. A candidate can then campaign
@@ -287,6 +292,8 @@ class Config:
     dropped during a transfer.
     """
 
+    # -- random numbers and loggers
+
     random: RandomSource = field(default_factory=Random)
     """The core's only source of random numbers. By default, it is seeded by the operating system."""
 
@@ -298,7 +305,8 @@ class Config:
     off, and has no overhead.
     """
 
-    # Add new fields at the end, because a pickle stores the values by position.
+    # -- more corrections to etcd/raft: leave these on
+
     back_off_retries: bool = True
     """Makes a leader back off from a follower that makes no progress: between two ticks, it resends only on the
     follower's 1st, 2nd, 4th, 8th... response.
@@ -315,6 +323,8 @@ class Config:
     heartbeat. etcd does not. If the order is lost, or arrives before the target has applied a membership change, the
     transfer then fails, and the leader drops all proposals for an election timeout.
     """
+
+    # Add new fields here, because a pickle stores the values by position.
 
     def __post_init__(self) -> None:
         self._check_types()
@@ -343,7 +353,7 @@ class Config:
         if self.max_size_per_msg == 0 and self.max_committed_size_per_ready == 0:
             raise ConfigError(
                 "max_committed_size_per_ready",
-                "0 takes over max_size_per_msg, which is 0 too, so nothing could ever be applied; give one of them",
+                "0 means the value of max_size_per_msg, which is also 0, so no entry could be applied; set one above 0",
             )
         if self.read_only_option is not SAFE and not self.check_quorum:
             raise ConfigError(

@@ -113,6 +113,9 @@ class RawNode:
         else:
             import_state(self._raft, state)
 
+    # Methods that run for each message or Ready inline the guard instead of using `with self._guard`. That saves
+    # the calls of `__enter__` and `__exit__` on the hot path.
+
     # -- the Ready loop
 
     def has_ready(self) -> bool:
@@ -392,10 +395,10 @@ class RawNode:
             entry = Entry(ENTRY_CONF_CHANGE_V2)
         elif isinstance(change, ConfChange):
             check_change(change)
-            entry = Entry(ENTRY_CONF_CHANGE, 0, 0, encode_conf_change(change))
+            entry = Entry(ENTRY_CONF_CHANGE, data=encode_conf_change(change))
         else:
             check_change(change)
-            entry = Entry(ENTRY_CONF_CHANGE_V2, 0, 0, encode_conf_change_v2(change))
+            entry = Entry(ENTRY_CONF_CHANGE_V2, data=encode_conf_change_v2(change))
         if self._guard.is_closed:
             self._guard.open()
         self._propose(entry)

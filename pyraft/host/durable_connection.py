@@ -270,7 +270,7 @@ class StateConnection(sqlite3.Connection):
         settings = ConnectionSettings.of(self.query)
         settings.put(to.query)
         for name in settings.in_memory(self.query):
-            with self._as_host(), to._as_host():
+            with self._allow_host_statements(), to._allow_host_statements():
                 to.deserialize(self.serialize(name=name), name=name)
         to._take_factories(self)
         to._warned = self._warned
@@ -321,11 +321,11 @@ class StateConnection(sqlite3.Connection):
     def shrink(self, pages: int) -> None:
         """Truncate up to `pages` free pages from the database file. Call this after `save`."""
         if not self.in_transaction:
-            with self._as_host():  # `execute` would stop after the first page
+            with self._allow_host_statements():  # `execute` would stop after the first page
                 sqlite3.Cursor(self).executescript(f"PRAGMA incremental_vacuum({pages})")
 
     @contextmanager
-    def _as_host(self) -> Iterator[None]:
+    def _allow_host_statements(self) -> Iterator[None]:
         self._own_thread = get_ident()
         try:
             yield

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 from pyraft.host.errors import NewerVersionError
 
-_MOST: Final = 2**63 - 1
+_MAX_VERSION: Final = 2**63 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Versions:
     """The prefix of the upgrade request. No other request may begin with these bytes."""
 
     def __post_init__(self) -> None:
-        if not (type(self.oldest) is type(self.newest) is int and 1 <= self.oldest <= self.newest <= _MOST):
+        if not (type(self.oldest) is type(self.newest) is int and 1 <= self.oldest <= self.newest <= _MAX_VERSION):
             raise ValueError(f"expected whole numbers 1 <= oldest <= newest, got {self.oldest!r} and {self.newest!r}")
         if not isinstance(self.prefix, bytes) or not self.prefix:
             raise ValueError(f"expected a prefix of at least one byte, got {self.prefix!r}")

@@ -26,7 +26,7 @@ logger = logging.getLogger("pyraft.io")
 
 _FORWARDED: Final = (MessageType.MsgProp, MessageType.MsgReadIndex, MessageType.MsgTransferLeader)
 """Message types that followers forward, so `from_` may differ from the peer. None counts toward a quorum."""
-_MOST: Final = 2**62
+_MAX_ANNOUNCED_BYTES: Final = 2**62
 
 
 class Network:
@@ -52,7 +52,9 @@ class Network:
         checks_ids: bool = True,
     ) -> None:
         self.log = QuietLog(logger)
-        self.me = Hello(id, group, min(limits.message_bytes, _MOST), min(limits.snapshot_bytes, _MOST))
+        self.me = Hello(
+            id, group, min(limits.message_bytes, _MAX_ANNOUNCED_BYTES), min(limits.snapshot_bytes, _MAX_ANNOUNCED_BYTES)
+        )
         self._addresses = addresses
         self._tls = tls
         self._checks_ids = checks_ids

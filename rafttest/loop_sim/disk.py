@@ -98,7 +98,7 @@ class Disk:
     def _is_database(self, name: str) -> bool:
         return name in self._database_files or self._is_in_log(name)
 
-    def reach(self, process: Process, point: Point, name: str = "") -> bool:
+    def pass_crash_point(self, process: Process, point: Point, name: str = "") -> bool:
         """Let `process` die at `point` if a fault says so. Return True if it lives."""
         if not process.is_alive:
             return False
@@ -109,6 +109,8 @@ class Disk:
         is_alive = process.call_system()
         self._point = ""
         return is_alive
+
+    reach = pass_crash_point  # its name in release 0.7
 
     # -- SqliteStorage
 
@@ -126,13 +128,13 @@ class Disk:
         """Commit a transaction, deferring it unless `sync`. The process may crash just before it, or just after the
         sync.
         """
-        if not self.reach(process, Point.STORAGE):
+        if not self.pass_crash_point(process, Point.STORAGE):
             return
         self._unsynced.append(transaction)
         if sync:
             self._flush()
             self._wait_for_sync(process)
-            self.reach(process, Point.STORAGE)
+            self.pass_crash_point(process, Point.STORAGE)
 
     def _flush(self) -> None:
         transactions, self._unsynced = self._unsynced, []
@@ -154,7 +156,7 @@ class Disk:
         """Note that `process` has opened a file for writing."""
         if (name := self.files.watch(status, writes_through=writes_through)) is not None:
             self.has_own_data = True
-            self.reach(process, Point.OPENED, name)
+            self.pass_crash_point(process, Point.OPENED, name)
 
     def open_database(self, name: str) -> OwnDatabase:
         """Return the model of a database to which the running process has connected."""
@@ -179,12 +181,12 @@ class Disk:
 
     def sync(self, process: Process, names: Collection[str] | None, description: str) -> None:
         """Sync the own files `names`, or with None everything. The process may crash just before or after that."""
-        if self.reach(process, Point.SYNCS, description):
+        if self.pass_crash_point(process, Point.SYNCS, description):
             self.files.sync(names)
             for database in self._databases.values() if names is None else ():
                 database.sync()
             self._wait_for_sync(process)
-            self.reach(process, Point.SYNCED, description)
+            self.pass_crash_point(process, Point.SYNCED, description)
 
     def _wait_for_sync(self, process: Process) -> None:
         """Simulate a slow fsync. On the event loop's thread, this pauses the process after its current step."""

@@ -119,7 +119,7 @@ def _change_name(point: Point, node: NodeProcess, real: Any, /, *arguments: Any,
     path = arguments[0] if arguments else options.get("src", options.get("path", ""))
     name = node.disk.name_of(os.fsdecode(path)) if node.process.is_alive else None
     if name is not None:
-        node.disk.reach(node.process, point, name)
+        node.disk.pass_crash_point(node.process, point, name)
     real(*arguments, **options)
     if name is not None and node.process.is_alive:
         node.disk.files.scan()
@@ -164,7 +164,7 @@ class _Follower:
         if (level := level_set_by(statement)) is not None:
             self._level = self._database.level = level
         elif connection is not None and not connection.in_transaction and not _QUERY.match(statement):
-            if self._node.disk.reach(process, Point.BEGINS, self._name):
+            if self._node.disk.pass_crash_point(process, Point.BEGINS, self._name):
                 self._database.level = self._level
                 self._database.before_transaction()
         if self.own_callback is not None:

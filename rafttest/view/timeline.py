@@ -200,7 +200,7 @@ class Recorder:
         if self.timeline.events:
             event = self.timeline.events[-1]
             if event.node != WORLD:
-                event.state = self._see(event.node)
+                event.state = self._refresh_state(event.node)
 
     def changed(self, moment: int, node: int, text: str) -> None:
         """Add an event if the node's state has changed and no event accounts for the change."""
@@ -208,7 +208,7 @@ class Recorder:
         if events and events[-1].node == node and events[-1].moment == moment:
             return
         before = self._known.get(node)
-        if before is not None and self._see(node) != before:
+        if before is not None and self._refresh_state(node) != before:
             self.add(Kind.ANSWER, moment, node, text)
 
     def undo(self) -> None:
@@ -218,7 +218,7 @@ class Recorder:
         """Return the node's most recently observed state, or None."""
         return self._known.get(node)
 
-    def _see(self, node: int) -> NodeState | None:
+    def _refresh_state(self, node: int) -> NodeState | None:
         now = self._look(node)
         before = self._known.get(node)
         if now is None or now == before:

@@ -165,7 +165,7 @@ class FilesOfProcess:
         """Return the VirtualFiles method `name`, wrapped with fault injection."""
         call: Callable[..., Any] = getattr(self._files, name)
 
-        def reach(*arguments: Any) -> Any:
+        def call_with_faults(*arguments: Any) -> Any:
             if self.calls_left is not None:
                 self.calls_left -= 1
                 if self.calls_left < 0:
@@ -177,7 +177,7 @@ class FilesOfProcess:
                 raise OSError(errno.ENOSPC, "the virtual disk is full")
             return call(*arguments)
 
-        return reach
+        return call_with_faults
 
 
 def _split(path: str) -> tuple[str, str]:

@@ -209,7 +209,7 @@ class VirtualNetwork:
         target = listening.process.machine if listening is not None and listening.process is not None else OUTSIDE
         answer: asyncio.Future[End | None] = self.loop.create_future()
 
-        def reach() -> None:
+        def arrive_at_listener() -> None:
             there = self._listening.get(place)
             end: End | None = None
             if target in self.dark:
@@ -229,7 +229,7 @@ class VirtualNetwork:
             elif end is not None:
                 self.reset(end)  # the connection attempt was cancelled
 
-        self._later(machine, target, reach)
+        self._later(machine, target, arrive_at_listener)
         sock.end = await answer
         if sock.end is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens at {place[0]}:{place[1]}")

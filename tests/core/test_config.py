@@ -99,7 +99,7 @@ SWITCHES = [field.name for field in dataclasses.fields(Config) if field.type == 
         pytest.param(
             {"max_size_per_msg": 0},
             "max_committed_size_per_ready",
-            "0 takes over max_size_per_msg, which is 0 too, so nothing could ever be applied; give one of them",
+            "0 means the value of max_size_per_msg, which is also 0, so no entry could be applied; set one above 0",
             id="max_committed_size_per_ready: nothing",
         ),
         pytest.param(

@@ -30,9 +30,20 @@ def _default(cls, field):
     return f"{value:_}" if type(value) is int else repr(value)
 
 
-def options(cls):
+def _is_correction(cls, name):
+    """A correction is a switch that is on, and that `Config.reference_defaults` always turns off."""
+    return (
+        cls is Config
+        and cls.__dataclass_fields__[name].default is True
+        and name not in inspect.signature(Config.reference_defaults).parameters
+    )
+
+
+def options(cls, *, corrections=False):
     sections = []
     for field, text in _documented(cls):
+        if _is_correction(cls, field.target.id) != corrections:
+            continue
         default = f"Default: `{_default(cls, field)}`." if field.value else "Required."
         name = f"{cls.__name__}.{field.target.id}"
         sections.append(f"### `{name}`\n\nType: `{ast.unparse(field.annotation)}`. {default}\n\n{text}")
@@ -45,6 +56,9 @@ def reasons():
 
 
 BLOCKS = {
-    "docs/reference/options.md": {cls.__name__: partial(options, cls) for cls in (Config, HostOptions, GroupOptions)},
+    "docs/reference/options.md": {
+        **{cls.__name__: partial(options, cls) for cls in (Config, HostOptions, GroupOptions)},
+        "corrections": partial(options, Config, corrections=True),
+    },
     "docs/reference/core.md": {"reasons": reasons},
 }

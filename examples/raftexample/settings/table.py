@@ -28,7 +28,7 @@ from .values import (
 DEFAULT_CLUSTER: Final = "http://127.0.0.1:9021"
 
 LOGS: Final = ("segments", "sqlite", "rocksdb")
-_MOST: Final = (1 << 63) - 1
+_MAX_INTEGER: Final = (1 << 63) - 1
 _LATER: Final[Any] = None
 """Placeholder default for settings that `checks.complete` derives from others."""
 
@@ -41,7 +41,7 @@ def _about(read: Callable[[str], object], metavar: str, help: str) -> Mapping[st
 class Settings:
     """The options of one node. Those that were not given have their defaults, or follow from others."""
 
-    id: int = field(default=1, metadata=_about(number(1, _MOST), "N", "this node's id"))
+    id: int = field(default=1, metadata=_about(number(1, _MAX_INTEGER), "N", "this node's id"))
     cluster: Mapping[int, str] = field(
         default=_LATER,
         metadata=_about(
@@ -143,7 +143,9 @@ class Settings:
 
     snapshot_count: int | None = field(
         default=None,
-        metadata=_about(number(1, _MOST), "N", "entries between snapshots (default: 10000; more with a large store)"),
+        metadata=_about(
+            number(1, _MAX_INTEGER), "N", "entries between snapshots (default: 10000; more with a large store)"
+        ),
     )
     tick_ms: int = field(
         default=100,

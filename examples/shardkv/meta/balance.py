@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from heapq import heapify, heapreplace
 
 
-def give_homes(homes: Sequence[int], groups: Collection[int]) -> dict[int, int]:
+def assign_homeless_slots(homes: Sequence[int], groups: Collection[int]) -> dict[int, int]:
     """Assign each slot whose home is not in `groups` to the group with the fewest slots. `groups` must not be empty."""
     held = _slots_by_group(homes, groups)
     fewest = [(len(slots), group) for group, slots in held.items()]
@@ -18,6 +18,9 @@ def give_homes(homes: Sequence[int], groups: Collection[int]) -> dict[int, int]:
             given[slot] = group
             heapreplace(fewest, (count + 1, group))
     return given
+
+
+give_homes = assign_homeless_slots  # its name up to release 0.7
 
 
 def rebalance(homes: Sequence[int], groups: Collection[int], fixed: Collection[int] = ()) -> dict[int, int]:
@@ -34,7 +37,7 @@ def rebalance(homes: Sequence[int], groups: Collection[int], fixed: Collection[i
         movable = [slot for slot in held[group] if slot not in fixed]
         for slot in movable[max(0, len(movable) - surplus) :] if surplus > 0 else ():
             left[slot] = -1
-    return give_homes(left, groups)
+    return assign_homeless_slots(left, groups)
 
 
 def _slots_by_group(homes: Sequence[int], groups: Collection[int]) -> dict[int, list[int]]:

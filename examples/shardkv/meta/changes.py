@@ -185,7 +185,7 @@ def end(old: ClusterMap, slot: int, number: int, is_moved: bool) -> ClusterMap:
 
 def _settle(old: ClusterMap) -> ClusterMap:
     """Start moving slots out of the leaving groups, and remove the leaving groups that have none left."""
-    new = _begin(old, balance.give_homes(old.homes(), old.staying()))
+    new = _begin(old, balance.assign_homeless_slots(old.homes(), old.staying()))
     used = {*new.owners, *(one.to for one in new.moves.values())}
     groups = {number: group for number, group in new.groups.items() if not group.is_leaving or number in used}
     return _forget_replaced(replace(new, groups=groups))

@@ -20,7 +20,7 @@ _RSA, _P256, _P384, _P521, _ED25519, _ED448 = map(
     ("06092a864886f70d010101", "06082a8648ce3d030107", "06052b81040022", "06052b81040023", "06032b6570", "06032b6571"),
 )
 """Object identifiers in DER (RFC 3279, 5480 and 8410). `ssl` does not say which kind of key a certificate has."""
-_MOST: Final = 2**31 - 1
+_MAX_OPTION_VALUE: Final = 2**31 - 1
 
 
 def server_options(
@@ -41,7 +41,7 @@ def server_options(
         "grpc.max_concurrent_streams": calls,
         "grpc.max_receive_message_length": message_bytes,
     }
-    return [(name, int(min(value, _MOST))) for name, value in options.items()]
+    return [(name, int(min(value, _MAX_OPTION_VALUE))) for name, value in options.items()]
 
 
 def usable_pem(tls: TlsFiles) -> Pem:

@@ -18,7 +18,7 @@ from pyraft.core.rules import replication, transitions
 from pyraft.core.rules.raft import Raft
 from pyraft.core.types import FOLLOWER, LEADER, NONE_ID, PRE_CANDIDATE, CampaignRefusal, u64
 from raftpb.enums import ENTRY_NORMAL, MSG_PRE_VOTE, MSG_PRE_VOTE_RESP, MSG_VOTE, MSG_VOTE_RESP
-from raftpb.message import NO_ENTRIES, Message
+from raftpb.message import Message
 
 FORCED: Final = b"CampaignTransfer"
 """The context of a vote request in a leadership transfer. Such a request overrides leases."""
@@ -137,12 +137,12 @@ def handle_vote_request(r: Raft, m: Message) -> None:
     may_grant = r.vote == m.from_ or (r.vote == NONE_ID and r.leader == NONE_ID) or (not is_vote and m.term > r.term)
     if may_grant and r.log.is_up_to_date(m.log_term, m.index):
         # Respond with the request's term, which for a pre-vote this node has not entered.
-        r.send(Message(answer, m.from_, 0, m.term))
+        r.send(Message(answer, to=m.from_, term=m.term))
         if is_vote:
             r.election_elapsed = 0
             r.vote = m.from_
     elif r.term != 0:  # at term 0, stay silent: a rejection must carry a term
-        r.send(with_commit(r, Message(answer, m.from_, 0, r.term, 0, 0, NO_ENTRIES, 0, None, True)))
+        r.send(with_commit(r, Message(answer, to=m.from_, term=r.term, reject=True)))
 
 
 def with_commit(r: Raft, m: Message) -> Message:

@@ -17,7 +17,7 @@ from raftpb.enums import ADD_LEARNER_NODE, ADD_NODE, MSG_SNAP, REMOVE_NODE, TRAN
 from raftpb.message import Snapshot, SnapshotMetadata
 from rafttest.etcd.interop.coverage import crossing
 from rafttest.etcd.interop.go_process import GoProcessError
-from rafttest.etcd.interop.invariants import Checker, GroupHistory, InvariantError
+from rafttest.etcd.interop.invariants import Checker, GroupHistory, ViolationError
 from rafttest.etcd.interop.peer import LEADER, Answer, MixedNode, MixedSettings
 from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.sim.core.checker import oracle
@@ -69,7 +69,7 @@ class Group:
         self._read = 0
 
     def found(self) -> None:
-        """Start all nodes. Raises InvariantError."""
+        """Start all nodes. Raises ViolationError."""
         for id in self.peers:
             self._start(id)
 
@@ -90,7 +90,7 @@ class Group:
         return self._hash.hexdigest()
 
     def _take(self, id: int, event: str, call: Callable[[], Answer], is_delivery: bool = False) -> None:
-        """Run one event on node `id`, check its answer, and queue its messages. Raises InvariantError."""
+        """Run one event on node `id`, check its answer, and queue its messages. Raises ViolationError."""
         self.events += 1
         try:
             answer = call()
@@ -110,7 +110,7 @@ class Group:
         self.checker.check(id, answer, is_delivery)
         peer = self.peers[id]
         if isinstance(peer, PythonNode) and peer.suspects():
-            raise InvariantError("health", f"node {id} suspects: {peer.suspects()}")
+            raise ViolationError("health", f"node {id} suspects: {peer.suspects()}")
         self._count_answer(peer.library, answer, before)
         if answer.reads:
             self.answered.add(id)

@@ -38,7 +38,7 @@ CALLED: Final = (*DELIVERED, "CampaignRefusal.", "TransferRefusal.")
 Content = tuple[int, int, bytes]
 
 
-class InvariantError(Exception):
+class ViolationError(Exception):
     """An invariant was violated. `invariant` is the invariant's name."""
 
     def __init__(self, invariant: str, text: str) -> None:
@@ -46,6 +46,9 @@ class InvariantError(Exception):
         self.invariant = invariant
 
     __reduce__ = reduce_error
+
+
+InvariantError = ViolationError  # its name up to release 0.7
 
 
 class GroupHistory:
@@ -118,18 +121,18 @@ class Checker:
         self.asked = {context: one for context, one in self.asked.items() if one[0] != id}
 
     def check(self, id: int, answer: Answer, is_delivery: bool = False) -> None:
-        """Check an answer of node `id`. `is_delivery` is True if it responds to a message. Raises InvariantError."""
+        """Check an answer of node `id`. `is_delivery` is True if it responds to a message. Raises ViolationError."""
         record = self.records[id]
         if answer.panic:
-            raise InvariantError("health", f"node {id} died: {answer.panic}")
+            raise ViolationError("health", f"node {id} died: {answer.panic}")
         if answer.error and not answer.error.startswith(DELIVERED if is_delivery else CALLED):
-            raise InvariantError("health", f"node {id} refuses: {answer.error}")
+            raise ViolationError("health", f"node {id} refuses: {answer.error}")
         if answer.term < record.term or answer.commit < record.commit:
-            raise InvariantError("promises", f"node {id} goes back to term {answer.term}, commit {answer.commit}")
+            raise ViolationError("promises", f"node {id} goes back to term {answer.term}, commit {answer.commit}")
         record.term, record.commit = answer.term, answer.commit
         self.highest = max(self.highest, answer.commit)
         if answer.role == LEADER and self.leaders.setdefault(answer.term, id) != id:
-            raise InvariantError("one leader", f"{self.leaders[answer.term]} and {id} lead term {answer.term}")
+            raise ViolationError("one leader", f"{self.leaders[answer.term]} and {id} lead term {answer.term}")
         if answer.snapshot is not None:
             self._installed(id, record, answer.snapshot)
         for entry in answer.entries:
@@ -148,7 +151,7 @@ class Checker:
         before = base.term if index == base.index + 1 else record.terms.get(index - 1, 0)
         content = ((entry.term, int(entry.type), entry.data), before)
         if self.contents.setdefault((index, entry.term), content) != content:
-            raise InvariantError("log matching", f"node {id} has another entry ({entry.term}, {index})")
+            raise ViolationError("log matching", f"node {id} has another entry ({entry.term}, {index})")
         for later in [at for at in record.terms if at >= index]:
             del record.terms[later]
         record.terms[index] = entry.term
@@ -156,7 +159,7 @@ class Checker:
             self._completed(id, record, entry)
         truth = self.truth.get(index)
         if truth is not None and index <= record.applied and truth[0] != entry.term:
-            raise InvariantError("state machines", f"node {id} replaces entry {index}, which it has applied")
+            raise ViolationError("state machines", f"node {id} replaces entry {index}, which it has applied")
 
     def _completed(self, id: int, record: GroupHistory, first: Entry) -> None:
         """Check leader completeness when node `id` writes its `first` entry as leader: all earlier ones are stored by
@@ -167,7 +170,7 @@ class Checker:
             if index in self.truth and self.committed_in[index] < first.term:
                 term = self.truth[index][0]
                 if record.terms.get(index) != term:
-                    raise InvariantError(
+                    raise ViolationError(
                         "completeness",
                         f"node {id} leads term {first.term} without the committed entry ({term}, {index})",
                     )
@@ -175,10 +178,10 @@ class Checker:
     def _installed(self, id: int, record: GroupHistory, snapshot: Snapshot) -> None:
         metadata = snapshot.metadata
         if self.states.get(metadata.index) != (metadata.term, snapshot.data):
-            raise InvariantError("state machines", f"node {id} installs another state at {metadata.index}")
+            raise ViolationError("state machines", f"node {id} installs another state at {metadata.index}")
         conf = self.confs[max(index for index in self.confs if index <= metadata.index)]
         if not same(metadata.conf_state, conf):
-            raise InvariantError(
+            raise ViolationError(
                 "membership", f"node {id} installs {metadata.conf_state} at {metadata.index}, not {conf}"
             )
         record.install(snapshot)
@@ -186,23 +189,23 @@ class Checker:
     def _promised(self, id: int, record: GroupHistory, state: HardState) -> None:
         old = record.state
         if state.term < old.term or state.commit < old.commit:
-            raise InvariantError("promises", f"the disk of node {id} goes back from {old} to {state}")
+            raise ViolationError("promises", f"the disk of node {id} goes back from {old} to {state}")
         if state.term == old.term and old.vote not in {0, state.vote}:
-            raise InvariantError("promises", f"node {id} votes for {old.vote} and {state.vote} in term {state.term}")
+            raise ViolationError("promises", f"node {id} votes for {old.vote} and {state.vote} in term {state.term}")
         record.state = state
 
     def _applied(self, id: int, record: GroupHistory, entry: Entry, conf: ConfState | None) -> None:
         content = (entry.term, int(entry.type), entry.data)
         if entry.index != record.applied + 1:
-            raise InvariantError("state machines", f"node {id} applies {entry.index} after {record.applied}")
+            raise ViolationError("state machines", f"node {id} applies {entry.index} after {record.applied}")
         if self.truth.setdefault(entry.index, content) != content:
-            raise InvariantError("state machines", f"node {id} applies another entry at {entry.index}")
+            raise ViolationError("state machines", f"node {id} applies another entry at {entry.index}")
         self.committed_in.setdefault(entry.index, record.term)
         record.applied = entry.index
         record.digest = digest_after(record.digest, entry)
         state = (entry.term, record.digest)
         if self.states.setdefault(entry.index, state) != state:
-            raise InvariantError("state machines", f"node {id} is in another state after {entry.index}")
+            raise ViolationError("state machines", f"node {id} is in another state after {entry.index}")
         if conf is not None:
             self._changed(id, record, entry, conf)
 
@@ -211,21 +214,21 @@ class Checker:
         if entry.index not in self.confs:
             following = oracle.change(self.conf, asked)
             if following is None:
-                raise InvariantError("membership", f"{asked} was committed in {self.conf}, where it is impossible")
+                raise ViolationError("membership", f"{asked} was committed in {self.conf}, where it is impossible")
             self.conf = self.confs[entry.index] = following
         expected = self.confs[entry.index]
         if not same(conf, expected):
-            raise InvariantError("membership", f"node {id} is in {conf} after {entry.index}; expected {expected}")
+            raise ViolationError("membership", f"node {id} is in {conf} after {entry.index}; expected {expected}")
         record.conf = expected
 
     def _answered(self, id: int, index: int, context: bytes) -> None:
         who, floor = self.asked.pop(context, (0, 0))
         if who != id:
             if who or self.records[id].answers_once:
-                raise InvariantError("reads", f"node {id} answers {context!r}, asked of node {who}, or does it again")
+                raise ViolationError("reads", f"node {id} answers {context!r}, asked of node {who}, or does it again")
             return
         if index < floor:
-            raise InvariantError("reads", f"node {id} answers with {index}; {floor} was committed when asked")
+            raise ViolationError("reads", f"node {id} answers with {index}; {floor} was committed when asked")
         self.reads += 1
 
 

@@ -10,7 +10,7 @@ from raftpb.integers import MAX_INTEGER
 from raftpb.message import ConfState, Snapshot, SnapshotMetadata
 from rafttest.etcd.interop.go_process import GoNode, GoProcess, GoProcessError
 from rafttest.etcd.interop.group import Group
-from rafttest.etcd.interop.invariants import InvariantError
+from rafttest.etcd.interop.invariants import ViolationError
 from rafttest.etcd.interop.peer import MixedNode, MixedSettings
 from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.sim.core.checker import oracle
@@ -63,7 +63,7 @@ def run(process: GoProcess, seed: int) -> MixedResult:
         for _ in range(LEASE_EVENTS if group.has_leases else EVENTS):
             group.happen()
         come_to_rest(group)
-    except InvariantError as error:
+    except ViolationError as error:
         broken = str(error)
     except GoProcessError as error:
         raise GoProcessError(f"seed {seed}, after {group.recent[-1:]}: {error}") from error
@@ -118,7 +118,7 @@ def come_to_rest(group: Group) -> None:
     """End the faults, and check that the group has a leader, commits a write, answers reads on all members and
     converges.
 
-    Raises InvariantError.
+    Raises ViolationError.
     """
     group.calm_down()
     if _until_quiescent(group, are_strangers_stopped=False):
@@ -127,7 +127,7 @@ def come_to_rest(group: Group) -> None:
     # answer no forwarded reads.
     if not _until_quiescent(group, are_strangers_stopped=True):
         shown = {id: (one.role, one.term, one.commit, one.applied, one.last) for id, one in group.shown.items()}
-        raise InvariantError(
+        raise ViolationError(
             "liveness", f"no rest in {group.checker.conf}: {shown}, reads answered by {group.answered}"
         )
     group.count("groups that come to rest once the removed are stopped")

@@ -170,7 +170,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             elif self._random.random() < 0.7:
                 await self._pay(node, ledger, next(self._numbers), kind)
             else:
-                self._see(node, await node.call(ledger.read))
+                self._check_ledger(node, await node.call(ledger.read))
 
     async def _pay(self, caller: AsyncParts, ledger: Any, number: int, kind: int) -> None:
         try:
@@ -182,7 +182,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             self._checker.note(f"paid {number}")
             self._applied.add(number)
 
-    def _see(self, node: ClusterNode, calls: list[int]) -> None:
+    def _check_ledger(self, node: ClusterNode, calls: list[int]) -> None:
         if calls[1::2] != [-number for number in calls[::2]]:
             self._checker.report("P26", f"node {node.id} has a part of a call: {calls}")
         self._applied.update(calls[::2])
@@ -308,7 +308,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             await asyncio.gather(soon(write_large, 0.0), soon(pay, _STUTTER_SECONDS / 10))
 
         async def read(node: ClusterNode) -> None:
-            self._see(node, await self._read_in_some_way(node, client, ledger))
+            self._check_ledger(node, await self._read_in_some_way(node, client, ledger))
 
         async with cluster.client(seconds=_SKIP_SECONDS) as client:
             with suppress(HostError):
@@ -383,7 +383,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
         for node, calls in zip(cluster, states, strict=False):
             if lost := sorted(known - set(calls)):
                 self._checker.report("P25", f"node {node.id} lacks the calls {lost}, which were applied")
-            self._see(node, calls)
+            self._check_ledger(node, calls)
             # one list may be longer, by a late call
             if any(one != other for one, other in zip(calls, states[0], strict=False)):
                 self._checker.report("P27", f"node {node.id} has {calls}, and node 1 {states[0]}")

@@ -24,7 +24,7 @@ from rafttest.etcd.interop import go_process
 from rafttest.etcd.interop.coverage import ENOUGH, unseen
 from rafttest.etcd.interop.go_process import RELEASES, GoNode, GoProcess, GoProcessError, build
 from rafttest.etcd.interop.group import Group
-from rafttest.etcd.interop.invariants import Checker, InvariantError
+from rafttest.etcd.interop.invariants import Checker, ViolationError
 from rafttest.etcd.interop.peer import LEADER, Answer, MixedSettings
 from rafttest.etcd.interop.python_node import PythonNode
 from rafttest.etcd.interop.run import come_to_rest, run
@@ -218,7 +218,7 @@ def test_a_group_that_does_not_write_read_or_hear_breaks_the_law_of_liveness(
 ) -> None:
     made = three()
     monkeypatch.setattr(made, what, lambda *_: made.wire.clear() if what == "deliver" else None)
-    with pytest.raises(InvariantError) as caught:
+    with pytest.raises(ViolationError) as caught:
         come_to_rest(made)
     assert caught.value.invariant == "liveness"
 
@@ -230,7 +230,7 @@ def test_an_error_of_this_library_breaks_the_law_of_health_and_names_the_event(m
         raise ZeroDivisionError("a leader that dies")
 
     monkeypatch.setattr(made.peers[2], "tick", dies)
-    with pytest.raises(InvariantError, match="node 2 died: ZeroDivisionError: a leader that dies") as caught:
+    with pytest.raises(ViolationError, match="node 2 died: ZeroDivisionError: a leader that dies") as caught:
         made.tick_all()
     assert caught.value.invariant == "health"
     assert made.recent[-1].startswith("tick 2: ZeroDivisionError")
@@ -390,7 +390,7 @@ def a_panic(made: Checker) -> None:
     ids=lambda value: value.__name__ if callable(value) else value,
 )
 def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Checker], None]) -> None:
-    with pytest.raises(InvariantError) as caught:
+    with pytest.raises(ViolationError) as caught:
         history(checker())
     assert caught.value.invariant == law
 

@@ -21,7 +21,7 @@ from rafttest.sim.core.schedule import TICK
 
 _CLIENTS: Final = 5
 _KEYS: Final = 4
-_MOST: Final = 200
+_MAX_OPERATIONS: Final = 200
 """Largest number of operations in a history."""
 _ATTEMPTS: Final = 4
 
@@ -69,7 +69,7 @@ class Clients:
         """Start a random read or write at `node` for a random client, unless it is busy or the history is full."""
         random = self.sim.random
         client = random.choice(self.clients)
-        if client.is_idle() and len(self.history) < _MOST:
+        if client.is_idle() and len(self.history) < _MAX_OPERATIONS:
             self._begin(client, node, random.randrange(self.keys), random.random() < 0.5)
 
     def read_key(self, node: NodeView, key: int) -> bytes | None:

@@ -164,7 +164,7 @@ class LivenessPhase:
         sim, checker = self.sim, self.sim.checker
         view = View(
             conf=checker.conf,
-            nodes=tuple(self._see(node) for node in sim.nodes.values() if node.is_up),
+            nodes=tuple(self._observe_node(node) for node in sim.nodes.values() if node.is_up),
             conf_index=max(checker.confs),
             highest=checker.highest,
             state=checker.states[checker.highest],
@@ -184,7 +184,7 @@ class LivenessPhase:
             if id != leader
         )
 
-    def _see(self, node: SimNode) -> Seen:
+    def _observe_node(self, node: SimNode) -> Seen:
         status = node.raw.basic_status()
         cache = node.disk.cache
         last = cache.last_index()
