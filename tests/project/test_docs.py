@@ -73,7 +73,7 @@ MACHINES = [
     (path.relative_to(ROOT).as_posix(), name)
     for path in (ROOT / "README.md", *PAGES)
     for name in _machines_in(path)
-    if (path.name, name) != ("older.md", "Adapter")  # it only passes requests on
+    if (path.name, name) != ("upgrading.md", "Adapter")  # it only passes requests on
 ]
 
 

@@ -89,7 +89,7 @@ def test_the_examples_import_public_names_alone():
 def test_the_excuses_do_not_grow_and_the_manual_names_each():
     most = {FIRST: 6, SECOND: 5, THIRD: 7, FOURTH: 1}
     assert [release for release, excuses in EXCUSES.items() if len(excuses) > most.get(release, 0)] == []
-    notes = (ROOT / "docs/upgrading.md").read_text() + (ROOT / "docs/releases/older.md").read_text()
+    notes = (ROOT / "docs/upgrading.md").read_text()
     assert [place for excuses in EXCUSES.values() for place, _ in excuses if f"`{place}`" not in notes] == []
 
 

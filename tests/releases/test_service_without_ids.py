@@ -1,4 +1,4 @@
-"""A service of bcd9ed3 with ids and without TLS gets one template and the secret, as docs/releases/older.md says."""
+"""A service of bcd9ed3 with ids and without TLS gets one template and the secret, as docs/upgrading.md says."""
 
 import asyncio
 import shutil
