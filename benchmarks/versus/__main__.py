@@ -35,7 +35,7 @@ def measure_rounds(
     samples: dict[Load, list[Sample]] = {load: [] for row in rows for load in (row.ours, row.theirs)}
     names = dict.fromkeys(load.side for load in samples)
     clusters = [loads for name in names for loads in by_cluster([load for load in samples if load.side == name])]
-    clusters.sort(key=lambda loads: loads[0].keys)  # those that are compared follow each other
+    clusters.sort(key=lambda loads: loads[0].setup)  # those that are compared follow each other
     with progress(console) as bar:
         task = bar.add_task("", total=options.rounds * len(samples))
 

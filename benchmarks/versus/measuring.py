@@ -26,16 +26,16 @@ _FILLING_CLIENTS: Final = 256
 
 
 def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
-    """Return the loads of one side in lists that can share a cluster: with the same keys, and a failover last."""
-    ordered = sorted(loads, key=lambda load: (load.keys, load.kind == FAILOVER))
-    return [list(same) for _, same in groupby(ordered, key=lambda load: load.keys)]
+    """Return the loads of one side in lists that can share a cluster: with the same setup, and a failover last."""
+    ordered = sorted(loads, key=lambda load: (load.setup, load.kind == FAILOVER))
+    return [list(same) for _, same in groupby(ordered, key=lambda load: load.setup)]
 
 
 @contextmanager
 def started(side: Side, load: Load, seconds: float) -> Iterator[Cluster]:
     """Run a new cluster of a side for a block, with the keys of `load`. Raises ClusterError, OSError."""
     writes = int(load.rate * seconds * LATENCY_TIMES / _SNAPSHOTS)
-    flags = side.flags_for_keys(max(1, writes)) if load.rate else ()
+    flags = side.flags_for_keys(max(1, writes)) if load.forces_snapshots else ()
 
     def command(place: Place) -> Command:
         usual = side.nodes.command(place)
@@ -86,7 +86,7 @@ def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
         return side.snapshots(leader) if job.rate and side.snapshots else 0
 
     def make_snapshots(place: Place) -> None:
-        if job.rate and side.make_snapshot:
+        if load.forces_snapshots and side.make_snapshot:
             warm = time.monotonic() + job.warm_up_seconds
             for number in range(_SNAPSHOTS):
                 time.sleep(max(0, warm + (number + 0.5) * job.seconds / _SNAPSHOTS - time.monotonic()))
@@ -101,7 +101,7 @@ def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
         list(asked)  # raises what they have raised
     if cluster.leader(side.nodes.leader) != leader.id:
         raise ClusterError(f"{load.side}: another node was elected meanwhile")
-    if job.rate and not snapshots:
+    if load.forces_snapshots and not snapshots:
         raise ClusterError(f"{load.side}: the leader made no snapshot meanwhile")
     microseconds = 1e6 * (used() - used_before) / max(1, answer["requests"])
     return {**answer, "microseconds": microseconds, "snapshots": snapshots if job.rate else None}

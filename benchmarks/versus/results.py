@@ -94,7 +94,9 @@ class Run:
     def notes(self) -> list[str]:
         """Return how many snapshots fell into the measurements at a fixed rate."""
         made = {
-            load.side: ", ".join(str(sample.snapshots) for sample in samples)
+            load.side + (" by default" if load.default_snapshots else ""): ", ".join(
+                str(sample.snapshots) for sample in samples
+            )
             for one in self.results
             for load, samples in ((one.row.ours, one.ours), (one.row.theirs, one.theirs))
             if load.rate

@@ -26,6 +26,8 @@ class Load:
     keys: int = 0
     rate: int = 0
     """For a percentile: the writes a second, in place of `clients`."""
+    default_snapshots: bool = False
+    """For a percentile: the nodes make snapshots by their default policy, and are asked for none."""
 
     @property
     def is_time(self) -> bool:
@@ -33,12 +35,24 @@ class Load:
         return self.kind in (*PERCENTILES, FAILOVER)
 
     @property
+    def setup(self) -> tuple[int, bool]:
+        """What the loads of a side must have in common to share a cluster."""
+        return self.keys, self.default_snapshots
+
+    @property
+    def forces_snapshots(self) -> bool:
+        """True if the benchmark says when the nodes make snapshots."""
+        return bool(self.rate) and not self.default_snapshots
+
+    @property
     def label(self) -> str:
         """Its name, without the side."""
         if self.kind == FAILOVER:
             return "kill -9 to the next write"
         if self.rate:
-            return f"{self.kind} at {self.rate:,} writes a second"
+            return (
+                f"{self.kind} at {self.rate:,} writes a second{', default snapshots' if self.default_snapshots else ''}"
+            )
         size = "" if self.value_bytes == Load.value_bytes else f" of {self.value_bytes // 1024} KiB"
         return f"{self.kind} {self.clients:,}{size}"
 
@@ -64,8 +78,10 @@ def _rows(ours: str, theirs: str, kind: str, targets: Mapping[int, float | None]
     ]
 
 
-def _latencies(ours: str, theirs: str, rate: int, targets: Mapping[str, float]) -> list[Row]:
-    loads = [Load(ours, kind, 0, keys=_KEYS, rate=rate) for kind in PERCENTILES]
+def _latencies(
+    ours: str, theirs: str, rate: int, targets: Mapping[str, float], *, default_snapshots: bool = False
+) -> list[Row]:
+    loads = [Load(ours, kind, 0, keys=_KEYS, rate=rate, default_snapshots=default_snapshots) for kind in PERCENTILES]
     return [Row(load, replace(load, side=theirs), targets.get(load.kind)) for load in loads]
 
 
@@ -74,6 +90,7 @@ ROWS: Final = (
     *_rows("raftexample", "etcd", "get", {1: 1.6, 64: 1.6}),
     *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
     *_latencies("raftexample", "etcd", 1000, {}),
+    *_latencies("raftexample", "etcd", 1000, {}, default_snapshots=True),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
     *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),

@@ -77,7 +77,8 @@ def test_of_a_time_less_is_better():
 def test_loads_share_a_cluster_by_their_keys_and_none_follows_the_kill():
     kill, p99 = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", "p99", 0, keys=9, rate=2)
     put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
-    assert by_cluster([kill, put, p99, get]) == [[put, get], [p99, kill]]
+    by_default = replace(p99, default_snapshots=True)
+    assert by_cluster([kill, by_default, put, p99, get]) == [[put, get], [p99, kill], [by_default]]
 
 
 def test_a_pause_counts_for_every_write_that_was_due_in_it():
@@ -101,7 +102,7 @@ def test_a_profile_runs_the_fixed_rate_once_for_its_three_rows(checkouts, monkey
     monkeypatch.setattr(versus, "profile", lambda side, load, seconds: load.side)
     monkeypatch.setattr(versus, "show_profile", lambda console, side: profiled.append(side))
     assert main(["--profile", "--match", "writes a second"]) == 0
-    assert profiled == ["raftexample", "host", "own_loop"]
+    assert profiled == ["raftexample", "raftexample", "host", "own_loop"]
 
 
 @pytest.mark.slow
@@ -112,13 +113,15 @@ def test_the_chart_is_drawn_from_the_file_alone(results):
     run.write(results)
     assert Run.read(results) == run
     table = results.with_suffix(".md").read_text(encoding="utf-8")
-    assert "by round: raftexample 5; etcd 4; host 5; dragonboat 4; own_loop 5." in table
+    assert (
+        "by round: raftexample 5; etcd 4; raftexample by default 5; etcd by default 4; host 5; dragonboat 4;" in table
+    )
     assert main(["--draw"]) == 0
     picture = results.with_suffix(".svg").read_text(encoding="utf-8")
     assert ElementTree.fromstring(picture).tag.endswith("svg")
     assert all(text in picture for text in ("abacus", "raftexample-1.0", "etcd-1.0", "dragonboat-1.0"))
     assert "hashicorp" not in picture
-    assert picture.count("<!-- 8.00 -->") == 10  # the nine percentiles, and the kill
+    assert picture.count("<!-- 8.00 -->") == 13  # the twelve percentiles, and the kill
     assert "only counts" in picture
 
 
@@ -241,6 +244,13 @@ def test_a_latency_without_a_snapshot_does_not_count():
     side = replace(as_imported_here("host"), make_snapshot=None)
     with pytest.raises(ClusterError, match="made no snapshot"):
         measure(side, [Load("host", "p99", 0, keys=10, rate=100)], 0.05, lambda _: None)
+
+
+@pytest.mark.long
+@needs_nodes
+def test_nodes_with_default_snapshots_are_asked_for_none():
+    load = Load("host", "p99", 0, keys=10, rate=100, default_snapshots=True)
+    assert measure(as_imported_here("host"), [load], 0.1, lambda _: None)[load].snapshots == 0
 
 
 @pytest.mark.long
