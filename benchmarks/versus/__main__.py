@@ -89,7 +89,7 @@ def chosen_loads(rows: Sequence[Row], options: argparse.Namespace) -> list[Load]
     loads = list(dict.fromkeys(load for row in rows for load in (row.ours, row.theirs)))
     if options.profile:
         ours = [load for load in loads if load.side not in peers() and load.kind != FAILOVER]
-        return list({(load.side, job_of(load, options.seconds)): load for load in ours}.values())
+        return list({(load.side, load.setup, job_of(load, options.seconds)): load for load in ours}.values())
     return loads
 
 

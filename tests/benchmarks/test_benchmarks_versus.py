@@ -163,7 +163,7 @@ def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, che
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    assert order[8:16] == order[7::-1]
+    assert order[10:20] == order[9::-1]
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", capsys.readouterr().out)
     assert not results.exists()
 
@@ -249,8 +249,9 @@ def test_a_latency_without_a_snapshot_does_not_count():
 @pytest.mark.long
 @needs_nodes
 def test_nodes_with_default_snapshots_are_asked_for_none():
-    load = Load("host", "p99", 0, keys=10, rate=100, default_snapshots=True)
-    assert measure(as_imported_here("host"), [load], 0.1, lambda _: None)[load].snapshots == 0
+    side = replace(as_imported_here("raftexample"), load=lambda *_: {"requests": 1, "p99": 5})
+    load = Load("raftexample", "p99", 0, rate=100, default_snapshots=True)
+    assert measure(side, [load], 0.05, lambda _: None)[load].snapshots == 0
 
 
 @pytest.mark.long
