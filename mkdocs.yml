@@ -131,8 +131,6 @@ nav:
       - Performance: performance.md
       - Coming from etcd: differences.md
       - Coming from other libraries: other-libraries.md
-  - Older releases:
-      - Releases 0.1 to 0.3: releases/older.md
   - For contributors:
       - Design: contributing/design.md
       - Decisions: contributing/decisions/index.md
@@ -144,4 +142,5 @@ not_in_nav: |
   contributing/decisions/0*.md
   converting.md
   operating-the-store.md
+  releases/older.md
   running-the-store.md

@@ -1,7 +1,7 @@
 """Deprecated aliases for the `Config` options and `CoreState` fields, as they were named in release ae89cbd.
 
 Each alias still works and emits a DeprecationWarning. `install` adds them when `pyraft` is imported, which keeps them
-out of the class definitions and hidden from type checkers. docs/upgrading.md lists them.
+out of the class definitions and hidden from type checkers.
 """
 
 from __future__ import annotations

@@ -214,7 +214,12 @@ def test_the_links_of_a_page_outside_the_site_lead_somewhere(page):
 def test_every_page_is_in_the_navigation_or_points_onward():
     if not (ROOT / "mkdocs.yml").exists():
         pytest.skip("needs the checkout")
-    named_by_released_messages = {"converting.md", "operating-the-store.md", "running-the-store.md"}
+    named_by_released_messages = {
+        "converting.md",
+        "operating-the-store.md",
+        "releases/older.md",
+        "running-the-store.md",
+    }
     navigation = set(re.findall(r": ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
     pages = {path.relative_to(DOCS).as_posix() for path in DOCS.rglob("*.md") if not path.name[0].isdigit()}
     assert pages == navigation | named_by_released_messages

@@ -1,4 +1,4 @@
-"""`raftexample convert`: upgrade data directories from format 1. docs/releases/older.md is the guide.
+"""`raftexample convert`: upgrade data directories from format 1. docs/upgrading.md is the guide.
 
 command         the command line, and what is printed
 old_directory   lock, read and check a directory of format 1

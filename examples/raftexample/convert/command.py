@@ -43,7 +43,7 @@ def main(arguments: list[str]) -> int:
         prog="raftexample convert",
         description="Convert the data directories of a stopped cluster from format 1. Every acknowledged write is "
         f"kept. The new files go to DIRECTORY/{CONVERTED}, and no old file changes. It is safe to interrupt.",
-        epilog="docs/releases/older.md is the guide.",
+        epilog="docs/upgrading.md is the guide.",
         allow_abbrev=False,
     )
     add = parser.add_argument

@@ -63,7 +63,7 @@ def of_another_application(path: Path, sign: str) -> ConversionError:
     """Return the error for a directory that raftexample has not written."""
     return ConversionError(
         f"{path} belongs to another application of examples.host, not to raftexample: {sign}. Only that application "
-        "can read its state: export it with the version that wrote it, as docs/releases/older.md describes"
+        "can read its state: export it with the version that wrote it, as docs/upgrading.md describes"
     )
 
 
