@@ -145,13 +145,16 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
 
 
 def test_the_table_of_knobs_is_that_of_config() -> None:
-    """`docs/differences.md` has a row for each knob whose default is not the reference's, and for no other."""
+    """`docs/differences.md` has a row for each knob whose default is not the reference's, but for the corrections."""
     table = (DOCS / "differences.md").read_text().partition("| option |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE))
     storage = MemoryStorage()
     ours, theirs = Config(id=1, storage=storage), Config.reference_defaults(id=1, storage=storage)
     differing = {field.name for field in fields(Config) if getattr(ours, field.name) != getattr(theirs, field.name)}
-    assert listed == differing - {"random", "logger"}
+    options = (DOCS / "reference" / "options.md").read_text()
+    corrections = set(re.findall(r"^### `Config\.(\w+)`", options.partition("## Corrections")[2], re.MULTILINE))
+    assert listed == differing - corrections - {"random", "logger"}
+    assert corrections < differing
 
 
 def test_local_messages_cannot_be_encoded() -> None:
