@@ -72,10 +72,16 @@ class Row:
         return f"{self.ours.side} / {self.theirs.side}: {self.ours.label}"
 
 
-def _rows(ours: str, theirs: str, kind: str, targets: Mapping[int, float | None], **more: int) -> list[Row]:
-    return [
-        Row(Load(ours, kind, count, **more), Load(theirs, kind, count, **more), at) for count, at in targets.items()
-    ]
+def _rows(
+    ours: str,
+    theirs: str,
+    kind: str,
+    targets: Mapping[int, float | None],
+    value_bytes: int = Load.value_bytes,
+    keys: int = 0,
+) -> list[Row]:
+    loads = [Load(ours, kind, clients, value_bytes, keys) for clients in targets]
+    return [Row(load, replace(load, side=theirs), targets[load.clients]) for load in loads]
 
 
 def _latencies(
