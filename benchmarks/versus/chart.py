@@ -29,7 +29,9 @@ _BAR_INCHES: Final = 0.26
 def write(path: Path, run: Run) -> None:
     """Draw a panel for each pair. The picture has its own white ground, so the page's colour does not matter."""
     mpl.rcParams["svg.hashsalt"] = "pyraft"  # the same run gives the same file
-    panels = {sides: found for sides in _PANELS if (found := [one for one in run.results if _sides(one) == sides])}
+    # A run is too short for raftexample's default policy to make a snapshot, so those rows would flatter it.
+    shown = [one for one in run.results if not one.row.ours.default_snapshots]
+    panels = {sides: found for sides in _PANELS if (found := [one for one in shown if _sides(one) == sides])}
     if not panels:
         raise ValueError("the run has no row of etcd or dragonboat")
     heights = [len(results) for results in panels.values()]
@@ -84,4 +86,5 @@ def _caption(run: Run, panels: dict[tuple[str, str], list[Result]]) -> str:
     titles = "; ".join(
         run.sides[name] for name in dict.fromkeys(load.side for r in rows for load in (r.ours, r.theirs))
     )
-    return f"Three nodes on one machine, each syncing its log; medians. {run.where} Builds: {titles}."
+    setup = "Three nodes on one machine, each syncing its log; medians. Latencies are with forced snapshots."
+    return f"{setup} {run.where} Builds: {titles}."

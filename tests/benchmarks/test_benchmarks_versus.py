@@ -121,7 +121,7 @@ def test_the_chart_is_drawn_from_the_file_alone(results):
     assert ElementTree.fromstring(picture).tag.endswith("svg")
     assert all(text in picture for text in ("abacus", "raftexample-1.0", "etcd-1.0", "dragonboat-1.0"))
     assert "hashicorp" not in picture
-    assert picture.count("<!-- 8.00 -->") == 13  # the twelve percentiles, and the kill
+    assert picture.count("<!-- 8.00 -->") == 10  # the nine percentiles with forced snapshots, and the kill
     assert "only counts" in picture
 
 
