@@ -93,14 +93,12 @@ class Run:
 
     def notes(self) -> list[str]:
         """Return how many snapshots fell into the measurements at a fixed rate."""
-        made = {
-            load.side + (" by default" if load.default_snapshots else ""): ", ".join(
-                str(sample.snapshots) for sample in samples
-            )
-            for one in self.results
-            for load, samples in ((one.row.ours, one.ours), (one.row.theirs, one.theirs))
-            if load.rate
-        }
+        made = {}
+        for one in self.results:
+            for load, samples in ((one.row.ours, one.ours), (one.row.theirs, one.theirs)):
+                if load.rate:
+                    name = f"{load.side} by default" if load.default_snapshots else load.side
+                    made[name] = ", ".join(str(sample.snapshots) for sample in samples)
         sides = "; ".join(f"{side} {counts}" for side, counts in made.items())
         return [f"Snapshots that the leader made at the fixed rate, by round: {sides}."] if made else []
 

@@ -50,9 +50,8 @@ class Load:
         if self.kind == FAILOVER:
             return "kill -9 to the next write"
         if self.rate:
-            return (
-                f"{self.kind} at {self.rate:,} writes a second{', default snapshots' if self.default_snapshots else ''}"
-            )
+            snapshots = ", default snapshots" if self.default_snapshots else ""
+            return f"{self.kind} at {self.rate:,} writes a second{snapshots}"
         size = "" if self.value_bytes == Load.value_bytes else f" of {self.value_bytes // 1024} KiB"
         return f"{self.kind} {self.clients:,}{size}"
 

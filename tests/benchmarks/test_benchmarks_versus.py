@@ -113,9 +113,8 @@ def test_the_chart_is_drawn_from_the_file_alone(results):
     run.write(results)
     assert Run.read(results) == run
     table = results.with_suffix(".md").read_text(encoding="utf-8")
-    assert (
-        "by round: raftexample 5; etcd 4; raftexample by default 5; etcd by default 4; host 5; dragonboat 4;" in table
-    )
+    stores = "raftexample 5; etcd 4; raftexample by default 5; etcd by default 4"
+    assert f"by round: {stores}; host 5; dragonboat 4; own_loop 5." in table
     assert main(["--draw"]) == 0
     picture = results.with_suffix(".svg").read_text(encoding="utf-8")
     assert ElementTree.fromstring(picture).tag.endswith("svg")
@@ -249,9 +248,16 @@ def test_a_latency_without_a_snapshot_does_not_count():
 @pytest.mark.long
 @needs_nodes
 def test_nodes_with_default_snapshots_are_asked_for_none():
-    side = replace(as_imported_here("raftexample"), load=lambda *_: {"requests": 1, "p99": 5})
+    asked = []
+    side = replace(
+        as_imported_here("raftexample"),
+        load=lambda *_: {"requests": 1, "p99": 5},
+        make_snapshot=asked.append,
+        flags_for_keys=lambda _: ("--no-such-flag",),  # a node that gets it does not start
+    )
     load = Load("raftexample", "p99", 0, rate=100, default_snapshots=True)
     assert measure(side, [load], 0.05, lambda _: None)[load].snapshots == 0
+    assert asked == []
 
 
 @pytest.mark.long
