@@ -74,7 +74,7 @@ from pyraft.moved import keep_old_paths as _keep_old_paths
 _deprecated.install()
 _keep_old_paths()
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 COMPILED = not (_rawnode.__file__ or "").endswith(".py")
 """True if the core runs as machine code, False if it is interpreted."""
