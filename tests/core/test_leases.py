@@ -149,6 +149,18 @@ def test_end_lease_after_msg_timeout_now_allows_no_new_lease_in_the_term(transfe
     assert _read(node) == []
 
 
+def test_transfer_to_a_target_that_first_catches_up_ends_the_lease() -> None:
+    node = _lessor()
+    node.step(beat_back(node.term, _beat(node)))
+    assert _read(node) != []
+    node.raw.propose(b"not yet on the target")
+    node.raw.transfer_leader(3)
+    assert not of_type(node.settle(), MSG_TIMEOUT_NOW)
+    assert of_type(node.step(acked(node.last, node.term, from_=3)), MSG_TIMEOUT_NOW)
+    node.raw.transfer_leader(1)  # This cancels the transfer, but the target may still campaign.
+    assert _read(node) == []
+
+
 # What a follower has promised
 
 

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
-from pyraft import CompactedError, MemoryStorage, SnapshotUnavailableError, StorageError, UnavailableError
+from pyraft import (
+    CompactedError,
+    Config,
+    MemoryStorage,
+    RawNode,
+    SnapshotUnavailableError,
+    StorageError,
+    UnavailableError,
+)
 from pyraft.core.log_reader import UNKNOWN, LogReader, StorageAdapter, reader_of
 from pyraft.core.types import MAX_INTEGER, NO_LIMIT
-from raftpb.enums import ENTRY_NORMAL
-from raftpb.message import ConfState, Entry, HardState, Snapshot
+from raftpb.enums import ENTRY_NORMAL, MSG_APP_RESP
+from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata
 
 
 def run(first: int, *terms: int) -> list[Entry]:
@@ -106,6 +115,25 @@ def test_any_other_error_passes_through(question: str, error: Exception) -> None
     with pytest.raises(type(error)) as raised:
         ASKED[question](adapter(error))
     assert raised.value is error
+
+
+@pytest.mark.parametrize("answer", [None, b"state"])
+def test_a_leader_reports_a_storage_that_gives_no_snapshot_for_a_follower(answer: object) -> None:
+    memory = MemoryStorage()
+    memory.apply_snapshot(Snapshot(b"state", SnapshotMetadata(ConfState((1,), (2,)), 5, 1)))
+    memory.set_hard_state(HardState(1, 0, 5))
+    storage = SimpleNamespace(**{name: getattr(memory, name) for name in ASKED})
+    node = RawNode(Config(id=1, storage=storage))
+    node.campaign()
+    while node.has_ready():
+        ready = node.ready()
+        memory.append(ready.entries)
+        if ready.hard_state is not None:
+            memory.set_hard_state(ready.hard_state)
+        node.advance()
+    storage.snapshot = lambda: answer
+    with pytest.raises(StorageError, match="expected a Snapshot"):
+        node.step(Message(MSG_APP_RESP, 1, 2, 2, index=5, reject=True))
 
 
 def test_entries_that_are_missing_are_an_error_of_the_storage() -> None:

@@ -474,6 +474,24 @@ def test_a_segment_that_was_being_prepared_is_not_missed(
             assert contents(again) == expected
 
 
+@pytest.mark.skipif(not hasattr(os, "pwritev"), reason="needs pwritev")
+def test_a_commit_is_stored_whole_although_each_write_is_short(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def first_half(data):
+        return data[: (len(data) + 1) // 2]
+
+    pwrite, pwritev = os.pwrite, os.pwritev
+    place = SegmentsPlace(tmp_path / "node")
+    with closing(place.open()) as log, monkeypatch.context() as patch:
+        log.commit([group(1)])
+        patch.setattr(os, "pwrite", lambda fd, data, offset: pwrite(fd, first_half(data), offset))
+        patch.setattr(os, "pwritev", lambda fd, buffers, *more: pwritev(fd, [first_half(buffers[0])], *more))
+        for index in (1, 2, 3):
+            log.commit([Write(1, entries(index, index), HardState(1, 0, index))])
+        expected = contents(log)
+    with closing(place.open()) as again:
+        assert contents(again) == expected
+
+
 def test_a_second_process_is_refused_also_without_the_lock_file(tmp_path: Path) -> None:
     with closing(SegmentsPlace(tmp_path).open()):
         with pytest.raises(DataDirectoryError, match=r"raft.lock: is locked by process"):
