@@ -24,7 +24,7 @@ from pyraft.core.node_like import NodeProxy
 from pyraft.core.rawnode import RawNode
 from pyraft.core.ready import ReadState, Ready
 from pyraft.core.storage import WritableStorage
-from pyraft.core.types import SnapshotStatus, u64
+from pyraft.core.types import SnapshotStatus, copy_if_buffer, u64
 from raftpb.decode import decode_change, leaves_joint
 from raftpb.enums import ENTRY_NORMAL, MSG_SNAP
 from raftpb.message import NO_MESSAGES, ConfState, Entry, HardState, Message, Snapshot
@@ -578,11 +578,11 @@ class DrivenNode(Waker):
             raise MisuseError("inside a callback the state may not match an index; make the snapshot after run()")
         return self.applied, self.conf_state
 
-    def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:
+    def make_snapshot(self, data: bytes | bytearray | memoryview, keep: int = 0) -> Snapshot:
         """Make a snapshot of your current state, and compact the log in memory.
 
         Args:
-            data: Your encoded state.
+            data: Your encoded state. If it is a bytearray or a memoryview, the snapshot gets a copy.
             keep: How many of the entries that the snapshot covers to retain, for followers that are slightly behind.
 
         Returns:
@@ -603,7 +603,7 @@ class DrivenNode(Waker):
             raise MisuseError(
                 "make_snapshot() inside a callback: the state may not match an index; call it after run()"
             )
-        snapshot = log.create_snapshot(self.applied, self.conf_state, data)
+        snapshot = log.create_snapshot(self.applied, self.conf_state, copy_if_buffer(data))
         self._is_snapshot_requested = False
         upto: u64 = self.applied - keep
         if upto >= log.first_index():

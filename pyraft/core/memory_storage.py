@@ -16,7 +16,7 @@ from typing import final
 
 from pyraft.core.errors import CompactedError, SnapshotOutOfDateError, StorageError, UnavailableError
 from pyraft.core.log_reader import UNKNOWN, LogReader
-from pyraft.core.types import limited_slice, u64
+from pyraft.core.types import copy_if_buffer, limited_slice, u64
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
 
@@ -184,14 +184,14 @@ class MemoryStorage(LogReader):
         self._offset_term = snapshot.metadata.term
         self._entries = []
 
-    def create_snapshot(self, index: u64, conf_state: ConfState, data: bytes) -> Snapshot:
+    def create_snapshot(self, index: u64, conf_state: ConfState, data: bytes | bytearray | memoryview) -> Snapshot:
         """Store and return a snapshot of your state. The log keeps its entries until you call `compact`.
 
         Args:
             index: The index of the last entry that is applied to the state.
             conf_state: The members at that index, from the last `apply_conf_change` or else from the previous snapshot.
                 An outdated value would lose members.
-            data: Your encoded state.
+            data: Your encoded state. If it is a bytearray or a memoryview, the snapshot gets a copy.
 
         Raises:
             SnapshotOutOfDateError: There is already a snapshot at this index or a later one.
@@ -212,7 +212,8 @@ class MemoryStorage(LogReader):
             raise UnavailableError(f"a snapshot at {index} would lie beyond the last index {self.last_index()}")
         if index < self._offset:
             raise CompactedError(f"the term of entry {index} is gone: the log is compacted up to {self._offset}")
-        self._snapshot = Snapshot(data, SnapshotMetadata(conf_state, index, self.term_or_unknown(index)))
+        metadata = SnapshotMetadata(conf_state, index, self.term_or_unknown(index))
+        self._snapshot = Snapshot(copy_if_buffer(data), metadata)
         return self._snapshot
 
     def compact(self, index: u64) -> None:

@@ -145,3 +145,8 @@ class TransferRefusal(Enum):
     LEARNER = "the target is a learner"
     IN_PROGRESS = "a transfer to that target is under way"
     SELF = "the target leads already"
+
+
+def copy_if_buffer(data: bytes | bytearray | memoryview) -> bytes:
+    """Return data that the core may keep. The caller could change a bytearray or a memoryview later."""
+    return bytes(data) if isinstance(data, (bytearray, memoryview)) else data

@@ -341,3 +341,12 @@ class MemoryStorageMachine(RuleBasedStateMachine):
 
 
 TestMemoryStorageMachine = MemoryStorageMachine.TestCase
+
+
+@pytest.mark.parametrize("view", [lambda state: state, memoryview], ids=["bytearray", "memoryview"])
+def test_a_snapshot_does_not_change_with_its_buffer(view) -> None:
+    storage, state = MemoryStorage(), bytearray(b"old")
+    storage.append(run(1, 1))
+    storage.create_snapshot(1, MEMBERS, view(state))
+    state[:] = b"new"
+    assert storage.snapshot().data == b"old"

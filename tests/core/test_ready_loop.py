@@ -431,6 +431,22 @@ def test_a_snapshot_brings_back_a_follower_that_was_away(is_async: bool) -> None
     assert group.driven[3].applied == group.driven[1].applied
 
 
+@pytest.mark.parametrize("view", [lambda state: state, memoryview], ids=["bytearray", "memoryview"])
+def test_an_own_log_gets_a_copy_of_the_state(view) -> None:
+    class OwnLog:
+        def __getattr__(self, name):
+            return getattr(memory, name)
+
+        def create_snapshot(self, index, conf_state, data):
+            return Snapshot(data, SnapshotMetadata(conf_state, index, 1))
+
+    memory, state = MemoryStorage(), bytearray(b"old")
+    log = OwnLog()
+    snapshot = ReadyLoop().add(RawNode(config_of(1, log)), log, App()).make_snapshot(view(state))
+    state[:] = b"new"
+    assert snapshot.data == b"old"
+
+
 def test_a_snapshot_takes_the_channel_that_is_there() -> None:
     """Another one might be another connection, and the order between the two would be lost."""
     group = Group()
