@@ -57,7 +57,12 @@ class LatestSnapshot:
         self._writing = writing
         self._loading = Lock()
         """Held while a file is read, so that each is read once, and no two reads take memory at the same time."""
+        self._is_closed = False
         self.set(snapshot)
+
+    def close(self) -> None:
+        """Stop reporting damage, because the program may now delete the files. A running read is not waited for."""
+        self._is_closed = True
 
     def set(self, snapshot: Snapshot) -> None:
         """Replace the snapshot by one that is in memory."""
@@ -136,5 +141,8 @@ class LatestSnapshot:
             with self._writing:  # A transaction can release the old file before it has set its own snapshot.
                 if stored is not self._stored:
                     return
+            if self._is_closed:
+                stored.damage = "the snapshot cannot be read: the storage is closed"
+                return
             stored.damage = f"the snapshot cannot be read: {cause}. Make a new snapshot before you stop this node"
             logger.error("%s", stored.damage)

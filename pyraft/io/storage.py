@@ -7,7 +7,7 @@ import math
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from inspect import GEN_CLOSED, getgeneratorstate, isgenerator
+from inspect import GEN_CLOSED, currentframe, getgeneratorstate, isgenerator
 from itertools import pairwise
 from threading import Lock
 from typing import Final, Protocol, Self
@@ -107,18 +107,26 @@ class SqliteStorage:
         self._count_from_snapshot()
         self._followers = Followers(log_per_snapshot)
         self._begun_at = 0
-        """The index of the last snapshot that the application has begun to make."""
+        """The index of the last snapshot that the application has begun to make, unless it has failed."""
         self._asked_for: tuple[int, ConfState] | None = None
         """The applied index and the configuration when `needs_snapshot` last returned True."""
         forks.own(self)
         weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close the file on exit
 
     def close(self) -> None:
-        """Close the storage, after waiting for any snapshot that another thread is writing. Closing twice is safe."""
+        """Close the storage, after waiting for any snapshot that another thread is writing. Closing twice is safe.
+
+        This is the only method that a signal handler may call. If the signal has interrupted a call of this storage,
+        `close` returns at once, and that call may fail like all later ones. The files then stay locked until you call
+        `close` again or the process ends.
+        """
         if forks.is_inherited(self):
             return
+        if self._has_interrupted_a_call():
+            self._mark_closed()
+            return
         with self._snapshotting, self._writing:
-            self._problem = "it is closed"
+            self._mark_closed()
             self._file.close()
 
     def __enter__(self) -> Self:
@@ -332,7 +340,8 @@ class SqliteStorage:
 
         def store(data: bytes | Iterator[bytes], keep: int = 0) -> None:
             if self._can_snapshot_at(index):
-                with suppress(SnapshotOutOfDateError):  # a newer snapshot can arrive after the check
+                # A newer snapshot can arrive after the check.
+                with suppress(SnapshotOutOfDateError), self._abandoning_on_error(index):
                     self.keep_snapshot(index, conf_state, data, keep)
 
         return store
@@ -377,11 +386,11 @@ class SqliteStorage:
             raise TypeError(f"data is a {type(data).__name__}; expected bytes, or an iterator of bytes")
         self._check()
         self._check_members(index, conf_state)
-        with self._snapshotting:
+        with self._snapshotting, self._abandoning_on_error(index):
             with self._writing:
                 self._check_not_older(index)
                 metadata = SnapshotMetadata(conf_state, index, self.term(index))
-            self._begun_at = index
+            self._begun_at = max(self._begun_at, index)
             stored = self._store_data(data)
             compact_to = self._compact_to(index, stored.size, keep)
             is_awaited = self._snapshot.is_awaited
@@ -402,6 +411,16 @@ class SqliteStorage:
         self._check()
         stored = self._snapshot.metadata.index
         return index > stored or (index == stored and self._snapshot.is_damaged)
+
+    @contextmanager
+    def _abandoning_on_error(self, index: int) -> Iterator[None]:
+        """If the block fails before the snapshot at `index` is stored, that snapshot no longer counts as begun."""
+        try:
+            yield
+        except BaseException:
+            if self._begun_at == index:
+                self._begun_at = self._snapshot.metadata.index
+            raise
 
     def _note_followers(self, node: AnyNode) -> None:
         status = status_of(node)
@@ -483,6 +502,26 @@ class SqliteStorage:
             return self._counted_bytes
 
     # -- locks and checks
+
+    def _has_interrupted_a_call(self) -> bool:
+        """Return True if the calling `close` runs on top of another call of this storage, which may hold a lock.
+
+        The stack is searched so that other calls need not record their thread. Reentrant locks would not do: they would
+        let a signal handler write in the middle of a transaction.
+        """
+        owners = {__name__: self, LatestSnapshot.__module__: self._snapshot}
+        methods = []
+        frame = currentframe()
+        while frame is not None:
+            owner = owners.get(frame.f_globals.get("__name__", ""))
+            if owner is not None and frame.f_locals.get("self") is owner:
+                methods.append(frame.f_code.co_name)
+            frame = frame.f_back
+        return any(name != "__exit__" for name in methods[2:])  # The first two are this method and `close`.
+
+    def _mark_closed(self) -> None:
+        self._problem = "it is closed"
+        self._snapshot.close()
 
     def _let_save_pass(self) -> None:
         """Wait for a pending `save`. Locks are not fair, so the `save` could otherwise starve until compaction ends."""
@@ -626,7 +665,7 @@ class SqliteStorage:
         return self._snapshot.metadata
 
     def has_begun_snapshot_after(self, index: int) -> bool:
-        """Return True if you have begun a snapshot that is newer than the one at `index`, finished or not."""
+        """Return True if you have begun a snapshot that is newer than the one at `index`, unless storing it failed."""
         return self._begun_at > index
 
     def commits_membership_change(self, hard_state: HardState) -> bool:

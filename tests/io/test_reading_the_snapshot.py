@@ -253,3 +253,16 @@ def test_outdated_snapshot_is_warned_of_unless_the_next_one_is_begun(start, capl
 
     asyncio.run(main())
     assert ("make one after each membership change" in caplog.text) is not is_making_one
+
+
+def test_a_read_that_outlasts_the_storage_reports_no_damage(start, tmp_path, caplog):
+    leader, pool = start(), ManualPool()
+    leader.storage.read_snapshots_with(pool.submit)
+    leader.answer_heartbeat()
+    assert pool.jobs
+    leader.storage.close()
+    for path in tmp_path.iterdir():
+        path.unlink()
+    caplog.clear()
+    pool.run()
+    assert not caplog.records

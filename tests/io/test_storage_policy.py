@@ -201,3 +201,31 @@ def test_a_snapshot_that_was_overtaken_since_its_beginning_is_dropped(later):
     leader.log.make_snapshot(leader.node, b"newer")
     store(b"older")
     assert leader.log.snapshot().data == b"newer"
+
+
+@pytest.mark.parametrize(
+    "fail",
+    [
+        pytest.param(lambda log, node: log.make_snapshot(node, "text"), id="argument"),
+        pytest.param(lambda log, node: log.keep_snapshot(*node.applied_state(), iter(["text"])), id="piece"),
+    ],
+)
+def test_a_failed_snapshot_does_not_count_as_begun(fail):
+    leader = Leader()
+    stored = leader.log.snapshot_metadata().index
+    leader.write(1, 1)
+    with pytest.raises(TypeError):
+        fail(leader.log, leader.node)
+    assert not leader.log.has_begun_snapshot_after(stored)
+    assert leader.log.has_begun_snapshot_after(stored - 1)
+
+
+def test_a_snapshot_stays_begun_when_an_earlier_one_fails():
+    leader = Leader()
+    leader.write(1, 1)
+    store_earlier = leader.log.begin_snapshot(leader.node)
+    leader.write(1, 1)
+    leader.log.begin_snapshot(leader.node)
+    with pytest.raises(TypeError):
+        store_earlier(iter(["text"]))
+    assert leader.log.has_begun_snapshot_after(leader.log.last_index() - 1)
