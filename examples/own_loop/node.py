@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -44,7 +44,12 @@ class Node(StoreCalls):
     """One member of the store. Requests work on the leader and on followers, and may raise UnavailableError."""
 
     def __init__(
-        self, raft: RawNode | NodeProxy, storage: SqliteStorage, transport: Transport, snapshot_entries: int = 0
+        self,
+        raft: RawNode | NodeProxy,
+        storage: SqliteStorage,
+        transport: Transport,
+        snapshot_entries: int = 0,
+        cluster: Mapping[int, str] | None = None,
     ) -> None:
         self.raft = raft
         self.id = raft.basic_status().id
@@ -57,6 +62,7 @@ class Node(StoreCalls):
         """Set when this node learns of its own removal."""
         self._storage = storage
         self._transport = transport
+        self._cluster = cluster or {}
         self._snapshot_policy = {"every": snapshot_entries} if snapshot_entries else {}
         self._storing: asyncio.Future[None] | None = None
         self._requests = Requests(transport.wake, lambda: raft.basic_status().term)
@@ -120,8 +126,10 @@ class Node(StoreCalls):
 
     def _set_members(self, members: Members) -> None:
         self.members = members
+        # A node that is not at its stored address was moved or copied, so it prefers the list that it was started with.
+        is_in_place = members.addresses.get(self.id) == self._cluster.get(self.id)
         for id, address in members.addresses.items():
-            self._transport.add_peer(id, address)
+            self._transport.add_peer(id, address if is_in_place else self._cluster.get(id, address))
         for id in members.removed:
             self._transport.remove_peer(id)
         if self.id in members.removed:

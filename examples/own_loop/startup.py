@@ -30,7 +30,8 @@ async def running_node(
 
     Args:
         id: This node's id.
-        cluster: The `host:port` of every initial member, by id. With `join`, only this node's is required.
+        cluster: The `host:port` of every initial member, by id. With `join`, only this node's is required. Without
+            `join`, a node whose own address has changed prefers these addresses to the stored ones.
         directory: Where the log is kept.
         join: Whether a node without a log waits to be added to a running cluster, instead of creating one.
         record: A directory in which to record the node, for `rafttest replay` and `rafttest view`.
@@ -55,7 +56,7 @@ async def running_node(
             raft.bootstrap([Peer(member, change_context(cluster[member])) for member in sorted(cluster)])
 
         transport = await stack.enter_async_context(Transport(raft, group="own_loop", peers=cluster))
-        node = Node(raft, storage, transport, snapshot_entries)
+        node = Node(raft, storage, transport, snapshot_entries, None if join else cluster)
         async with asyncio.TaskGroup() as tasks:
             ready_loop = tasks.create_task(node.run())
             promoting = tasks.create_task(node.promote_learners())
