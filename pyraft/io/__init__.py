@@ -12,8 +12,18 @@ docs/guide/own-loop.md is the tutorial, and examples/own_loop is a complete node
 `import pyraft` does not load this package.
 """
 
+from pyraft.host import Limits, Secret, TlsFiles
 from pyraft.io.errors import StorageDamagedError, StorageLockedError, StorageMismatchError
 from pyraft.io.storage import SqliteStorage
 from pyraft.io.transport import Transport
 
-__all__ = ["SqliteStorage", "StorageDamagedError", "StorageLockedError", "StorageMismatchError", "Transport"]
+__all__ = [
+    "Limits",
+    "Secret",
+    "SqliteStorage",
+    "StorageDamagedError",
+    "StorageLockedError",
+    "StorageMismatchError",
+    "TlsFiles",
+    "Transport",
+]

@@ -68,8 +68,8 @@ class Transport:
         peers: The `host:port` address of each node, by id. A node that is not listed gets its replies over the
             connection that it has opened.
         listen: The address to listen on. The default is this node's address in `peers`.
-        tls: A `Secret` or `TlsFiles` from `pyraft.host`. With TLS, each peer must prove its id.
-        limits: A `pyraft.host.Limits`. The default accepts snapshots of up to 1 GiB, because they are held in memory.
+        tls: A `Secret` or `TlsFiles`. With TLS, each peer must prove its id.
+        limits: A `Limits`. The default accepts snapshots of up to 1 GiB, because they are held in memory.
             An entry may be as large as a snapshot. The limits on the rate and number of snapshots are not used.
 
     Raises:

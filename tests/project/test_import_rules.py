@@ -41,21 +41,34 @@ RUN: Final = ("pyraft.__main__", "pyraft.examples")
 OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support", "pyraft.admin.support")
 """Public modules within these packages, which those above may import too."""
 
-HOST_PARTS: Final = (
-    "pyraft.host.base.",
-    "pyraft.host.net.",
-    "pyraft.host.identity.",
-    "pyraft.host.log.directory.",
-    "pyraft.host.log.interface.",
-    "pyraft.host.log.sqlite.",
-    "pyraft.host.log.sqlite_rows.",
-    "pyraft.host.log.tables.",
-    "pyraft.host.snapshots.file_writer.",
-    "pyraft.host.snapshots.files.",
-    "pyraft.host.snapshots.manifest.",
-    "pyraft.host.snapshots.policy.",
-)
-"""`pyraft.io` is made of these: they know no replica and no Host."""
+HOST_PARTS: Final = {
+    "pyraft.host.base.arguments",
+    "pyraft.host.base.checksum",
+    "pyraft.host.base.forks",
+    "pyraft.host.identity",
+    "pyraft.host.log.directory",
+    "pyraft.host.log.interface",
+    "pyraft.host.log.sqlite",
+    "pyraft.host.log.sqlite_rows",
+    "pyraft.host.log.tables",
+    "pyraft.host.net.acceptor",
+    "pyraft.host.net.connection",
+    "pyraft.host.net.fit",
+    "pyraft.host.net.frames",
+    "pyraft.host.net.limits",
+    "pyraft.host.net.nodes",
+    "pyraft.host.net.open_ports",
+    "pyraft.host.net.problems",
+    "pyraft.host.net.quiet_log",
+    "pyraft.host.net.resolver",
+    "pyraft.host.net.secret",
+    "pyraft.host.net.tcp",
+    "pyraft.host.net.tls",
+    "pyraft.host.snapshots.file_writer",
+    "pyraft.host.snapshots.files",
+    "pyraft.host.snapshots.policy",
+}
+"""The internal modules of the host that `pyraft.io` imports."""
 
 STANDARD: Final = sys.stdlib_module_names | {"annotationlib"}
 """What comes with Python; the last with 3.14."""
@@ -190,6 +203,11 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see() -> None:
     assert found_in(ABOVE, forbidden_imports) == {}
 
 
+def test_the_listed_parts_of_the_host_are_exactly_those_that_io_imports() -> None:
+    imported = {name for module in ABOVE if outer_package(module) == "pyraft.io" for name in imports(module)}
+    assert {name for name in imported if name.startswith("pyraft.host.")} - set(OPEN_MODULES) == HOST_PARTS
+
+
 def forbidden_imports(module):
     own = outer_package(module)
     assert own is not None
@@ -199,7 +217,7 @@ def forbidden_imports(module):
     for package, name in imported_names(HOUSE[module]):
         if outer_package(package) == own or package.split(".")[0] == "raftpb":
             continue
-        if own == "pyraft.io" and f"{package}.".startswith(HOST_PARTS):
+        if own == "pyraft.io" and HOST_PARTS & {package, f"{package}.{name}"}:
             continue
         if package == "pyraft.moved" or (package, name) == ("pyraft.util", "native"):
             continue
