@@ -61,7 +61,9 @@ class Storage(Protocol):
         """Return the most recent snapshot.
 
         Raises:
-            SnapshotUnavailableError: The snapshot is still being made. The node will ask again later.
+            SnapshotUnavailableError: The snapshot is still being made. A leader that wants to send it asks again, but a
+                starting node asks only once. Without `Config.applied` and `Config.conf_state`, that node then returns
+                every committed entry of the log, including those that the snapshot covers.
         """
         ...
 
