@@ -743,6 +743,7 @@ class Client:
                     return TimeoutError(f"no answer in time ({timeout:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
                 guess = "not trust the certificate of this client" if self._context else _EXPECTS_TLS
+                guess += ", or it may be near its limit on open files"
                 return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")
             if isinstance(error, ssl.SSLCertVerificationError):
                 return explain(error, uses_tls=True)

@@ -438,7 +438,8 @@ async def _open_host(settings: Settings) -> Host:
         store = await open_store(options, "", any_node=True)
         return await Host.open(replace(options, node=store.identity.node), store=store)
     except DirectoryLockedError as error:
-        raise DirectoryLockedError(error.path, error.problem, ONE_PROCESS) from None
+        way_out = f"{error.way_out}. {ONE_PROCESS}" if error.is_own_process else ONE_PROCESS
+        raise DirectoryLockedError(error.path, error.problem, way_out, is_own_process=error.is_own_process) from None
 
 
 def _check_directory(settings: Settings, options: HostOptions) -> None:

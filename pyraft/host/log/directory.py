@@ -67,6 +67,10 @@ MEMBER_IS_LOST: Final = (
     "If the original cannot be brought back complete, remove this member from its cluster and add it again under a new "
     "id, with a new directory; an id must not be used again with another directory"
 )
+CHECK_OWNER: Final = (
+    "Check the owner and the permissions of the files. After a run as another user, such as root, use `chown -R` to "
+    "return the data directory to the node's user"
+)
 
 
 class DataDirectoryError(Exception):
@@ -92,6 +96,11 @@ class DataDirectoryError(Exception):
 class DirectoryLockedError(DataDirectoryError):
     """Another host has the directory open. It can be used once that host has stopped."""
 
+    def __init__(self, path: Path, problem: str, way_out: str, *, is_own_process: bool = False) -> None:
+        super().__init__(path, problem, way_out)
+        self.is_own_process = is_own_process
+        """True if the lock file holds the id of this process."""
+
 
 def errno_of(error: BaseException) -> int:
     """Return the errno behind a log backend's error; 0 if there is none. For RocksDB, it is parsed from the text."""
@@ -111,6 +120,11 @@ def errno_of(error: BaseException) -> int:
 def is_of_disk(error: BaseException) -> bool:
     """Return True if an error, or its cause, says that the disk is full or fails."""
     return any(errno_of(one) in _DISK_FAILURES for one in (error, error.__cause__ or error))
+
+
+def is_denied(error: BaseException) -> bool:
+    """Return True if an error, or its cause, says that this user may not access a file."""
+    return any(errno_of(one) in (errno.EACCES, errno.EPERM) for one in (error, error.__cause__ or error))
 
 
 def raise_as_system_error(error: Exception, path: Path | str) -> None:
@@ -230,9 +244,8 @@ class DataDirectory(LogPlace):
                 self.close()
                 raise
         except OSError as error:
-            raise DataDirectoryError(
-                path, f"cannot be used: {error}", "Check the path, its permissions and the space on the disk"
-            ) from error
+            way_out = CHECK_OWNER if is_denied(error) else "Check the path, its permissions and the space on the disk"
+            raise DataDirectoryError(path, f"cannot be used: {error}", way_out) from error
 
     def close(self) -> None:
         """Unlock the directory. After an offline command run by root, give the new files to the directory's owner."""
@@ -282,9 +295,8 @@ class DataDirectory(LogPlace):
                 reset_mark(self.path)
                 self._open_mark()
         except OSError as error:
-            raise DataDirectoryError(
-                self._mark_path, f"cannot be used: {error}", "Check the disk and the permissions, then start again"
-            ) from error
+            way_out = CHECK_OWNER if is_denied(error) else "Check the disk and the permissions, then start again"
+            raise DataDirectoryError(self._mark_path, f"cannot be used: {error}", way_out) from error
         return mark
 
 
@@ -306,7 +318,8 @@ def kind_of(path: Path) -> str:
     except FileNotFoundError:
         return "sqlite" if (path / DATA["sqlite"]).exists() else ""
     except (OSError, UnicodeDecodeError) as error:
-        raise DataDirectoryError(file, f"cannot be read: {error}", "Check the disk and the permissions") from error
+        way_out = CHECK_OWNER if is_denied(error) else "Check the disk and the permissions"
+        raise DataDirectoryError(file, f"cannot be read: {error}", way_out) from error
     if kind not in DATA:
         raise DataDirectoryError(
             file, f"names {kind!r}, which is not a log backend", f"Write one of {', '.join(DATA)} into it"
@@ -441,7 +454,7 @@ def lock_file(path: Path, mode: int = 0o600) -> int:
         os.close(fd)
         if owner == str(os.getpid()):
             way_out = "This process has that id. Close the host that has the directory, here or in another container"
-            raise DirectoryLockedError(path, f"is locked by process {owner}", way_out) from None
+            raise DirectoryLockedError(path, f"is locked by process {owner}", way_out, is_own_process=True) from None
         raise in_use(path, f"process {owner}" if owner.isdecimal() else "another process") from None
     except OSError:
         with contextlib.suppress(OSError):
@@ -484,6 +497,10 @@ def refuse_inherited(path: Path) -> None:
 def unusable(path: Path, error: Exception) -> DataDirectoryError:
     """Return the error for a log that cannot be opened or read."""
     way_out = f"Check the disk, its space and the permissions; if the file is damaged: {MEMBER_IS_LOST}"
+    if is_denied(error):
+        way_out = CHECK_OWNER
+    elif getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY):
+        way_out = f"{CHECK_OWNER}. {way_out}"  # SQLite does not say whether access was denied.
     return DataDirectoryError(path, f"cannot be opened: {open_files.with_advice(error)}", way_out)
 
 

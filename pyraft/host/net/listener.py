@@ -134,7 +134,7 @@ class Listener:
             self._connections.pop(connection, None)
             await connection.wait_ended()  # counts against `Limits.handshakes` until it ends
         except OSError as error:
-            error = explain(error, self._tls is not None)
+            error = explain(error, self._tls is not None, is_incoming=True)
             self._log.warn(known, f"a connection from {place} could not be established: {describe(error)}")
             connection.end(ConnectionResetError("hung up"))
         except BaseException:

@@ -564,7 +564,8 @@ def _check_history(known: Node, other: Node) -> None:
         raise PeerRefusedError(
             Refusal.STALE,
             f"node {other.id} is known from start {known.incarnation} of its directory, and this is start "
-            f"{other.incarnation}: an older process, or an old copy of the directory; stop it",
+            f"{other.incarnation}: an older process, or an old copy of the directory; stop it. If it is the original, "
+            "a copy was started elsewhere: stop that too",
         )
     if other.incarnation == known.incarnation and other.nonce != known.nonce:
         raise PeerRefusedError(

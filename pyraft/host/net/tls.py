@@ -94,8 +94,11 @@ def check_tls(tls: object) -> None:
         raise TypeError(f"tls is a {type(tls).__name__}; expected TlsFiles, a Secret or a Credential")
 
 
-def explain(error: OSError, uses_tls: bool) -> OSError:
-    """Return an error that suggests a remedy if TLS may have caused the handshake `error`; otherwise `error` itself."""
+def explain(error: OSError, uses_tls: bool, *, is_incoming: bool = False) -> OSError:
+    """Return an error that suggests a remedy if TLS may have caused the handshake `error`; otherwise `error` itself.
+
+    On an incoming connection, a hang-up is no sign that the peer expects TLS: it would have begun with a TLS message.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"its certificate is not from this cluster's CA ({error.verify_message})"
         text += ": compare the secret, credential or CA of both sides"
@@ -106,7 +109,7 @@ def explain(error: OSError, uses_tls: bool) -> OSError:
     elif isinstance(error, ConnectionResetError) and uses_tls:
         text = "it hung up in the handshake: see its log, it may not trust the certificate of this node"
         text += ", as with another secret or a revoked credential"
-    elif isinstance(error, ConnectionResetError):
+    elif isinstance(error, ConnectionResetError) and not is_incoming:
         text = "it hung up in the handshake: see its log, it may expect TLS, so that a secret or credential is needed"
     else:
         return error

@@ -34,6 +34,7 @@ from pyraft.host.replica.skipping.skipper import OvertakenError, Skipper
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.snapshots.policy import needed_from
 from pyraft.host.snapshots.store import SnapshotStore
+from pyraft.user_input import printable
 from raftpb import Entry, Message, Snapshot
 from raftpb.errors import with_cause
 
@@ -279,7 +280,7 @@ class Applier:
 
     def _apply_error(self, entries: Sequence[Entry], error: Exception) -> ApplyError:
         """Add the group and the indexes to an exception of the state machine, and wrap it for `Turns`."""
-        first, last, name = entries[0].index, entries[-1].index, self._replica.name
+        first, last, name = entries[0].index, entries[-1].index, printable(self._replica.name)
         where = f"the entry at index {first}" if first == last else f"the entries at indexes {first} to {last}"
         error.add_note(f"raised while group {name} applied {where}")
         text = f"the state machine of group {name} raised {type(error).__name__} when it applied {where}"

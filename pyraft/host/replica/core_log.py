@@ -1,8 +1,10 @@
-"""Prefixes the log lines of a group's Raft core with the group's name."""
+"""Prefixes the log lines of a group's Raft core with the group's name, and makes their node ids decimal."""
 
 from __future__ import annotations
 
 import logging
+
+from pyraft import Configuration
 
 logger = logging.getLogger("pyraft.host.core_log")
 
@@ -17,14 +19,20 @@ class CoreLog:
 
     def debug(self, msg: str, /, *args: object) -> None:
         """Log `msg` at DEBUG level."""
-        logger.debug("group %s: " + msg, self._name, *args)
+        self._log(logging.DEBUG, msg, args)
 
     info = debug
 
     def warning(self, msg: str, /, *args: object) -> None:
         """Log `msg` at WARNING level."""
-        logger.warning("group %s: " + msg, self._name, *args)
+        self._log(logging.WARNING, msg, args)
 
     def error(self, msg: str, /, *args: object) -> None:
         """Log `msg` at ERROR level."""
-        logger.error("group %s: " + msg, self._name, *args)
+        self._log(logging.ERROR, msg, args)
+
+    def _log(self, level: int, msg: str, args: tuple[object, ...]) -> None:
+        if logger.isEnabledFor(level):
+            # Hexadecimal ids come from `%x`, and from the `str` of a configuration.
+            values = [repr(one) if isinstance(one, Configuration) else one for one in args]
+            logger.log(level, "group %s: " + msg.replace("%x", "%d"), self._name, *values)

@@ -30,9 +30,10 @@ _ACCUSATIONS: Final = {
         "the directory of node {accuser} is the wrong one: stop node {accuser}, then restart this one",
     ),
     Refusal.STALE: (
-        "from a later start of its data directory, or from another process. This directory is an old copy, and stays "
-        "refused after a restart: start the node with the directory that the cluster has accepted last",
-        "this directory has all that the node ever acknowledged: stop the node, and use `pyraft readmit`",
+        "from a later start of its data directory, or from another process. This directory is an old copy, or the "
+        "original of a copy that was started elsewhere. It stays refused after a restart: start the node with the "
+        "directory that the cluster has accepted last",
+        "this directory has all that the node ever acknowledged: stop the node and any copy, and use `pyraft readmit`",
     ),
 }
 """For each refusal code, two message parts: the conflict with its remedy, and the remedy if the accuser is wrong."""

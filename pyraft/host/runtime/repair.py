@@ -20,6 +20,7 @@ from typing import Any, Final
 from pyraft import Config, MemoryStorage, NullLogger, RawNode, StorageError, WritableStorage
 from pyraft.host.base.scope import Scope
 from pyraft.host.errors import GroupError, RemovedError
+from pyraft.host.log.directory import CHECK_OWNER, is_denied
 from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine_kinds import is_durable
@@ -108,13 +109,14 @@ class Opening:
         try:
             return await self._scope.run(_LOADING, lambda: load(self._group, storage, self._machine, self._snapshots))
         except SnapshotDamagedError as error:
-            logger.error(
-                "group %s: its state is lost on this node; asking another member for it: %s; if no member that has it "
-                "comes back, restore the group from a backup",
-                self._name,
-                error,
-            )
             problem = str(error)
+            owner_advice = f". {CHECK_OWNER}" if is_denied(error) else ""
+            logger.error(
+                "group %s: its state is lost on this node; asking another member for it: %s%s",
+                self._name,
+                problem,
+                owner_advice or "; if no member that has it comes back, restore the group from a backup",
+            )
         repair, known = begin_repair(), storage.snapshot().metadata.conf_state
         while asked := others():
             for id in asked:
@@ -128,8 +130,8 @@ class Opening:
                 )
             await asyncio.sleep(_PAUSE_SECONDS)
         raise GroupError(
-            f"the state of group {self._name} is lost, and no other node is known that could have it: {problem}; "
-            "restore it from a backup"
+            f"the state of group {self._name} is lost, and no other node is known that could have it: {problem}"
+            + (owner_advice or "; restore it from a backup")
         )
 
     async def _ask(self, id: int, storage: WritableStorage, fetch: Fetch, repair: Repair) -> Loaded | None:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 assert sys.platform != "win32"
 
 CAN_FORK: Final[bool] = True
+CAN_WATCH_CONNECTIONS: Final[bool] = True
+"""Whether the event loops of this system have `add_reader`, for any number of sockets."""
 CAN_DELETE_OPEN_FILES: Final[bool] = True
 """Whether a file can be deleted while another library, such as SQLite, has it open."""
 
@@ -100,14 +102,14 @@ def _sync_through_cache(fd: int) -> None:
     os.fsync(fd)
 
 
-def rename(old: Path, new: Path) -> None:
+def rename(old: Path | str, new: Path | str) -> None:
     """Rename a file or a directory atomically, replacing a file or an empty directory. Close its files first."""
-    old.rename(new)
+    Path(old).rename(new)
 
 
-def remove(path: Path, *, missing_ok: bool = False) -> None:
+def remove(path: Path | str, *, missing_ok: bool = False) -> None:
     """Delete a file. Close it first, unless it was opened by `open_file` and is not pinned."""
-    path.unlink(missing_ok=missing_ok)
+    Path(path).unlink(missing_ok=missing_ok)
 
 
 def remove_in_steps(path: Path, step_bytes: int) -> None:

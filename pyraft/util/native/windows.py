@@ -26,6 +26,7 @@ from typing import Any, Final
 assert sys.platform == "win32"
 
 CAN_FORK: Final[bool] = False
+CAN_WATCH_CONNECTIONS: Final[bool] = False
 CAN_DELETE_OPEN_FILES: Final[bool] = False
 
 _GENERIC_READ: Final = 0x8000_0000
@@ -143,15 +144,16 @@ def _with_retries(change: Callable[..., object], *arguments: object) -> None:
     change(*arguments)
 
 
-def rename(old: Path, new: Path) -> None:
+def rename(old: Path | str, new: Path | str) -> None:
     """No directory is ever replaced, not even an empty one."""
+    old, new = Path(old), Path(new)
     if old.is_dir() and new.is_dir():
         _with_retries(new.rmdir)
     _with_retries(old.replace, new)
 
 
-def remove(path: Path, *, missing_ok: bool = False) -> None:
-    _with_retries(path.unlink, missing_ok)
+def remove(path: Path | str, *, missing_ok: bool = False) -> None:
+    _with_retries(Path(path).unlink, missing_ok)
 
 
 def remove_in_steps(path: Path, step_bytes: int) -> None:

@@ -51,5 +51,5 @@ def test_the_guides_do_what_they_say(tmp_path: Path) -> None:
     assert code == 0, (tmp_path / "log").read_text()[-5000:]
     lines = (tmp_path / "output").read_text().splitlines()
     values = [line for line in lines if line in ("green", "blue")]
-    assert values == ["blue"] * 3, "after all have moved; from the survivor; after its recovery"
+    assert values == ["blue"] * 4, "after all have moved; in staging; from the survivor; after its recovery"
     assert [line.split()[:2] for line in lines[-2:]] == [["4", "leader"], ["5", "follower"]]

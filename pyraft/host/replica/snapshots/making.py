@@ -37,6 +37,7 @@ from pyraft.host.snapshots.policy import SnapshotPolicy
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.space import is_worth_making
 from pyraft.host.snapshots.store import SnapshotStore
+from pyraft.user_input import printable
 from raftpb import Entry, Snapshot
 
 logger = logging.getLogger("pyraft.host.snapshots.making")
@@ -397,7 +398,8 @@ class Snapshots:
         return await self._scope.run(_WRITING, work, is_long=True, ended=captured.close)
 
     def _add_note(self, error: Exception) -> None:
-        error.add_note(f"raised while group {self._store.name_of(self._group)} made a snapshot with `capture`")
+        group = printable(self._store.name_of(self._group))
+        error.add_note(f"raised while group {group} made a snapshot with `capture`")
 
     def _is_open(self) -> bool:
         """Return False once the group has stopped. Writer threads check this between blocks, and abort."""
