@@ -12,6 +12,7 @@ from typing import Any, Final
 from pyraft.host.base import forks, open_files
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
+from pyraft.host.net.handshake_queue import HandshakeQueue
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.open_ports import is_loopback
 from pyraft.host.net.problems import describe, report_crash
@@ -140,6 +141,9 @@ class TcpServer:
     If `handshake_room` returns a number above `limits.handshakes`, that many handshakes may be in progress, as long as
     the process has file descriptors to spare. With `is_for_clients`, a new connection is closed at once if it has one
     of the last descriptors, which the log needs.
+
+    Except on Windows, a server with `handshake_room` begins at most four handshakes per iteration of the event loop.
+    A client then has `limits.handshake_seconds` to send its first bytes, and as long again once its handshake begins.
     """
 
     def __init__(
@@ -177,6 +181,8 @@ class TcpServer:
         self._log = log
         self._is_for_clients = is_for_clients
         self._handshake_room = handshake_room
+        is_paced = context is not None and handshake_room is not None
+        self._queue = HandshakeQueue(limits.handshake_seconds) if is_paced else None
         self._is_paused = False
         self._end_watch: Callable[[], object] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -267,13 +273,15 @@ class TcpServer:
 
     async def _open(self, end: socket.socket, place: str) -> None:
         seconds = None if self._context is None else self._limits.handshake_seconds
-        opening = asyncio.get_running_loop().connect_accepted_socket(
-            self._protocol_factory, end, ssl=self._context, ssl_handshake_timeout=seconds
-        )
         try:
+            if self._queue is not None:
+                await self._queue.wait(end)
+            opening = asyncio.get_running_loop().connect_accepted_socket(
+                self._protocol_factory, end, ssl=self._context, ssl_handshake_timeout=seconds
+            )
             await _take_over(opening)
         except OSError as error:
-            error = explain(error, self._context is not None)
+            error = explain(error, self._context is not None, is_incoming=True)
             self._log.warn(0, f"a connection from {place} could not be established: {describe(error)}")
 
 
