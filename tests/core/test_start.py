@@ -195,7 +195,7 @@ def start_from(numbers: tuple[int, int, int]) -> None:
 def test_a_storage_that_makes_sense_is_taken(storage: Claims) -> None:
     status = RawNode(config_of(storage)).basic_status()
     assert status.hard_state == (
-        HardState(1, 0, storage.first - 1) if storage.hard_state.is_empty() else storage.hard_state
+        HardState(2, 0, storage.first - 1) if storage.hard_state.is_empty() else storage.hard_state
     )
     assert (status.applied, status.last_index) == (storage.first - 1, storage.last)
     assert status.soft_state.role is Role.StateFollower
@@ -213,9 +213,10 @@ def test_what_the_snapshot_covers_is_committed_and_applied(commit: int) -> None:
     ("term", "vote", "last_term", "expected"),
     [
         pytest.param(0, 0, 1, HardState(0, 0, 4), id="the first term"),
-        pytest.param(0, 0, 9, HardState(8, 0, 4), id="no hard state"),
-        pytest.param(7, 2, 9, HardState(8, 0, 4), id="the vote of an earlier term"),
-        pytest.param(8, 2, 9, HardState(8, 2, 4), id="one term behind"),
+        pytest.param(0, 0, 2, HardState(2, 0, 4), id="the second term"),
+        pytest.param(0, 0, 9, HardState(9, 0, 4), id="no hard state"),
+        pytest.param(7, 2, 9, HardState(9, 0, 4), id="the vote of an earlier term"),
+        pytest.param(8, 2, 9, HardState(9, 0, 4), id="one term behind"),
         pytest.param(9, 2, 9, HardState(9, 2, 4), id="the same term"),
     ],
 )
@@ -237,7 +238,7 @@ def test_no_node_leads_a_term_below_that_of_its_last_entry(
         node.ready()
         node.advance()
     assert node.basic_status().soft_state.role is Role.StateLeader
-    assert node.basic_status().term >= last_term
+    assert node.basic_status().term == expected.term + 1
 
 
 def test_an_error_of_the_storage_itself_passes_through() -> None:

@@ -147,15 +147,17 @@ def _commit_changes(r: Raft) -> None:
 
 
 def _raise_term(r: Raft) -> None:
-    """Raise the term so that this node never leads a term below its last entry's, in which no append could follow.
+    """Start no lower than the last entry's term, which already has a leader, so that any campaign is for a later one.
 
-    The hard state can lag behind the log after a crash, or in a cluster that was started from a snapshot alone. One
-    term below the last entry's is enough, since a candidate increments its term. The first Ready has the new term, so
-    it is durable before an append of that term is acknowledged.
+    The hard state can lag behind the log after a crash, or be missing beside a copied snapshot. A second election in
+    that term could succeed with the votes of members that were added after the first. The first Ready has the new term,
+    so it is durable before an append of that term is acknowledged.
+
+    The exception is term 1, in which initial members that have only a snapshot hold their first election.
     """
-    least: u64 = r.log.last_term() - 1
-    if r.term < least:
-        r.term = least
+    used: u64 = r.log.last_term()
+    if used > 1 and r.term < used:
+        r.term = used
         r.vote = NONE_ID
 
 
