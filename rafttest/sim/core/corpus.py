@@ -77,4 +77,6 @@ _BEFORE_COMMIT_IN_VOTES: Final = (
     ),
 )
 
-CORPUS: Final = tuple(replace(case, run=case.run.leave_out(["commit_in_votes"])) for case in _BEFORE_COMMIT_IN_VOTES)
+CORPUS: Final = tuple(
+    replace(case, run=case.run.leave_out(["commit_in_votes", "snapshot_start"])) for case in _BEFORE_COMMIT_IN_VOTES
+)

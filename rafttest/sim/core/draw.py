@@ -41,6 +41,9 @@ _IN_PARTS: Final = 0.25
 _OLDER_NODES: Final = 0.15
 """The fraction of seeds in which some nodes may run without `commit_in_votes`."""
 
+_SNAPSHOT_START: Final = 0.3
+"""The fraction of the seeds with spare nodes and membership changes in which new members start from a snapshot."""
+
 _OPTION_OFF: Final = 0.08
 """The fraction of seeds that turn off one safety option."""
 
@@ -58,6 +61,8 @@ def draw(seed: int) -> Options:
         options = replace(options, older_nodes=tuple(id for id in ids if older.random() < 0.5))
     if more.random() < _SCENARIOS:
         options = _with_scenario(options, more)
+    if options.spares and "change" in options.intervals and Random(f"{seed} spares").random() < _SNAPSHOT_START:
+        options = replace(options, snapshot_start=True)
     pauses = Random(f"{seed} pauses")
     if pauses.random() < _IN_PARTS and options.is_asynchronous:
         options = replace(options, applies_in_parts=True)
@@ -70,7 +75,7 @@ def draw(seed: int) -> Options:
 
 
 def _without_leases(seed: int, more: Random, knobs: Random) -> Options:
-    """Generate the basic options. `draw` adds the older nodes, the scenario, `applies_in_parts` and lease reads."""
+    """Generate the basic options, to which `draw` adds the features that only a fraction of the seeds have."""
     random = Random(seed)
     usual = random.random() < 0.6
     tiny = random.random() < 0.4

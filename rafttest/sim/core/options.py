@@ -164,6 +164,8 @@ class Options:
     """True if the apply thread may stop partway through a batch and resume, as with `DrivenNode.stop_applying_at`."""
     stalls: bool = False
     """With lease reads: True if a node's clock stops while it pauses, and it calls `end_lease` before resuming."""
+    snapshot_start: bool = False
+    """True if a spare node starts from the leader's snapshot, without a hard state, when it becomes a voter."""
 
 
 def invariants_off(options: Options) -> tuple[str, ...]:
@@ -190,6 +192,7 @@ _OFF: Final[dict[str, Callable[[Options], Options]]] = {
     "never_started": lambda o: replace(o, never_started=0),
     "scenario": lambda o: replace(o, scenario=""),
     "disk_loss": lambda o: replace(o, disk_loss=""),
+    "snapshot_start": lambda o: replace(o, snapshot_start=False),
     "leases": lambda o: replace(o, lease_reads=False, ask_quorum=()),
     "batch_append": lambda o: replace(o, batch_append=False),
     "skip_bcast_commit": lambda o: replace(o, skip_bcast_commit=False),

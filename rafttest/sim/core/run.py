@@ -12,6 +12,7 @@ from rafttest.sim.core.load.disk_loss import DiskLoss
 from rafttest.sim.core.load.liveness_phase import LivenessPhase
 from rafttest.sim.core.load.nemesis import Nemesis, add_node
 from rafttest.sim.core.load.scenarios import play_scenario
+from rafttest.sim.core.load.snapshot_start import SnapshotStart
 from rafttest.sim.core.load.workload import Workload
 from rafttest.sim.core.observer import Observer
 from rafttest.sim.core.options import FEWEST_EVENTS, FEWEST_TICKS, Options, invariants_off
@@ -107,6 +108,7 @@ def _play(sim: Simulation, disk_loss: DiskLoss) -> None:
             sim.nodes[id].lose("never started")
     workload = Workload(sim)
     play_scenario(sim, workload)
+    SnapshotStart(sim, workload).begin()
     workload.begin()
     Nemesis(sim, workload).begin()
     disk_loss.begin()

@@ -23,6 +23,7 @@ _KINDS: Final[dict[str, Kind]] = {
     "campaign": Kind.REQUEST,
     "change": Kind.REQUEST,
     "clog": Kind.FAULT,
+    "copy": Kind.FAULT,
     "crash": Kind.CRASH,
     "cut": Kind.FAULT,
     "evict": Kind.FAULT,

@@ -29,6 +29,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "campaigns refused: UNAPPLIED_CONF_CHANGE": "a committed change is not applied yet",
     "invitations while a membership change is unapplied": "MsgTimeoutNow reaches a node that must not campaign",
     "members that never started": "a member without a process",
+    "members started from a snapshot alone": "a copy of the leader's, without a hard state",
     "nodes removed while cut off": "they come back without knowing it",
     "campaigns of removed nodes": "they go on asking for votes",
     "nodes that took a place under a new id": "in one change with the removal of the lost one",

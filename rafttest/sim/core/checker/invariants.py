@@ -42,6 +42,7 @@ LAWS: Final[Mapping[str, str]] = {
     "S23": "Nodes respect the limits on uncommitted bytes, messages in flight, message sizes and pending reads.",
     "S24": "The core raises only documented errors, and a call that it refuses changes nothing.",
     "S25": "A leader's record of each follower's progress is correct, and the follower's match index never decreases.",
+    "S26": "A node never campaigns for a term above 1 of which it holds an entry.",
     "D5": "A node with a damaged log does not start.",
     "D8": "A node does nothing more after its disk has failed.",
     "N11": "A message that was damaged in the network reaches no node.",

@@ -3,7 +3,7 @@
 Each hook receives an action or the status of a node, and raises Violation if that is impossible in a correct cluster.
 The checker never calls the core, so a test can construct a history that violates an invariant.
 
-This module checks S1 to S17, S19, S21, S23, S24, S25 and L7. `invariants` defines each of them. `clients` checks S18
+This module checks S1 to S17, S19, S21, S23 to S26 and L7. `invariants` defines each of them. `clients` checks S18
 and S20, which are about the results that clients see. `determinism` compares two runs for S22. `liveness` checks L1 to
 L11.
 
@@ -89,6 +89,10 @@ class Checker(History):
             life.had_applied_all = status.applied == status.last_index - 1
             if role in _CAMPAIGNING and not oracle.is_voter(life.conf, n):
                 raise Violation("S15", f"node {n} is {role} but no voter of {life.conf}")
+            if role is Role.StatePreCandidate:
+                self._check_campaign(n, life, term + 1)
+            elif role is Role.StateCandidate:
+                self._check_campaign(n, life, term)
         elif role is Role.StateLeader and status.last_index < life.last:
             raise Violation("S7", f"leader {n} of term {term} cut its log from {life.last} to {status.last_index}")
         elected = role is Role.StateLeader and (life.role is not role or life.term != term)
@@ -109,6 +113,12 @@ class Checker(History):
         if self._observations % _ALL_EVERY == 0:
             self.check_quorums_hold_commits()
         return elected
+
+    def _check_campaign(self, n: int, life: Life, term: int) -> None:
+        """Check S26 for a node that begins to ask for votes or pre-votes for `term`."""
+        held = life.mirror.term(life.mirror.last()) or 0
+        if held > 1 and term <= held:
+            raise Violation("S26", f"node {n} campaigns for term {term}, although it holds an entry of term {held}")
 
     def ticked(self, n: int, count: int) -> None:
         """Count ticks of node `n`. The caller must call `observed` after the ticks."""

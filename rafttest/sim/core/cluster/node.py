@@ -44,6 +44,8 @@ class SimNode(ReadyDriver):
         self.sim = sim
         self.is_lost = False
         """True if the node will never run again: its log is damaged, it was replaced, or it never started."""
+        self.awaits_snapshot = False
+        """True if the node stays down until `snapshot_start` gives it a snapshot, or the faults end."""
         self.paused_until = 0
         self.missed_ticks = 0
         self.waiting: set[bytes] = set()
@@ -129,6 +131,7 @@ class SimNode(ReadyDriver):
         unnoticed, because `status` hides the error, is restarted now instead of at some later time.
         """
         self.disk.broken, self.disk.fail_at = "", 0
+        self.awaits_snapshot = False
         self.paused_until = min(self.paused_until, self.sim.schedule.now)
         options = self.sim.options
         if self.is_up and (options.own_knobs or self.id in options.older_nodes or self.disk.has_failed):
@@ -136,8 +139,8 @@ class SimNode(ReadyDriver):
         self.restart()
 
     def restart(self) -> None:
-        """Start the node, unless it is already running or permanently lost."""
-        if not self.is_up and not self.is_lost:
+        """Start the node, unless it is already running, permanently lost, or waiting for a snapshot."""
+        if not self.is_up and not self.is_lost and not self.awaits_snapshot:
             self.start()
 
     def crashes_here(self, where: str) -> bool:

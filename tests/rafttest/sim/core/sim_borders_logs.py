@@ -1,10 +1,11 @@
-"""Borders of S1 to S12: terms, votes, logs, commit and apply."""
+"""Borders of S1 to S12, and S26: terms, votes, logs, commit and apply."""
 
 from __future__ import annotations
 
 from sim_borders import THREE, border, snapshot_at, writes_of_a_follower
 from sim_histories import ADD_4, CANDIDATE, FOLLOWER, LEADER, START, MadeHistory, entry
 
+from pyraft import Role
 from raftpb.enums import (
     MSG_APP,
     MSG_APP_RESP,
@@ -12,7 +13,7 @@ from raftpb.enums import (
     MSG_VOTE,
     MSG_VOTE_RESP,
 )
-from raftpb.message import HardState, Message, Snapshot, SnapshotMetadata
+from raftpb.message import ConfState, HardState, Message, Snapshot, SnapshotMetadata
 from rafttest.sim.core.cluster.disk import SimDisk
 
 # S1 to S5: terms and votes
@@ -587,3 +588,27 @@ def _who_has_not_applied_a_change_up_to_there_is_not_asked(s: MadeHistory) -> No
 def _loses(s: MadeHistory, *nodes: int) -> None:
     for n in nodes:
         s.checker.lives[n].durable = SimDisk(START).durable
+
+
+# S26: campaigns
+
+
+def _campaigns_from_a_snapshot(s: MadeHistory, held: int, role: Role, term: int) -> None:
+    s.disks[4].cache.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1, 4)), 2, held)))
+    s.checker.booted(4, 2, s.disks[4].durable, s.disks[4].cache, ConfState((1, 4)))
+    s.shows(4, role, term)
+
+
+@border("S26", lambda s: _campaigns_from_a_snapshot(s, 3, CANDIDATE, 3))
+def _campaigns_for_the_term_after_its_last_entry(s: MadeHistory) -> None:
+    _campaigns_from_a_snapshot(s, 3, CANDIDATE, 4)
+
+
+@border("S26", lambda s: _campaigns_from_a_snapshot(s, 3, Role.StatePreCandidate, 2))
+def _a_pre_vote_is_for_the_next_term(s: MadeHistory) -> None:
+    _campaigns_from_a_snapshot(s, 3, Role.StatePreCandidate, 3)
+
+
+@border("S26", lambda s: _campaigns_from_a_snapshot(s, 2, CANDIDATE, 2))
+def _a_founder_campaigns_for_the_first_term(s: MadeHistory) -> None:
+    _campaigns_from_a_snapshot(s, 1, CANDIDATE, 1)

@@ -444,3 +444,11 @@ def test_an_election_that_one_node_alone_can_win_may_take_longer(timeouts: int, 
     else:
         phase.run()
         assert sim.schedule.now > end
+
+
+def test_a_new_member_starts_from_a_snapshot_unless_that_is_left_out() -> None:
+    options = quiet(spares=2, snapshot_start=True, ticks=150, intervals={"change": 1000})
+    for left_out in ([], ["snapshot_start"]):
+        result = run(1, options=without(options, left_out))
+        assert result.violation is None
+        assert ("members started from a snapshot alone" in result.counts) == (not left_out)
