@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from manuals import blocks_of, fences_of, text_of
-from released_code import FIFTH, FIRST, FOURTH, NEWEST, SECOND, SEVENTH, SIXTH, THIRD
+from released_code import EIGHTH, FIFTH, FIRST, FOURTH, NEWEST, SECOND, SEVENTH, SIXTH, THIRD
 
 
 @dataclass
@@ -61,10 +61,14 @@ class File(Code):
 
 _PAGES_IN_STEPS = {
     NEWEST: (
-        *("admin", "changing-a-model", "commands", "contributing/simulators", "differences", "event-loops"),
+        *("changing-a-model", "commands", "contributing/simulators", "differences", "event-loops"),
         *("guide/testing-with-traces", "host", "jobs", "keys", "locks", "members", "membership", "reads", "recording"),
-        *("simulator", "snapshots", "state-machines", "streams", "tables", "testing-a-service", "testing", "threads"),
+        *("simulator", "state-machines", "streams", "tables", "testing-a-service", "testing", "threads"),
         *("guide/simulating-your-loop", "reference/loop-simulator"),
+    ),
+    EIGHTH: (
+        *("admin", "changing-a-model", "event-loops", "guide/simulating-your-loop", "host", "keys", "members"),
+        *("snapshots", "state-machines", "tables", "testing", "threads"),
     ),
     SEVENTH: ("event-loops",),
     SIXTH: ("simulator", "state-machines"),
@@ -167,19 +171,18 @@ PROGRAMS = [
     Program(
         NEWEST,
         "docs/snapshots.md",
-        (2,),
         before=_LOOP,
         follows=Code(NEWEST, "docs/ready.md", (0,)),
         after=_COMPACT,
         prints="b'hello' b'read' (1, 2, 3) b'state' True\n",
     ),
     Program(
-        NEWEST, "docs/state-machines.md", (6,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
+        NEWEST, "docs/state-machines.md", (5,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
     ),
     Program(NEWEST, "docs/storage.md", after=_RESTART, prints="1\n"),
     Program(NEWEST, "docs/traces.md"),
     Program(NEWEST, "docs/transport.md"),
-    Program(NEWEST, "docs/releases/older.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
+    Program(NEWEST, "docs/upgrading.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
     Program(FIFTH, "README.md", (0,), prints=_WORDS),
     Program(
         FIFTH,

@@ -16,6 +16,7 @@ from released_code import (
     FIFTH,
     FIRST,
     FOURTH,
+    NINTH,
     RELEASES,
     REPOSITORY,
     ROOT,
@@ -170,6 +171,7 @@ PLANTED = [
         f"{EIGHTH}: rafttest.loop_sim.Program.promotes_learners",
     ),
     ("rafttest/cli/compare.py", '"--restarts"', '"--crashes"', f"{EIGHTH}: rafttest compare --restarts: flag removed"),
+    ("pyraft/processes.py", "def on_stop(loop:", "def on_stop(on:", f"{NINTH}: pyraft.processes.on_stop(loop)"),
     (
         "pyraft/core/config.py",
         "max_inflight_bytes: int | None = None",

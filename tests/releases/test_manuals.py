@@ -61,7 +61,7 @@ def test_no_block_is_left_out():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert (len(blocks), len(run), len(checked)) == (646, 243, 8)
+    assert (len(blocks), len(run), len(checked)) == (745, 244, 8)
 
 
 def test_the_reader_has_the_package_that_the_tests_have(reader):

@@ -75,7 +75,8 @@ def test_each_module_of_0_4_can_be_imported(release):
         try:
             importlib.import_module(name)
         except ModuleNotFoundError as error:
-            if error.name != "rocksdict":  # it has no wheel for the newest Python
+            # rocksdict has no wheel for the newest Python, and msvcrt exists only on Windows.
+            if error.name not in ("rocksdict", "msvcrt"):
                 lacking.append(name)
     assert len(paths) > 40
     assert set(lacking) <= {"pyraft.service.parts.with_blocks"}  # internal, and deleted rather than moved
