@@ -255,6 +255,10 @@ class SqliteStateMachine(ABC):
             with _unless_in_use():
                 self._database.checkpoint(self._database.connection.query, wait=False)
 
+    def discard_unsaved(self) -> None:
+        """Roll back to the last database commit. The host calls this before it reuses the object of a failed group."""
+        self._database.connection.discard_unsaved()
+
     def reclaim_space(self) -> bool:
         """Release some unused disk space, and return whether there is more to release. The host calls this."""
         forks.check(self)

@@ -57,6 +57,7 @@ from pyraft.host.runtime.group_files import GroupFiles
 from pyraft.host.runtime.groups import Entry, GroupTable
 from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
+from pyraft.host.runtime.machine_use import MachineUse
 from pyraft.host.runtime.network import HostNetwork
 from pyraft.host.runtime.opening import open_store
 from pyraft.host.runtime.placement import Placement
@@ -341,7 +342,10 @@ class Host:
 
     @property
     def groups(self) -> Mapping[str, Group]:
-        """The groups that are open on this node, as a mapping from each group's name to its `Group` object."""
+        """The groups that are open on this node, as a mapping from each group's name to its `Group` object.
+
+        The mapping is a copy, so you can iterate over it while groups open and close.
+        """
         return self._table.handles()
 
     @property
@@ -391,7 +395,8 @@ class Host:
 
         Args:
             name: The name of the group, which is the same on all members.
-            machine: A new state machine object, even if the group was open before.
+            machine: A new state machine object, even if the group was open before, or an earlier call has failed or
+                timed out. The host logs a warning if a used object may apply requests twice.
             founders: The ids of the group's initial members, each of which must make the same call. They matter only if
                 this node has no log for the group yet, and default to the ids in `HostOptions.founders`. Any other node
                 waits until a member adds it with `Group.change`.
@@ -480,6 +485,8 @@ class Host:
             group_founding = founding_number(cluster, name, founding) if founding else 0
             await self._log.write(GroupRecord(number, name, group_founding))
         versioned = cast(HasVersions, machine) if isinstance(getattr(machine, "versions", None), Versions) else None
+        use = MachineUse(machine, entry.life)
+        await use.discard_unsaved()
         machine = owned(machine, self._store.identity.directory, number)
         promise = promise_of(self.options.tick_seconds, options)
         await record_promise(number, promise, self._nodes, self._log)
@@ -488,6 +495,7 @@ class Host:
         fetch = partial(self._fetch_snapshot, number)
         may_have_files = self._group_files.note_opening(number)
         loaded = await opening.load(storage, self._others, fetch, entry.begin_repair, may_have_files)
+        use.note_loaded(loaded.state)
         driver = Driver(
             number,
             name,
@@ -659,14 +667,17 @@ class Host:
         if record is None:
             raise GroupError(f"there is no group {entry.name} here")
         await self._log.write(GroupRecord(entry.number, entry.name, record.founding, is_destroyed=True))
+        self._nodes.set_promise(entry.number, 0)  # A destroyed group never votes again.
         await self._log.write()  # The store frees space before a commit, and an idle node would not commit again.
         await self._remove_snapshots(record, entry.life.scope)
 
     async def _remove_destroyed(self) -> None:
-        """Remove snapshots of destroyed groups that an earlier process left behind."""
-        for record in self._store.groups.values():
-            if record.is_destroyed:
-                await self._remove_snapshots(record, self._life.scope)
+        """Remove the lease promises and snapshots of destroyed groups that an earlier process left behind."""
+        destroyed = [record for record in self._store.groups.values() if record.is_destroyed]
+        for record in destroyed:
+            self._nodes.set_promise(record.group, 0)
+        for record in destroyed:
+            await self._remove_snapshots(record, self._life.scope)
 
     async def _remove_snapshots(self, record: GroupRecord, scope: Scope) -> None:
         try:

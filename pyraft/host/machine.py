@@ -201,6 +201,9 @@ class DurableStateMachine(FileStateMachine, Protocol):
     An optional method `reclaim_space() -> bool` returns some unused space to the file system. Like `save`, it runs in
     another thread while no request is being applied. The host calls it after each `save`, after installing a snapshot,
     and in an idle group for as long as it returns `True`.
+
+    An optional method `discard_unsaved()` rolls the open transaction back. If a group has ended with unsaved requests
+    and you pass its object to `open_group` again, the host first calls this method, in another thread.
     """
 
     def saved(self) -> bytes:

@@ -80,6 +80,7 @@ class Lifecycle:
         self._on_failure: list[Callable[[BaseException], None]] = []
         self._on_refusal: list[Callable[[], None]] = []
         self._on_stop: list[Callable[[], None]] = [scope.cancel]
+        self._on_closing: list[Callable[[], None]] = []
         self._releases: list[Callable[[], Awaitable[None]]] = []
         self._on_closed: list[Callable[[], None]] = []
         self._shutdown: asyncio.Task[None] | None = None
@@ -98,6 +99,10 @@ class Lifecycle:
     def on_stop(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, on failure or when closing begins. The last one registered is called first."""
         self._on_stop.append(callback)
+
+    def on_closing(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once when closing begins, whether or not there was a failure before."""
+        self._on_closing.append(callback)
 
     def on_release(self, step: Callable[[], Awaitable[None]]) -> None:
         """Add a shutdown step. Steps run in order after all tasks and jobs have ended, until one of them raises."""
@@ -182,6 +187,7 @@ class Lifecycle:
         if self.phase is Phase.CLOSED or (self._shutdown is not None and not self._shutdown.done()):
             return
         self.phase, self.reason = Phase.CLOSING, self.reason or reason
+        _call_all(self._on_closing)
         self._shutdown = asyncio.get_running_loop().create_task(self._shut_down(), name=f"closing {self.name}")
         self._shutdown.add_done_callback(self._report_unseen_error)
         self._stop()

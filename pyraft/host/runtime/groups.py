@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, cast
 
 from pyraft.host.base.arguments import check_type
 from pyraft.host.base.lifecycle import Lifecycle, Phase
@@ -50,6 +50,9 @@ class GroupTable(Generic[H]):
         self.running: dict[int, Driver] = {}
         """The groups that get messages and ticks, because they are replaying or serving. Only this class changes it."""
         self._entries: dict[int, Entry[H]] = {}
+        self._handles: dict[str, H | None] = {}
+        """The groups that are not closing, in the order of their opening calls. None holds a loading group's place."""
+        self._loading: set[str] = set()
         self._make_scope = make_scope
         self._leaving = leaving
 
@@ -61,7 +64,10 @@ class GroupTable(Generic[H]):
 
     def handles(self) -> dict[str, H]:
         """Return the open groups by name. A failed group counts as open until it is closed."""
-        return {one.name: one.handle for one in self if one.handle is not None and one.life.phase not in _BUSY}
+        loading, handles = [*self._loading], self._handles.copy()
+        for name in loading:
+            handles.pop(name, None)
+        return cast("dict[str, H]", handles)
 
     def find(self, name: str) -> Entry[H] | None:
         """Return the entry of an open group, or None. Raises GroupBusyError if it is loading or closing."""
@@ -92,12 +98,18 @@ class GroupTable(Generic[H]):
             raise GroupError(f"group {name} is open already{failed}") from known.life.cause
         entry: Entry[H] = Entry(group_number(name), name, Lifecycle(f"group {name}", self._make_scope()))
         self._entries[entry.number] = entry
+        self._loading.add(name)
+        self._handles[name] = None
+        entry.life.on_closing(partial(self._drop_handle, name))
         entry.life.on_closed(partial(self._remove, entry.number))
         return entry
 
     def run(self, entry: Entry[H], driver: Driver, handle: H) -> None:
         """Start delivering messages and ticks to a loaded group, until it stops."""
         entry.handle, entry.repair = handle, None
+        if entry.name in self._loading:
+            self._handles[entry.name] = handle
+            self._loading.remove(entry.name)
         if not entry.life.reason:
             self.running[entry.number] = driver
             entry.life.on_stop(partial(self._stop, entry.number))
@@ -114,6 +126,10 @@ class GroupTable(Generic[H]):
     def _stop(self, number: int) -> None:
         self._leaving(number)
         del self.running[number]
+
+    def _drop_handle(self, name: str) -> None:
+        del self._handles[name]
+        self._loading.discard(name)
 
     def _remove(self, number: int) -> None:
         del self._entries[number]

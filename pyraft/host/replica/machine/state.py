@@ -165,6 +165,7 @@ class ReplicaState:
         """Number of entries in a format that this release does not write. They are ignored."""
         self.requests_applied = 0
         """Number of requests that this process has passed to the state machine."""
+        self._requests_saved = 0
         self.replies_crc = 0
         """A checksum of all replies, which reveals most divergence if the state machine has no `digest`. It is always
         maintained, because a member with an older program or release compares the value that it gets in a snapshot.
@@ -181,6 +182,11 @@ class ReplicaState:
     def applied(self) -> int:
         """Like `index`, but excluding the entries of an async call that is still running."""
         return self.unfinished.first - 1 if self.is_async and self.unfinished is not None else self.index
+
+    @property
+    def has_unsaved_requests(self) -> bool:
+        """True if requests were applied since the last `save`, or at all if the state machine is not durable."""
+        return self.requests_applied > self._requests_saved
 
     # -- requests
 
@@ -396,6 +402,7 @@ class ReplicaState:
                 self._problem = f"the last commit of the state machine has failed: {error!r}"
                 raise
             self.saved_index = self.index
+            self._requests_saved = self.requests_applied
 
     def reclaim_space(self) -> None:
         """Let the state machine reclaim disk space. Call this after `save`, in the same thread. Its errors
@@ -426,6 +433,8 @@ class ReplicaState:
         self.clients = restored.clients
         self.index = self.saved_index = restored.index
         self.may_reclaim = self._reclaim_space is not None
+        if self.durable is not None:
+            self._requests_saved = self.requests_applied
 
     def digest(self) -> bytes:
         """Return the same bytes on all members that are at the same index, unless their states differ."""
