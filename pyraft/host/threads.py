@@ -29,6 +29,7 @@ from pyraft.host.machine import AsyncStateMachine, FileStateMachine, StateMachin
 from pyraft.host.membership import Members
 from pyraft.host.net.streams import Streams
 from pyraft.host.options import HostOptions
+from pyraft.util import native
 
 T = TypeVar("T")
 
@@ -46,11 +47,21 @@ class _Call(Future[T]):
 
     def result(self, timeout: float | None = None) -> T:
         self._check_waiting(timeout)
+        if timeout is None:
+            self._poll_for_ctrl_c()
         return super().result(timeout)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         self._check_waiting(timeout)
+        if timeout is None:
+            self._poll_for_ctrl_c()
         return super().exception(timeout)
+
+    def _poll_for_ctrl_c(self) -> None:
+        """On a system where Ctrl-C does not end a wait, wake up regularly until the call is done."""
+        while native.CTRL_C_POLL_SECONDS is not None and not self.done():
+            with suppress(TimeoutError):  # Unlike `result`, this never raises the call's own TimeoutError.
+                super().exception(native.CTRL_C_POLL_SECONDS)
 
     def _check_waiting(self, timeout: float | None) -> None:
         if forks.is_inherited(self._host) and not self.done():
@@ -197,7 +208,8 @@ class BlockingHost:
     def close(self) -> None:
         """Close all groups, stop the node, and block until that is done.
 
-        In the host's own thread, the call returns without waiting. In a forked child, it does nothing.
+        In the host's own thread, the call returns without waiting. So it may in a signal handler that has interrupted
+        another call. In a forked child, it does nothing.
 
         A call of an `async def apply` that is still running after `HostOptions.close_seconds` is cancelled. A thread
         that it awaits is not stopped.
@@ -216,6 +228,10 @@ class BlockingHost:
 
     def _is_own_thread(self) -> bool:
         return threading.current_thread() is self._thread
+
+    def _holds_lock(self) -> bool:
+        """Return True in a signal handler that has interrupted a holder of the lock, which the host's thread needs."""
+        return bool(self._lock._is_owned())  # type: ignore[attr-defined]
 
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` and return its result. It is cancelled if the caller is interrupted."""
@@ -245,7 +261,7 @@ class BlockingHost:
                 self._loop.call_soon_threadsafe(self._stopping.set)
         if self._thread.ident is None:  # the thread could not be started
             self._loop.close()
-        elif not self._is_own_thread():
+        elif not self._is_own_thread() and not self._holds_lock():
             self._thread.join()
 
     # -- in the host's thread

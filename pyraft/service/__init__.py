@@ -1,7 +1,7 @@
 """Replicated tables, keys, locks, jobs and commands inside your application.
 
-Install pyraft with the `service` extra to use this package. `Service` runs a node in your process. Other processes
-reach the nodes through `connect` or `AsyncClient`.
+Install pyraft with the `service` extra to use this package. `Service` runs a node in your process, and
+`BlockingNode` does so without asyncio. Other processes reach the nodes through `connect` or `AsyncClient`.
 
 Example:
     ```python
@@ -43,6 +43,7 @@ try:
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(f"pyraft.service {what_is_missing(error)}", name=error.name) from None
 
+from pyraft.service.blocking_node import BlockingNode
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
 from pyraft.service.config.settings import Settings
 from pyraft.service.errors import ArgumentError, CommandError, ResultError, SettingsError
@@ -73,6 +74,7 @@ __all__ = [
     "ArgumentError",
     "AsyncClient",
     "BlockingClient",
+    "BlockingNode",
     "BlockingTransaction",
     "Change",
     "ChangeRefusedError",

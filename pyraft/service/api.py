@@ -268,9 +268,10 @@ class BlockingParts(BlockingCaller):
     ) -> AbstractContextManager[Held]:
         """Wait for a cluster-wide lock, and hold it for a `with` block.
 
-        The lock is renewed in the background. If it cannot be renewed in time, `LockLostError` interrupts the block in
-        the same way as `KeyboardInterrupt`, but only after any blocking call has returned. A thread that is not known
-        to be inside the block, as in a FastAPI dependency, is treated as if you had passed `interrupt=False`.
+        The lock is renewed in the background. If it cannot be renewed in time, a warning is logged, and the thread gets
+        one `LockLostError` when any blocking call has returned. An `except Exception` catches that error, so make the
+        lock's `is_held` the condition of a loop. A thread that is not known to be inside the block, as in a FastAPI
+        dependency, is treated as if you had passed `interrupt=False`.
 
         Args:
             name: The name of the lock.
@@ -306,9 +307,10 @@ class BlockingParts(BlockingCaller):
         Each run goes to exactly one of the waiting callers, after the previous run has ended. That caller holds the
         job's lock during the block.
 
-        The lock is renewed in the background. If it cannot be renewed in time, `LockLostError` interrupts the block in
-        the same way as `KeyboardInterrupt`, but only after any blocking call has returned. A thread that is not known
-        to be inside the block, as in a FastAPI dependency, is treated as if you had passed `interrupt=False`.
+        The lock is renewed in the background. If it cannot be renewed in time, a warning is logged, and the thread gets
+        one `LockLostError` when any blocking call has returned. An `except Exception` catches that error, so make the
+        lock's `is_held` the condition of a loop. A thread that is not known to be inside the block, as in a FastAPI
+        dependency, is treated as if you had passed `interrupt=False`.
 
         Args:
             name: The name of the job.

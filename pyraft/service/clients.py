@@ -7,9 +7,7 @@ and leaves the parent's alone.
 from __future__ import annotations
 
 import asyncio
-import atexit
 import os
-import sys
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -20,7 +18,7 @@ from typing import Any, Concatenate, Final
 from pyraft.host import Client, NotServedError, TlsFiles, VersionError
 from pyraft.service.api import STATES, AsyncParts, BlockingParts
 from pyraft.service.calls.callers import P, R, S
-from pyraft.service.calls.gevent_threads import Signal, new_selector, real_ident, real_lock, start_thread
+from pyraft.service.calls.loop_thread import LoopThread
 from pyraft.service.calls.usage_errors import NeedsAsyncWith, NeedsWith
 from pyraft.service.config.credentials import SharedTls, client_tls_from_env
 from pyraft.service.config.settings import addresses_from_env
@@ -207,124 +205,21 @@ def _with_right_advice(error: Exception, method: Method) -> Exception:
     return error
 
 
-class _LoopThread:
-    """An event loop in a daemon thread. The thread closes `client` when it stops."""
+class _ClientThread(LoopThread):
+    """The thread that makes the calls of `client` in one process, and closes it at the end."""
 
     def __init__(self, client: AsyncClient) -> None:
+        super().__init__("client")
         self._client = client
-        self._process = os.getpid()
-        self._lock = real_lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._is_stopped = False
-        self._thread = 0
-        self._joining: list[Signal] | None = []
-        """Signals of the callers that wait for the thread to end; None once it has ended."""
 
-    def run(self, work: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
-        """Wait for the result of `work`. Start the thread if it does not run yet."""
-        if sys.is_finalizing():  # during interpreter shutdown, daemon threads neither run nor start
-            raise NotServedError("the interpreter is shutting down", may_still_happen=False)
-        if real_ident() == self._thread and not self._is_stopped:
-            raise RuntimeError("a blocking call in the client's own thread would wait for itself")
-        tasks: list[asyncio.Task[R]] = []
-
-        async def run() -> R:
-            return await work(self._client)
-
-        def begin() -> None:
-            tasks.append(asyncio.create_task(run()))
-            tasks[0].add_done_callback(end)
-
-        def end(task: asyncio.Task[R]) -> None:
-            if not task.cancelled():
-                task.exception()  # mark it as retrieved, or asyncio logs it when the caller was interrupted
-            ended.set()
-
-        with self._lock:
-            if self._is_stopped:
-                raise NotServedError(_CLOSED, may_still_happen=False)
-            loop, ended = self._loop or self._start(), Signal()
-            loop.call_soon_threadsafe(begin)
-        try:
-            ended.wait()
-        except BaseException:  # the caller was interrupted
-            with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(lambda: tasks[0].cancel())  # noqa: PLW0108 - the task may not exist yet
-            raise
-        if tasks[0].cancelled():
-            raise NotServedError(_CLOSED, may_still_happen=True)
-        return tasks.pop().result()
-
-    def _start(self) -> asyncio.AbstractEventLoop:
-        """Start the thread, which creates its own event loop because gevent's sockets are bound to one thread."""
-        failures: list[Exception] = []
-        made = real_lock()
-        made.acquire()
-
-        def run() -> None:
-            try:
-                self._loop = loop = asyncio.SelectorEventLoop(new_selector())
-                self._thread = real_ident()
-            except Exception as error:
-                failures.append(error)
-                return
-            finally:
-                made.release()
-            self._run(loop)
-
-        start_thread(run, "pyraft client")
-        try:
-            made.acquire()
-        except BaseException:  # the next call must not start a second thread
-            made.acquire(timeout=1)
-            raise
-        if self._loop is None:
-            raise failures[0]
-        atexit.register(self._settle)
-        return self._loop
-
-    def _settle(self) -> None:
-        """At interpreter exit, wait for lock releases that are in flight."""
-        if self._process == os.getpid():
-            with suppress(NotServedError):
-                self.run(lambda client: client._locks.settle())
-
-    def stop(self, waits: bool = False) -> None:
-        """Stop the thread, unless it belongs to another process or the interpreter is shutting down."""
-        if self._process != os.getpid() or sys.is_finalizing():
-            return
-        ended = None
-        with self._lock:
-            was_stopped, self._is_stopped = self._is_stopped, True
-            if self._loop is None or self._joining is None:
-                return
-            if not was_stopped:
-                self._loop.call_soon_threadsafe(self._loop.stop)
-            if waits and real_ident() != self._thread:
-                self._joining.append(ended := Signal())
-        if ended is not None:
-            ended.wait()
-
-    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
-        try:
-            loop.run_forever()
-            loop.run_until_complete(self._finish())
-            loop.run_until_complete(loop.shutdown_asyncgens())
-        finally:
-            loop.close()
-            atexit.unregister(self._settle)
-            with self._lock:
-                joining, self._joining, self._is_stopped = self._joining, None, True
-            for ended in joining or ():
-                ended.set()
-
-    async def _finish(self) -> None:
+    async def _close(self) -> None:
         await self._client.close()
-        await asyncio.sleep(0)  # let pending calls receive their errors
-        if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+
+    def _at_exit(self) -> None:
+        """Wait for lock releases that are in flight."""
+        if not self.is_inherited:
+            with suppress(NotServedError):
+                self.run(self._client._locks.settle)
 
 
 class BlockingClient(BlockingParts, NeedsWith):
@@ -344,7 +239,7 @@ class BlockingClient(BlockingParts, NeedsWith):
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._threads: dict[int, _LoopThread] = {}
+        self._threads: dict[int, _ClientThread] = {}
         """The background thread of each process, by process id."""
         self._is_closed = False
         weakref.finalize(self, _stop_thread, self._threads).atexit = False
@@ -355,10 +250,10 @@ class BlockingClient(BlockingParts, NeedsWith):
         `work` receives the underlying `AsyncClient` as its only argument.
         """
         process = os.getpid()
-        thread = self._threads.get(process) or self._threads.setdefault(process, _LoopThread(self._client))
+        thread = self._threads.get(process) or self._threads.setdefault(process, _ClientThread(self._client))
         if self._is_closed:
             raise NotServedError(_CLOSED, may_still_happen=False)
-        return thread.run(work)
+        return thread.run(partial(work, self._client))
 
     @property
     def _queues(self) -> Queues:
@@ -369,7 +264,8 @@ class BlockingClient(BlockingParts, NeedsWith):
 
         Closing interrupts any code that holds a lock through this client, and waits at most two seconds for those locks
         to be released. Pending calls raise `NotServedError`, and so do all later calls. While the interpreter
-        shuts down, as in the `__del__` of a global object, closing returns at once.
+        shuts down, as in the `__del__` of a global object, closing returns at once. A signal handler may call this
+        method.
         """
         self._is_closed = True
         _stop_thread(self._threads, waits=True)
@@ -418,6 +314,6 @@ def connect(
     return BlockingClient(AsyncClient(state, addresses, seconds=seconds, tls=tls))
 
 
-def _stop_thread(threads: dict[int, _LoopThread], waits: bool = False) -> None:
+def _stop_thread(threads: dict[int, _ClientThread], waits: bool = False) -> None:
     if (thread := threads.get(os.getpid())) is not None:
         thread.stop(waits)

@@ -28,6 +28,7 @@ from pyraft.host import (
 from pyraft.host.support import has_log, open_store
 from pyraft.service.api import STATES, ServiceParts
 from pyraft.service.calls.callers import LeadingTask, P, R, RunningTask, S
+from pyraft.service.calls.usage_errors import ExplainsPlainWith
 from pyraft.service.config.settings import Settings
 from pyraft.service.errors import SettingsError
 from pyraft.service.server.node import CURRENT, FORKED, ONE_PROCESS, Node
@@ -56,10 +57,10 @@ _MISFITS: Final = (NewerVersionError, ValueError)
 """The errors that the state machine raises for an entry or snapshot written by incompatible code."""
 
 
-class Service(ServiceParts):
+class Service(ServiceParts, ExplainsPlainWith):
     """Defines a replicated service, and runs one node of it in this process.
 
-    Creating a `Service` does no I/O. Start its node with `lifespan`, `async with` or `pyraft serve`.
+    Creating a `Service` does no I/O. Start its node with `lifespan`, `async with`, `BlockingNode` or `pyraft serve`.
 
     Any call can also raise `RemovedError` on a node that was removed from the cluster, and any write can raise
     `SessionExpiredError` on a client whose session the service has deleted.

@@ -35,3 +35,12 @@ def test_both_workers_reach_the_node_and_its_leader_runs_the_task(tmp_path, monk
             command, _, expected = step.partition("\n")
             check_command(command, expected, tmp_path)
         assert "Traceback" not in supervisor.tail(1, 2000)
+
+
+@pytest.mark.slow
+def test_the_threads_of_the_blocking_program_lose_no_count(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYRAFT_LISTEN", "127.0.0.1:0")
+    monkeypatch.setenv("PYRAFT_CLIENT_LISTEN", "127.0.0.1:0")
+    [program] = (block for block in blocks_in((DOCS / "clients.md").read_text()) if block.title == "threaded.py")
+    (tmp_path / program.title).write_text(program.code)
+    check_command("python threaded.py", "10\n", tmp_path)

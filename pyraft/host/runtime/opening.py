@@ -8,6 +8,7 @@ import threading
 from typing import Final
 from weakref import WeakValueDictionary
 
+from pyraft.host.base.workers import in_thread
 from pyraft.host.log.first_start import keep_kind, take_kind
 from pyraft.host.log.interface import LogStore
 from pyraft.host.log.kinds import choose_kind, find_kind
@@ -44,7 +45,7 @@ async def open_store(options: HostOptions, cluster_id: str, *, any_node: bool = 
                     store.close()
 
     try:
-        await asyncio.to_thread(work)
+        await in_thread(None, work)
     except asyncio.CancelledError:
         with lock:
             is_wanted = False

@@ -13,6 +13,8 @@ from importlib import import_module
 from selectors import BaseSelector
 from typing import Any
 
+from pyraft.util import native
+
 
 def _is_patched() -> bool:
     monkey = sys.modules.get("gevent.monkey")
@@ -26,6 +28,12 @@ def _real(name: str) -> Any:
 def real_lock() -> threading.Lock:
     """Return a native thread lock. A greenlet must not block while holding it."""
     lock: threading.Lock = _real("allocate_lock")()
+    return lock
+
+
+def real_rlock() -> _thread.RLock:
+    """Return a reentrant native thread lock."""
+    lock: _thread.RLock = _real("RLock")()
     return lock
 
 
@@ -78,7 +86,9 @@ class Signal:
     def wait(self) -> None:
         """Block until `set` is called."""
         if self._event is None:
-            self._lock.acquire()
+            seconds = -1 if native.CTRL_C_POLL_SECONDS is None else native.CTRL_C_POLL_SECONDS
+            while not self._lock.acquire(timeout=seconds):
+                continue
             return
         try:
             self._event.wait()

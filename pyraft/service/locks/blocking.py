@@ -18,7 +18,7 @@ from pyraft.service.calls.gevent_threads import real_lock
 from pyraft.service.calls.usage_errors import NeedsWith, OneBlock
 from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, ThreadHolder
 from pyraft.service.locks.jobs import Turn
-from pyraft.service.locks.lock import MAY_BE_APPLIED, warn_not_interrupted
+from pyraft.service.locks.lock import MAY_BE_APPLIED, warn_not_interrupted, warn_raised_in_thread
 
 T = TypeVar("T")
 
@@ -42,7 +42,11 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         self._task: asyncio.Task[None] | None = None
         self._is_over = asyncio.Event()
         self._mutex = real_lock()
-        """Guards the attributes below, so that a thread is interrupted only inside its block."""
+        """Guards `_holder`, so that a thread is interrupted only inside its block.
+
+        The client's thread never waits for it, because a signal handler in the holder's thread may wait for the client.
+        For the other attributes, each thread sets its own before it reads the other's, so at least one sees both.
+        """
         self._holder: ThreadHolder | None = None
         """The thread that holds the lock; None outside the block."""
         self._has_left = False
@@ -56,9 +60,10 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         try:
             value = self._client.run(lambda client: self._begin(client, holder))
             with self._mutex:
-                if self._loss:
-                    raise LockLostError(_NOT_BEGUN, may_still_happen=False)
                 self._holder = holder
+                if self._loss:
+                    self._holder = None
+                    raise LockLostError(_NOT_BEGUN, may_still_happen=False)
         except BaseException:  # including KeyboardInterrupt: renewal must stop
             self._leave(asyncio.Task.cancel)
             holder.forget()
@@ -96,10 +101,9 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
 
     async def _begin(self, client: Any, holder: Holder) -> T:
         entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        with self._mutex:
-            if self._has_left:
-                raise asyncio.CancelledError
-            self._task = asyncio.create_task(self._hold(client, self._open(client, holder), entered))
+        self._task = asyncio.create_task(self._hold(client, self._open(client, holder), entered))
+        if self._has_left:
+            self._task.cancel()
         self._task.add_done_callback(lambda _, entered=entered: entered.cancel())  # type: ignore[misc]
         try:
             return await entered
@@ -133,26 +137,30 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
             await asyncio.wait([self._task])
 
     def _lose(self, reason: str) -> None:
-        """Record that the lock is lost, and interrupt the holder or log a warning."""
-        with self._mutex:
-            if self._loss:
-                return
-            self._loss = reason
-            if self._holder is None:
-                return
+        """Record that the lock is lost, interrupt the holder if possible, and warn unless that is part of closing."""
+        if self._loss:
+            return
+        self._loss = reason
+        if self._holder is None:
+            return
         if not (self._interrupts and self._interrupt()):
             warn_not_interrupted(self._held)
+        elif reason != _CLOSED:
+            warn_raised_in_thread(self._held)
 
     def _interrupt(self) -> bool:
         """Raise LockLostError in the holder's thread and return True, or retry later if it is outside the block."""
-        with self._mutex:
-            holder = self._holder
-            if holder is None or not holder.can_be_interrupted:
-                return False
-            thread = ctypes.c_ulong(holder.thread)
-            raise_in_thread = ctypes.pythonapi.PyThreadState_SetAsyncExc
-            if holder.is_inside():
-                raise_in_thread(thread, ctypes.py_object(LockLostError))
-                return True
-            asyncio.get_running_loop().call_later(LOOK_AGAIN_SECONDS, self._interrupt)
-            return False
+        if self._mutex.acquire(blocking=False):
+            try:
+                holder = self._holder
+                if holder is None or not holder.can_be_interrupted:
+                    return False
+                thread = ctypes.c_ulong(holder.thread)
+                raise_in_thread = ctypes.pythonapi.PyThreadState_SetAsyncExc
+                if holder.is_inside():
+                    raise_in_thread(thread, ctypes.py_object(LockLostError))
+                    return True
+            finally:
+                self._mutex.release()
+        asyncio.get_running_loop().call_later(LOOK_AGAIN_SECONDS, self._interrupt)
+        return False

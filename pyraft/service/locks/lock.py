@@ -317,6 +317,16 @@ def warn_not_interrupted(held: Held) -> None:
     )
 
 
+def warn_raised_in_thread(held: Held) -> None:
+    """Log a thread's loss of its lock, because the thread may catch the error without noticing what it means."""
+    logger.warning(
+        "the lock %r with token %d is lost, so LockLostError is raised once in its holder's thread. If an "
+        "`except Exception` catches it, the thread runs on beside the next holder: write `while lock.is_held:`",
+        held.name,
+        held.token,
+    )
+
+
 def _warn_interrupted(held: Held, task: asyncio.Task[Any]) -> None:
     """Log why a task of the application is cancelled. Outside an `async with`, it sees only a CancelledError."""
     logger.warning(

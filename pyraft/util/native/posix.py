@@ -29,6 +29,8 @@ CAN_WATCH_CONNECTIONS: Final[bool] = True
 """Whether the event loops of this system have `add_reader`, for any number of sockets."""
 CAN_DELETE_OPEN_FILES: Final[bool] = True
 """Whether a file can be deleted while another library, such as SQLite, has it open."""
+CTRL_C_POLL_SECONDS: Final[float | None] = None
+"""How often a thread that waits for a lock must wake up to notice Ctrl-C; None if the signal ends the wait."""
 
 _WRITE_AND_SYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 

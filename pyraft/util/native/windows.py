@@ -28,6 +28,7 @@ assert sys.platform == "win32"
 CAN_FORK: Final[bool] = False
 CAN_WATCH_CONNECTIONS: Final[bool] = False
 CAN_DELETE_OPEN_FILES: Final[bool] = False
+CTRL_C_POLL_SECONDS: Final[float | None] = 0.2 if sys.version_info < (3, 14) else None
 
 _GENERIC_READ: Final = 0x8000_0000
 _GENERIC_WRITE: Final = 0x4000_0000
