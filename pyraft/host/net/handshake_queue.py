@@ -43,8 +43,8 @@ class HandshakeQueue:
             raise
 
     async def _wait_for_bytes(self, end: socket.socket) -> None:
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(end, readable.set)
+        readable = asyncio.Event()
+        stop_watching = native.watch_listener(asyncio.get_running_loop(), end, readable.set)
         try:
             async with asyncio.timeout(self._seconds):
                 await readable.wait()
@@ -52,7 +52,7 @@ class HandshakeQueue:
             if not readable.is_set():  # After a stall, the loop sees the bytes and the deadline together.
                 raise TimeoutError(f"it has not begun its TLS handshake within {self._seconds:g} s") from None
         finally:
-            loop.remove_reader(end)
+            stop_watching()
 
     def _release(self) -> None:
         for _ in range(min(_PER_ITERATION, len(self._waiting))):

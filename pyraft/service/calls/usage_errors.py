@@ -37,7 +37,7 @@ class _MissingMethod:
 
     def __get__(self, instance: object, owner: type) -> object:
         try:
-            return getattr(super(ExplainsPlainWith, owner if instance is None else instance), self._name)  # type: ignore[arg-type]
+            return getattr(super(ExplainsPlainWith, owner if instance is None else instance), self._name)
         except AttributeError:
             if instance is None:
                 return self

@@ -26,7 +26,7 @@ assert sys.platform != "win32"
 
 CAN_FORK: Final[bool] = True
 CAN_WATCH_CONNECTIONS: Final[bool] = True
-"""Whether the event loops of this system have `add_reader`, for any number of sockets."""
+"""Whether `watch_listener` can also wait for the bytes of connections, however many there are."""
 CAN_DELETE_OPEN_FILES: Final[bool] = True
 """Whether a file can be deleted while another library, such as SQLite, has it open."""
 CTRL_C_POLL_SECONDS: Final[float | None] = None
