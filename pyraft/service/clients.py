@@ -265,7 +265,7 @@ class BlockingClient(BlockingParts, NeedsWith):
         Closing interrupts any code that holds a lock through this client, and waits at most two seconds for those locks
         to be released. Pending calls raise `NotServedError`, and so do all later calls. While the interpreter
         shuts down, as in the `__del__` of a global object, closing returns at once. A signal handler may call this
-        method.
+        method, unless the interrupted code can hold a lock that the client needs, as `logging` does.
         """
         self._is_closed = True
         _stop_thread(self._threads, waits=True)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from contextvars import copy_context
+from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -45,7 +47,7 @@ async def open_store(options: HostOptions, cluster_id: str, *, any_node: bool = 
                     store.close()
 
     try:
-        await in_thread(None, work)
+        await in_thread(None, partial(copy_context().run, work))
     except asyncio.CancelledError:
         with lock:
             is_wanted = False

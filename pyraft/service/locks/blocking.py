@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError
 from pyraft.service.calls.callers import BlockingCaller
-from pyraft.service.calls.gevent_threads import real_lock
+from pyraft.service.calls.gevent_threads import real_lock, start_thread
 from pyraft.service.calls.usage_errors import NeedsWith, OneBlock
 from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, ThreadHolder
 from pyraft.service.locks.jobs import Turn
@@ -24,6 +24,8 @@ T = TypeVar("T")
 
 _CLOSED: Final = f"the client was closed, and renews the lock no more; {MAY_BE_APPLIED}"
 _NOT_BEGUN: Final = "the lock was lost before its block began"
+_WARNING_SECONDS: Final = 0.2
+"""How long the end of a block waits until its loss is logged, in case the program exits next."""
 
 
 class BlockingHold(NeedsWith, OneBlock, Generic[T]):
@@ -51,6 +53,8 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         """The thread that holds the lock; None outside the block."""
         self._has_left = False
         self._loss = ""
+        self._warning = real_lock()
+        """Held while a thread logs the loss."""
 
     def __enter__(self) -> T:
         if self._process:
@@ -78,6 +82,8 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         self._leave(lambda _: self._is_over.set())
         with suppress(HostError):  # the client is closed, or the interpreter shuts down
             self._client.run(lambda _: self._wait_ended())
+        if self._loss:
+            self._warning.acquire(timeout=_WARNING_SECONDS)
         if self._loss and isinstance(error, LockLostError) and not error.args:
             error.args = (self._loss,)
         elif error is None and self._loss:
@@ -146,7 +152,22 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         if not (self._interrupts and self._interrupt()):
             warn_not_interrupted(self._held)
         elif reason != _CLOSED:
-            warn_raised_in_thread(self._held)
+            self._warn_in_new_thread()
+
+    def _warn_in_new_thread(self) -> None:
+        """Log the loss without waiting: an error that is raised inside `logging` can leave a handler locked."""
+
+        def warn() -> None:
+            try:
+                warn_raised_in_thread(self._held)
+            finally:
+                self._warning.release()
+
+        self._warning.acquire(blocking=False)
+        try:
+            start_thread(warn, "pyraft warning")
+        except RuntimeError:  # The process can start no more threads.
+            warn()
 
     def _interrupt(self) -> bool:
         """Raise LockLostError in the holder's thread and return True, or retry later if it is outside the block."""

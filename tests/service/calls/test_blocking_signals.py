@@ -147,4 +147,27 @@ def test_a_swallowed_loss_is_raised_once_and_logged_unless_the_client_was_closed
     with connect(addresses=address) as client, pytest.raises(LockLostError):
         work()
     [name] = swallowed
+    blocking_until(lambda: all(thread.name != "pyraft warning" for thread in threading.enumerate()))
     assert ["except Exception" in text for text in caplog.messages if name in text] == ([] if closes else [True])
+
+
+@pytest.mark.slow
+def test_the_client_serves_on_while_the_warning_of_a_loss_is_stuck(node, address, monkeypatch):
+    may_answer, may_log, was_released = threading.Event(), threading.Event(), []
+
+    async def stall(_):
+        asyncio.get_running_loop().call_later(0.01, may_answer.wait, 30)
+
+    def stuck(_):
+        may_answer.set()
+        was_released.append(may_log.wait(10))
+
+    monkeypatch.setattr("pyraft.service.locks.lock.logger.filters", [stuck])
+    with connect(addresses=address) as client:
+        with suppress(LockLostError), client.lock("stuck", ttl=1):
+            node.run(stall)
+            blocking_until(lambda: False)
+        assert client.kv.get("key") == "value"
+        may_log.set()
+    blocking_until(lambda: was_released)
+    assert was_released[0]
