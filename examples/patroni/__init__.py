@@ -1,0 +1,1 @@
+"""PostgreSQL with automatic failover and no etcd: a configuration store for Patroni."""
