@@ -121,11 +121,11 @@ def test_each_call_ends_within_a_changed_retry_timeout(start):
         except DCSError:
             outcome = DCSError
         assert outcome is expected, name
-        assert 1 < time.monotonic() - began < 3, name
+        assert 1 < time.monotonic() - began < 8, name
 
     stores = [start(has_quorum=False), start(patronictl=True)]
     for dcs in stores:
-        dcs.reload_config({"ttl": 20, "loop_wait": 1, "retry_timeout": 3})
+        dcs.reload_config({"ttl": 20, "loop_wait": 1, "retry_timeout": 8})
     with ThreadPoolExecutor(2 * len(calls)) as pool:
         for future in [pool.submit(check, dcs, *call) for dcs in stores for call in calls]:
             future.result()
