@@ -1,5 +1,6 @@
 """The store of examples/patroni, called as Patroni calls it, without PostgreSQL."""
 
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -7,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 from patroni.dcs import Cluster, Leader
 from patroni.exceptions import DCSError, PatroniFatalException
+from patroni.file_perm import pg_perm
 from patroni.postgresql.mpp import get_mpp
 from waiting import blocking_until
 
@@ -16,6 +18,8 @@ from pyraft.processes import free_ports
 from pyraft.service import Node, NotServedError
 
 pytestmark = pytest.mark.slow
+
+os.umask(pg_perm.orig_umask)  # Importing Patroni has changed it, for all tests of this process.
 
 
 @pytest.fixture
