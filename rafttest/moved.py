@@ -16,6 +16,7 @@ _MOVES: Final = {
     ("cli.", ""): "progress_bar",
     ("cli.", "seeds."): "campaign dask processes",
     ("host_sim.", "virtual."): "fault_loop thresholds",
+    ("loop_sim.", "virtual."): "time_limit",
     ("sim.", "seeds."): "pulse reduce seed",
     ("sim.", "sim.core."): """
         cluster context corpus draw lease_options load node_view observer options run schedule shrink simulation""",

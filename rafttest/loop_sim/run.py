@@ -28,13 +28,13 @@ from rafttest.loop_sim.scenario import Scenario
 from rafttest.loop_sim.seams import watch_pyraft
 from rafttest.loop_sim.simulation import Simulation
 from rafttest.loop_sim.stdlib import replace_stdlib
-from rafttest.loop_sim.time_limit import obey_time_limit
 from rafttest.loop_sim.timeline import Drawing
 from rafttest.seeds import scratch, shell
 from rafttest.seeds.violation import Violation
 from rafttest.view.page import page
 from rafttest.view.timeline import WORLD
 from rafttest.virtual.process import outside
+from rafttest.virtual.time_limit import obey_time_limit
 
 _LAST_EVENTS: Final = 40
 _ONE_RUN_AT_A_TIME: Final = threading.Lock()
