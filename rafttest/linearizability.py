@@ -195,6 +195,8 @@ class _Search(Generic[C, R, S]):
                     if path and self._hides(one, after, self.operations[path[-1]], stack[-2][1]):
                         continue
                     seen.add(known)
+                    if one.is_open() and after == state:
+                        continue  # Whatever can follow this operation can also happen without it.
                     path.append(at)
                     stack.append((*known, iter(self._next(known[0]))))
                     break

@@ -181,3 +181,8 @@ def operations(draw: st.DrawFn) -> Op:
 @given(st.lists(operations(), max_size=5))
 def test_it_agrees_with_trying_every_order(history: list[Op]) -> None:
     assert (judge(history).verdict is Verdict.LEGAL) == is_linearizable(history)
+
+
+def test_unanswered_reads_do_not_hide_a_stale_read():
+    history = [get(None, 0) for _ in range(100)] + [put(1, 1, 2), put(2, 3, 4), get(1, 5, 6)]
+    assert judge(history, budget=1000).verdict is Verdict.ILLEGAL
