@@ -14,11 +14,12 @@ Source: cockroachdb datadriven test_data_reader.go.
 
 from __future__ import annotations
 
+import io
 import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from pyraft.user_input import InputError, decode_text, printable
 from rafttest.trace.command import Command, CommandError, parse_command
@@ -74,11 +75,19 @@ class Trace:
     directives: list[Directive]
 
 
+def read_at_most(file: BinaryIO, limit: int) -> bytes:
+    """Return what `file.read(limit)` would, without allocating `limit` bytes for a short file or pipe."""
+    content = bytearray()
+    while piece := file.read(min(limit - len(content), len(content) + io.DEFAULT_BUFFER_SIZE)):
+        content += piece
+    return bytes(content)
+
+
 def read_trace(path: str | os.PathLike[str]) -> Trace:
     """Read and parse a file. Raises OSError if it cannot be read, MalformedTraceError if it is not a trace."""
     shown = os.fspath(path)
     with Path(path).open("rb") as file:
-        content = file.read(MAX_FILE_SIZE + 1)
+        content = read_at_most(file, MAX_FILE_SIZE + 1)
     if content.startswith(_RECORDING):
         advice = "play it with `rafttest replay FILE`, or with rafttest.record.Player(read_segment(path)).play()"
         raise MalformedTraceError(shown, 1, f"this is a recording of a node, not a trace: {advice}")

@@ -42,7 +42,7 @@ def trace_files(path: str) -> list[str]:
 
 def files_below(folder: str) -> Iterator[str]:
     """Yield the files under `folder` recursively, skipping hidden files, editor backups, Markdown documentation,
-    Python's files, and the pages and screenshots that `view` writes.
+    Python's and Windows Explorer's files, and the pages and screenshots that `view` writes.
     """
     for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
         name = entry.name
@@ -52,5 +52,5 @@ def files_below(folder: str) -> Iterator[str]:
             continue
         if entry.is_dir(follow_symlinks=False):
             yield from files_below(entry.path)
-        elif entry.is_file():
+        elif entry.is_file() and name.lower() not in ("desktop.ini", "thumbs.db"):
             yield entry.path

@@ -20,7 +20,7 @@ from rafttest.trace.arithmetic.quorum_env import QuorumEnv
 from rafttest.trace.command import CommandError, Shape, unknown_command
 from rafttest.trace.comparison import significant_lines, unified_diff, visible
 from rafttest.trace.environment import Environment
-from rafttest.trace.file import SEPARATOR, Directive, MalformedTraceError, Trace, read_trace
+from rafttest.trace.file import SEPARATOR, Directive, MalformedTraceError, Trace, read_at_most, read_trace
 from rafttest.trace.interaction import env
 from rafttest.trace.interaction.env import InteractionEnv
 from rafttest.trace.interaction.ready import RestlessError
@@ -151,7 +151,7 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
 def begins_as_trace(path: str) -> bool:
     """Return True if a file begins with a command of a trace, and has a separator. Raises OSError."""
     with open(path, "rb") as file:
-        head = file.read(_HEAD_BYTES)
+        head = read_at_most(file, _HEAD_BYTES)
     # Commands are ASCII, so dropping zero and non-ASCII bytes (such as a byte order mark) reads them in any encoding.
     text = re.sub(rb"[\0\x80-\xff]", b"", head).decode()
     lines = (line.split() for line in text.splitlines())

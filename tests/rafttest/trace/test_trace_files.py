@@ -1,5 +1,7 @@
 """Which files `rafttest replay` takes for traces, and which it refuses to rewrite."""
 
+import tracemalloc
+
 import pytest
 from sample_traces import GOOD, write
 
@@ -38,3 +40,21 @@ def test_replay_of_a_directory_skips_python_files_but_no_misspelt_trace(tmp_path
     assert main(["replay", "."]) == 0
     write(tmp_path / "b", "ad-nodes 3\n----\n")
     assert main(["replay", "."]) == 2
+
+
+@pytest.mark.parametrize("name", ["desktop.ini", "Desktop.ini", "Thumbs.db"])
+def test_replay_skips_the_files_of_explorer(tmp_path, name):
+    write(tmp_path / "a.txt", GOOD)
+    write(tmp_path / name, "[ViewState]\n")
+    assert main(["replay", "."]) == 0
+
+
+def test_a_short_trace_needs_little_memory(tmp_path):
+    write(tmp_path / "a.txt", GOOD)
+    assert main(["replay", "."]) == 0  # The first run imports modules.
+    tracemalloc.start()
+    try:
+        assert main(["replay", "."]) == 0
+        assert tracemalloc.get_traced_memory()[1] < 1_000_000
+    finally:
+        tracemalloc.stop()
