@@ -72,7 +72,11 @@ class Ring:
         path = self._directory / segment_name(self._node, self.number)
         self._chain = Chain()
         self._file_bytes = 0
-        self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o644)
+        try:
+            self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o644)
+        except FileExistsError as error:
+            cause = f"A second node {self._node} records here, so give each group its own directory"
+            raise FileExistsError(error.errno, cause, error.filename) from None
         numbers = b"".join(map(encoded_number, (self._node, self.life, self.number, self.inputs)))
         self._parts = [MAGIC, self._chain.record(bytes((RecordKind.HEADER,)) + numbers + header)]
         self._pending_bytes = sum(map(len, self._parts))

@@ -563,3 +563,12 @@ def test_a_node_in_a_ready_loop_is_recorded(tmp_path: Path, is_async: bool) -> N
     node.close()
     (path,) = tmp_path.iterdir()
     assert play_all(path).node.basic_status().applied == 3
+
+
+def test_colliding_recordings_are_told_the_way_out(tmp_path, caplog):
+    nodes = [RecordingNode(Config(id=7, storage=MemoryStorage()), tmp_path, segment_bytes=1024) for _ in "ab"]
+    for node in nodes:
+        for _ in range(1000):
+            node.tick()
+        node.close()
+    assert caplog.text.count("give each group its own directory") == 1
