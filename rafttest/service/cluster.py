@@ -22,6 +22,7 @@ from rafttest.service.history import History
 from rafttest.virtual.application_loop import ApplicationLoop
 from rafttest.virtual.host_machine import HostMachine, make_disk
 from rafttest.virtual.network import VirtualNetwork
+from rafttest.virtual.time_limit import cancel_at_time_limit
 
 _LATENCY_SECONDS: Final = 0.001
 _WAIT_SECONDS: Final = 60.0
@@ -54,6 +55,14 @@ class _Loop(ApplicationLoop):
             context.run(WALL_CLOCK.set, self._read_wall_clock)
             context.run(CLIENT_NAME.set, lambda: "a client")
         return super().create_task(coro, context=context, **options)
+
+    def run_until_complete(self, future: Any) -> Any:
+        """Run until `future` is done, or until the test's limit on real time has ended it."""
+        if self.is_running():
+            raise RuntimeError("This event loop is already running")
+        test = asyncio.ensure_future(future, loop=self)
+        with cancel_at_time_limit(test):
+            return super().run_until_complete(test)
 
     def _read_wall_clock(self) -> float:
         return self.now

@@ -10,7 +10,7 @@ import math
 import socket
 import sys
 import threading
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
@@ -188,7 +188,8 @@ class ApplicationLoop(VirtualLoop):
 
     def _end_job(self, pool: Pool, job: Job) -> None:
         """End `job`. A job that was cancelled while it waited for a thread never runs."""
-        pool.waiting = deque(one for one in pool.waiting if not one.done.cancelled())
+        while pool.waiting and pool.waiting[0].done.cancelled():
+            pool.waiting.popleft()
         super()._end_job(pool, job)
 
     def shut_down(self, executor: Executor, wait: bool = True, *, cancel_futures: bool = False) -> None:

@@ -15,7 +15,6 @@ import asyncio
 import socket
 import sys
 import threading
-from asyncio import events
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
@@ -29,6 +28,7 @@ from rafttest.seeds import pulse
 from rafttest.virtual.executors import Job, Pool
 from rafttest.virtual.process import PROCESS, Process
 from rafttest.virtual.real_threads import ANYIO, RealThreads
+from rafttest.virtual.running_loop import running
 
 T = TypeVar("T")
 
@@ -163,6 +163,8 @@ class VirtualLoop(_Loop):
         self._tasks: dict[Any, Process | None] = {}
         """The tasks in the order of their creation, each with its process."""
         self._tasks_made = 0
+        self._tasks_kept = 0
+        """How many tasks were left when the finished ones were last removed."""
         self._pools: dict[tuple[Process | None, Executor | None], Pool] = {}
         self._is_running = False
         self._has_ended = False
@@ -260,16 +262,15 @@ class VirtualLoop(_Loop):
         """Run until `future`, or the coroutine, is done; return its result."""
         if self._is_running:
             raise RuntimeError("This event loop is already running")
-        events._set_running_loop(self)
         self._is_running = True
         self._own_thread = threading.current_thread()
         try:
-            task = asyncio.ensure_future(future, loop=self)
-            self._run_until(task.done)
+            with running(self):
+                task = asyncio.ensure_future(future, loop=self)
+                self._run_until(task.done)
             return task.result()
         finally:
             self._is_running, self.running = False, None
-            events._set_running_loop(None)
 
     def _run_until(self, is_done: Callable[[], bool]) -> None:
         """Run steps until `is_done()`. This is the simulator's hot loop, so attributes are cached in locals."""
@@ -331,9 +332,10 @@ class VirtualLoop(_Loop):
         task._process = process
         task._log_destroy_pending = False  # killed processes leave pending tasks, so do not warn about them
         self._tasks[task] = process
-        if len(self._tasks) > _MANY_TASKS:
+        if len(self._tasks) > max(_MANY_TASKS, 2 * self._tasks_kept):
             for one in [one for one in self._tasks if one.done() and not has_unseen_exception(one)]:
                 self._forget(one)
+            self._tasks_kept = len(self._tasks)
 
     def _forget(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(task, None)
@@ -374,13 +376,12 @@ class VirtualLoop(_Loop):
     def end(self) -> None:
         """Unwind all pending tasks. Callbacks that their `finally` blocks schedule never run."""
         self._has_ended = True
-        events._set_running_loop(self)
         try:
-            while self._tasks:  # A `finally` block may create further tasks.
-                for task in list(self._tasks):
-                    self._forget(task) if task.done() else self.unwind(task)
+            with running(self):
+                while self._tasks:  # A `finally` block may create further tasks.
+                    for task in list(self._tasks):
+                        self._forget(task) if task.done() else self.unwind(task)
         finally:
-            events._set_running_loop(None)
             self._real_threads.end()
             self._tasks.clear()
             self._ready.clear()
