@@ -18,6 +18,7 @@ from .startup import running_node
 class Simulated(Program):
     errors = (UnavailableError, ChangeRefusedError)
     retries = True
+    cancels_calls = True
     promotes_learners = True
     model = KeyValue()
 

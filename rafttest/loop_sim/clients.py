@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from copy import deepcopy
 from dataclasses import dataclass
+from random import Random
 from typing import Any, Final
 
 from rafttest.linearizability import Finding, Model, Operation, Verdict, check
@@ -21,6 +22,10 @@ _SEARCH_STEPS: Final = 200_000
 """Maximum steps per key for the linearizability check."""
 _PAUSE_SECONDS: Final = 0.12
 """The time between two calls of one client, on average."""
+_CANCELLED_SHARE: Final = 0.05
+"""The share of calls that get a short timeout, if the Program asks for cancelled calls."""
+_TRIPS_OF_A_CALL: Final = 4
+"""How many messages a proposal at a follower waits for, one after the other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +39,13 @@ class Outcome:
     problem: str = "no answer in time"
 
 
-async def ask(node: NodeProcess, request: Callable[[Any], Awaitable[Any]], seconds: float) -> Outcome:
-    """Make a request in the process of `node`. After `seconds` the client gives up, but the request goes on."""
+async def ask(
+    node: NodeProcess, request: Callable[[Any], Awaitable[Any]], seconds: float, cancel_after: float | None = None
+) -> Outcome:
+    """Make a request in the process of `node`. After `seconds` the client gives up, but the request goes on.
+
+    The request is cancelled if it still runs after `cancel_after` seconds, unless the faults are over by then.
+    """
     program = node.sim.program
     ended: asyncio.Future[Outcome] = node.sim.loop.create_future()
 
@@ -43,7 +53,14 @@ async def ask(node: NodeProcess, request: Callable[[Any], Awaitable[Any]], secon
         if not ended.done():
             ended.set_result(outcome)
 
+    def cancel() -> None:
+        if node.sim.has_faults and task.cancel():
+            node.sim.report.note_cancelled_call(node.id)
+            end(Outcome(problem="the call was cancelled"))
+
     async def serve() -> None:
+        if cancel_after is not None:  # The timer belongs to the process, so a pause delays it and a kill drops it.
+            node.sim.loop.call_later(cancel_after, cancel)
         try:
             outcome = Outcome(is_answered=True, result=deepcopy(await request(node.handle)))
         except program.errors as error:
@@ -55,7 +72,7 @@ async def ask(node: NodeProcess, request: Callable[[Any], Awaitable[Any]], secon
         end(outcome)
 
     node.process.when_dead(lambda: end(Outcome(problem="the process has ended")))
-    node.start_task(serve())
+    task = node.start_task(serve())
     await asyncio.wait([ended], timeout=seconds)
     return ended.result() if ended.done() else Outcome()
 
@@ -76,6 +93,7 @@ class Clients:
         self._sim = sim
         self._cluster = cluster
         self._calls = 0
+        self._cancellations = Random(f"{sim.options.seed} cancellations")
         self._history: dict[int, Operation[Any, Any]] = {}
         self._refused: list[Operation[Any, Any]] = []
         self._answers: dict[int, _Answer] = {}
@@ -114,7 +132,7 @@ class Clients:
         may_take_effect = False
         while True:
             sim.report.note(Kind.REQUEST, node.id, f"gets call {number}", f": {short(call)}")
-            outcome = await ask(node, lambda handle: sim.program.call(handle, call), seconds)
+            outcome = await ask(node, lambda handle: sim.program.call(handle, call), seconds, self._draw_cancellation())
             may_take_effect |= not outcome.is_refused
             may_retry = sim.program.retries and sim.has_faults
             if outcome.is_answered and may_retry and random.random() < 0.1:
@@ -132,6 +150,13 @@ class Clients:
             self._refused.append(self._history.pop(number))
             sim.report.count("calls refused")
         return outcome
+
+    def _draw_cancellation(self) -> float | None:
+        """Return the seconds after which the next call is cancelled, or None if it may finish."""
+        sim, random = self._sim, self._cancellations
+        if sim.program.cancels_calls and sim.has_faults and random.random() < _CANCELLED_SHARE:
+            return random.uniform(0, _TRIPS_OF_A_CALL * sim.options.latency)
+        return None
 
     def _note_answer(self, number: int, node: NodeProcess, operation: Operation[Any, Any]) -> None:
         report = self._sim.report

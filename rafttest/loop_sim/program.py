@@ -43,6 +43,8 @@ class Program(ABC):
         errors: The exceptions by which a call or a membership change may fail, such as `TimeoutError`. The request may
             still take effect, unless `has_no_effect` says otherwise. Any other exception is a violation.
         retries: True if a call takes effect only once, even if a client repeats it at another node.
+        cancels_calls: True to let clients cancel a few calls while the faults last, as `asyncio.wait_for` would. Such a
+            call may or may not take effect.
         promotes_learners: True if the program makes every learner a voter by itself. A learner that is left is then a
             violation.
         model: A `rafttest.linearizability.Model` of your calls. Their results must be linearizable by it.
@@ -68,6 +70,7 @@ class Program(ABC):
 
     errors: tuple[type[Exception], ...] = ()
     retries: bool = False
+    cancels_calls: bool = False
     promotes_learners: bool = False
     model: Model[Any, Any, Any] | None = None
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import concurrent.futures
 import errno
 import hashlib
 import traceback
@@ -22,6 +24,7 @@ UNSUPPORTED: Final = "unsupported"
 _STILL_OPEN: Final = ("lock hold by current process", "is already open in this process")
 """How RocksDB and LMDB refuse a path that the real process has open."""
 _ONE_PROCESS: Final = "All nodes and their restarts share one real process."
+_FUTURE_ERRORS: Final = (asyncio.InvalidStateError, concurrent.futures.InvalidStateError)
 
 
 def is_out_of_descriptors(error: BaseException) -> bool:
@@ -62,6 +65,8 @@ class Report:
         self.observer: Observer | None = None
         self._loop = loop
         self._on_end = on_end
+        self._cancelled_at: dict[int, float] = {}
+        """When a call was last cancelled, by node."""
         self._hash = hashlib.blake2b(digest_size=16)
 
     def count(self, point: str) -> None:
@@ -71,6 +76,11 @@ class Report:
         """Record a check that this run had to skip."""
         if sentence not in self.unchecked:
             self.unchecked.append(sentence)
+
+    def note_cancelled_call(self, node: int) -> None:
+        """Record that a client has cancelled its call at `node`, which may explain a later exception."""
+        self.count("calls cancelled")
+        self._cancelled_at[node] = self._loop.now
 
     def trace_hash(self) -> str:
         """Return the hash of the events and the messages so far."""
@@ -133,6 +143,12 @@ class Report:
         elif is_out_of_descriptors(error):
             way_out = "Close each file descriptor in a `finally` or `with` block."
             self.fail(UNSUPPORTED, f"{sentence}. {_ONE_PROCESS} {way_out}", node)
+        elif isinstance(error, _FUTURE_ERRORS) and node in self._cancelled_at:
+            hint = (
+                f"A call was cancelled there at {self._cancelled_at[node]:.2f} s, which also cancels the future that "
+                "it awaits. Check done() before you set a future's result or exception."
+            )
+            self.fail("no-exception", f"{sentence}. {hint}", node)
         else:
             self.fail("no-exception", f"{sentence}. {advice}".strip(), node)
 

@@ -63,6 +63,7 @@ def test_example_survives_faults_with_its_snapshots_in_files(seed, monkeypatch):
     late_reads, load = [], LogFile.load
     monkeypatch.setattr(snapshot_files, "INLINE_BYTES", 0)
     monkeypatch.setattr(LogFile, "load", lambda *arguments: late_reads.append(1) or load(*arguments))
+    monkeypatch.setattr(Simulated, "cancels_calls", False)  # These seeds have late reads without cancellation.
     result = run(seed, program=Simulated(), seconds=5, pages=None)
     assert (bool(result), result.unchecked) == (True, []), str(result)
     assert late_reads

@@ -1,0 +1,58 @@
+"""Clients cancel calls if a Program asks for that."""
+
+import asyncio
+import json
+import uuid
+
+import pytest
+from loop_programs import Tutorial
+
+from rafttest.loop_sim import run
+from rafttest.loop_sim.options import FAULT_SHARES
+
+pytestmark = pytest.mark.long
+
+
+class Careful(Tutorial):
+    cancels_calls = True
+
+
+class Careless(Tutorial):
+    """Its loop sets the result of a future without asking whether that was cancelled."""
+
+    model = None
+
+    class replica(Tutorial.replica):
+        def acknowledge(self, request_id):
+            if request_id in self.pending:
+                self.pending.pop(request_id).set_result(None)
+
+    async def call(self, replica, call):
+        id = uuid.uuid4().hex
+        replica.node.propose(json.dumps({"id": id, "writes": {}}).encode())
+        replica.transport.wake()
+        replica.pending[id] = asyncio.get_running_loop().create_future()
+        await replica.pending[id]
+
+
+def run_calmly(program, seconds=8):
+    return run(1, program=program, seconds=seconds, without=list(FAULT_SHARES), pages=None)
+
+
+def test_result_for_a_cancelled_future_is_found_only_on_request():
+    program = Careless()
+    assert run_calmly(program)
+    program.cancels_calls = True
+    detail = run_calmly(program).violation.detail
+    assert "InvalidStateError" in detail
+    assert "call was cancelled" in detail
+
+
+def test_cancelled_call_may_take_effect():
+    result = run_calmly(Careful(), seconds=15)
+    assert result, str(result)
+    assert 0 < result.counts["calls cancelled"] < result.counts["calls answered"] / 10
+
+
+def test_run_without_a_time_of_faults_is_unchanged():
+    assert run_calmly(Careful(), seconds=0).trace_hash == run_calmly(Tutorial(), seconds=0).trace_hash
