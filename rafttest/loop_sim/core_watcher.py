@@ -32,6 +32,7 @@ class CoreWatcher:
         self.has_transport = False
         self.has_own_log = False
         self.has_deferred_write = False
+        self.has_received_snapshot = False
         self.applied = 0
         self.applied_at_start = 0
         self.origin = ""
@@ -122,6 +123,7 @@ class CoreWatcher:
         self._sim.promises.check_received(self._id, m)
         if m.snapshot is not None and m.snapshot.metadata.index > self.applied:
             self.origin = f" (was sent a snapshot of index {m.snapshot.metadata.index})"
+            self.has_received_snapshot = True
             self._sim.report.count("snapshots received")
             self._sim.on_snapshot_received(self._id)
 

@@ -53,7 +53,7 @@ def watch_files(patches: Patches) -> None:
 
 
 def describe_unseen_syncs() -> str:
-    """During a run, return a sentence for `unchecked` if a program can sync unseen, and otherwise an empty string."""
+    """While files are watched, return a sentence for `unchecked` if a program can sync unseen, or an empty string."""
     for name in ("fsync", "fdatasync", "sync"):
         real = getattr(getattr(os, name, None), "__wrapped__", None)
         # If the test has put a mock in the function's place, its holders say nothing about the program.

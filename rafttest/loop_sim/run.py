@@ -19,7 +19,7 @@ from pyraft.command import shell_word
 from pyraft.user_input import StrPath
 from rafttest.loop_sim.checker import History
 from rafttest.loop_sim.cluster import Cluster
-from rafttest.loop_sim.file_calls import describe_unseen_syncs
+from rafttest.loop_sim.file_calls import describe_unseen_syncs, watch_files
 from rafttest.loop_sim.options import SECONDS, SIZE, LoopSeed, Options
 from rafttest.loop_sim.patches import Patches
 from rafttest.loop_sim.program import Program
@@ -39,6 +39,14 @@ from rafttest.virtual.time_limit import obey_time_limit
 _LAST_EVENTS: Final = 40
 _ONE_RUN_AT_A_TIME: Final = threading.Lock()
 """Serializes runs. A run patches functions and changes the working directory, which all threads share."""
+
+
+class UncheckedSyncsWarning(UserWarning):
+    """A seed has passed only when it was repeated without `unsynced`, so a sync may be missing.
+
+    Some object has held a function such as `os.fsync` since before the run, and calls through it are not seen. Store a
+    function of your own that calls it, or pass `without=["unsynced"]` to do without the check.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +87,6 @@ class _Run(NamedTuple):
     history: History
     has_lost_files: bool
     """True if a power loss has undone unsynced changes of a node's own files."""
-    unseen_syncs: str
-    """The sentence of `describe_unseen_syncs`, if the run was asked for it."""
 
 
 def run(
@@ -97,8 +103,9 @@ def run(
     The run stops at the first violation. Unless `pages` is None, it is then repeated to render an HTML timeline that
     opens at the cause. The violation `unsupported` gets neither a page nor a command.
 
-    A seed that fails after own files have lost data is repeated without `unsynced`. The repeat is reported if it
-    violates the same invariant, or if the program may have synced in a way that the simulator cannot see.
+    If a seed fails after own files have lost data, and some object holds a real sync function, the program may have
+    synced unseen. The seed is then repeated without `unsynced`, and the repeat is reported. If that passes, `run` gives
+    an `UncheckedSyncsWarning`.
 
     Args:
         seed: The seed for all random choices.
@@ -115,7 +122,7 @@ def run(
     Raises:
         TypeError: `program` is not an instance of `Program`.
         ValueError: `size`, `seconds` or a name in `without` is invalid.
-        RuntimeError: An event loop is running in this thread.
+        RuntimeError: An event loop is running in this thread. Call `run` through `asyncio.to_thread` there.
 
     Example:
         ```python
@@ -128,6 +135,9 @@ def run(
     one = LoopSeed(seed, (without,) if isinstance(without, str) else tuple(without), size=size, fault_seconds=seconds)
     command = _command_for(program)  # The run may add attributes to the program.
     result = simulate(one, program)
+    if result and one.options().allows("unsynced") and not result.options.allows("unsynced"):
+        sentence = f"Seed {seed} passes only if unsynced writes survive a power loss. {result.unchecked[0]}"
+        warnings.warn(sentence, UncheckedSyncsWarning, stacklevel=2)
     if result.violation is None or result.violation.invariant == UNSUPPORTED:
         return result
     one = reported_run(one, result)
@@ -144,11 +154,19 @@ def simulate(one: LoopSeed, program: Program, *, keeps_all: bool = False) -> Res
     violation = first.result.violation
     if violation is None or violation.invariant == UNSUPPORTED or not first.has_lost_files:
         return first.result
-    second = _simulate(one.leave_out(["unsynced"]), program, keeps_all=keeps_all, seeks_unseen_syncs=True)
-    if second.unseen_syncs:
-        return replace(second.result, unchecked=[second.unseen_syncs, *second.result.unchecked])
-    is_same = second.result.violation is not None and second.result.violation.invariant == violation.invariant
-    return second.result if is_same else first.result
+    if not (unseen_syncs := _find_unseen_syncs()):
+        return first.result
+    second = _simulate(one.leave_out(["unsynced"]), program, keeps_all=keeps_all).result
+    return replace(second, unchecked=[unseen_syncs, *second.unchecked])
+
+
+def _find_unseen_syncs() -> str:
+    """Replace the file functions as a run does, and describe what still holds a real sync function, if anything."""
+    with _ONE_RUN_AT_A_TIME, _own_garbage(), Patches(lambda: None) as patches:
+        gc.collect()  # Garbage that holds a sync function must not count.
+        watch_files(patches)
+        patches.install()
+        return describe_unseen_syncs()
 
 
 def reported_run(one: LoopSeed, result: Result) -> LoopSeed:
@@ -178,21 +196,18 @@ def write_page(one: LoopSeed, program: Program, failure: Result, directory: Path
     return f"page: {path}"
 
 
-def _simulate(
-    one: LoopSeed, program: Program, *, keeps_all: bool = False, draws: bool = False, seeks_unseen_syncs: bool = False
-) -> _Run:
+def _simulate(one: LoopSeed, program: Program, *, keeps_all: bool = False, draws: bool = False) -> _Run:
     options = one.options()
     if asyncio._get_running_loop() is not None:
-        raise RuntimeError("the simulator has its own event loop; call run() from a function that is not async")
+        raise RuntimeError(
+            "the simulator has its own event loop, but one is running in this thread; call run() from a program that "
+            "is not async, or use `await asyncio.to_thread(run, seed, program=...)`"
+        )
     with _ONE_RUN_AT_A_TIME, obey_time_limit(), _temporary_home() as home, _own_garbage():
-        if seeks_unseen_syncs:
-            gc.collect()  # Garbage that holds a sync function must not count.
-        return outside().run(_simulate_in, home, options, program, keeps_all, draws, seeks_unseen_syncs)
+        return outside().run(_simulate_in, home, options, program, keeps_all, draws)
 
 
-def _simulate_in(
-    home: Path, options: Options, program: Program, keeps_all: bool, draws: bool, seeks_unseen_syncs: bool
-) -> _Run:
+def _simulate_in(home: Path, options: Options, program: Program, keeps_all: bool, draws: bool) -> _Run:
     sim = Simulation(options, program)
     cluster = Cluster(sim, home)
     drawing = sim.report.observer = Drawing(sim, cluster) if draws else None
@@ -200,12 +215,11 @@ def _simulate_in(
         replace_stdlib(patches, sim)
         watch_pyraft(patches)
         patches.install()
-        unseen_syncs = describe_unseen_syncs() if seeks_unseen_syncs else ""
         try:
             _play(sim, cluster)
             html = "" if drawing is None else page(drawing.finish())
             has_lost_files = any(disk.has_lost_files for disk in cluster.disks.values())
-            return _Run(_result(sim, keeps_all), html, sim.checker.history(), has_lost_files, unseen_syncs)
+            return _Run(_result(sim, keeps_all), html, sim.checker.history(), has_lost_files)
         finally:
             cluster.unwind()
 
@@ -300,6 +314,6 @@ def _command_for(program: Program) -> Callable[[LoopSeed], str] | None:
 
     def command(one: LoopSeed) -> str:
         line = f"python -m rafttest sim-loop {target} {one.arguments()}"
-        return line if is_found else shell.importing_from(root, line)
+        return shell.for_users_class(line, None if is_found else root)
 
     return command

@@ -216,10 +216,12 @@ class Scenario:
             return await self._find_outage()
         if node.core.applied >= index:
             return None
+        lag = f"the new node {id} has applied only {node.core.applied} of {index} entries, while no calls were made."
+        if not node.core.has_received_snapshot:
+            return id, f"{lag} Does the transport of every member learn its address?"
         return id, (
-            f"the new node {id} has applied only {node.core.applied} of {index} entries, while no calls were made. If "
-            "you compact the log, make a snapshot after each change of members, because a new member ignores a "
-            "snapshot that does not list it."
+            f"{lag} If you compact the log, make a snapshot after each change of members, because a new member ignores "
+            "a snapshot that does not list it."
         )
 
     async def _find_learner(self) -> Problem | None:

@@ -28,6 +28,7 @@ from rafttest.seeds.dask import spread_on_cluster
 from rafttest.seeds.fingerprint import fingerprint
 from rafttest.seeds.processes import HANG_SECONDS, WorkerDiedError, spread_on_processes
 from rafttest.seeds.results import Kept, Results, current_commit
+from rafttest.seeds.shell import for_users_class
 from rafttest.seeds.violation import Violation
 
 _MAX_SHRUNK: Final = 3
@@ -198,6 +199,8 @@ class Campaign(Generic[R]):
         self.jobs: int = options.jobs
         self.dask: str | None = options.dask
         self.commit = current_commit()
+        self._command = for_users_class(simulator.command) if simulator.target else simulator.command
+        """The command as it is printed. Results are stored under the plain one, whatever the hash seed is."""
         self._sources = self.commit
         """Identifies the simulated code in the results file."""
         if simulator.target and options.results is not None:
@@ -242,12 +245,12 @@ class Campaign(Generic[R]):
         except WorkerDiedError:
             print("error: a worker process has died", file=sys.stderr)
             for arguments in self._unfinished:
-                print(f"  perhaps with: {self.simulator.command} {arguments}", file=sys.stderr)
+                print(f"  perhaps with: {self._command} {arguments}", file=sys.stderr)
             return 2
         except KeyboardInterrupt:
             self.bar.clear()
             for arguments in self._unfinished:
-                print(f"interrupted: {self.simulator.command} {arguments}", file=sys.stderr)
+                print(f"interrupted: {self._command} {arguments}", file=sys.stderr)
             raise
         self.bar.clear()
         for arguments in self._unfinished:
@@ -335,7 +338,7 @@ class Campaign(Generic[R]):
             self.bar.clear()
             _say(f"seed {kept.seed} violates {kept.violation}")
             print("  not run: this result is stored in the file of --results")
-            print(f"  again: {self.simulator.command} {kept.arguments}")
+            print(f"  again: {self._command} {kept.arguments}")
 
     def _give_up(self, one: R) -> None:
         self._fail_without_result(one, "kills the workers that run it, also when it runs alone")
@@ -350,7 +353,7 @@ class Campaign(Generic[R]):
         self.violations += 1
         self.bar.clear()
         print(f"seed {one.seed} {problem}")
-        print(f"  again: {self.simulator.command} {one.arguments()}")
+        print(f"  again: {self._command} {one.arguments()}")
 
     def _count(self, kept: Kept) -> None:
         self.seeds += 1
@@ -373,7 +376,7 @@ class Campaign(Generic[R]):
             _say("".join(result.last_events), end="")
         _say(f"seed {one.seed} violates {violation}")
         _say(f"  commit {self.commit}; {result.options}")
-        print(f"  again: {simulator.command} {one.arguments()}")
+        print(f"  again: {self._command} {one.arguments()}")
         if self.shrunk < _MAX_SHRUNK:
             self.shrunk += 1
             self._show_shrunk(one, violation.invariant, result.events)
@@ -396,7 +399,7 @@ class Campaign(Generic[R]):
             _say(f"  reduced to fewer faults, with {ends.events} events: {ends.violation}")
         else:
             print("  not shrunk, because no simpler run was found")
-        print(f"  again: {simulator.command} {smaller.arguments()} --trace")
+        print(f"  again: {self._command} {smaller.arguments()} --trace")
         if explanation:
             _say(f"  {explanation}")
 

@@ -146,9 +146,13 @@ def test_the_progress_bar_is_erased_with_spaces(windows):
     assert terminal.getvalue() == f"\r\r{line}\r{' ' * len(line)}\r"
 
 
-def test_a_command_to_repeat_has_no_syntax_of_posix(windows):
+def test_a_command_to_repeat_has_no_syntax_of_posix(windows, monkeypatch):
     assert [shell_word(word) for word in ("zo\xeb:App", "my app:App")] == ["zo\xeb:App", '"my app:App"']
-    assert shell.importing_from(Path("my tests"), "python -m rafttest") == "in my tests, run: python -m rafttest"
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    assert shell.for_users_class("python") == "python"
+    assert shell.for_users_class("python", Path("my tests")) == "in my tests, run: python"
+    monkeypatch.setenv("PYTHONHASHSEED", "5")
+    assert shell.for_users_class("python", Path("my tests")) == "with PYTHONHASHSEED=5, in my tests, run: python"
 
 
 # -- the loop simulator

@@ -83,7 +83,7 @@ def test_a_stored_failure_is_named_until_the_program_changes(tmp_path):
     assert code == 1
     assert said.startswith("seed 1 violates ")
     assert "first bug" in said
-    assert "  again: python -m rafttest sim-loop mine:Mine --seed 1 --until 1\n" in said
+    assert " python -m rafttest sim-loop mine:Mine --seed 1 --until 1\n" in said
     assert NOT_RUN in said
     write(tmp_path / "mine.py", PROGRAM.format("second bug"))
     assert "second bug" in simulate(tmp_path, "sim-loop", "mine:Mine")[1]

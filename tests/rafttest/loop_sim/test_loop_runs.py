@@ -16,8 +16,9 @@ from unittest.mock import patch
 import pytest
 from loop_programs import LogFile, OwnIo, Tutorial, doing
 
+from pyraft.io import Transport
 from rafttest.__main__ import main
-from rafttest.loop_sim import run
+from rafttest.loop_sim import UncheckedSyncsWarning, run
 from rafttest.loop_sim.disk import Disk
 from rafttest.loop_sim.options import FAULT_SHARES
 
@@ -59,6 +60,17 @@ class Forgets(OwnIo):
             pass
 
 
+class NeverSyncs(OwnIo):
+    class log_class(LogFile):
+        def sync(self, file):
+            pass
+
+
+class Broken(Tutorial):
+    def create_node(self, place, storage):
+        raise ValueError("a mistake")
+
+
 class Interrupted(Tutorial):
     def create_node(self, place, storage):
         interrupt()
@@ -71,7 +83,9 @@ class Interrupted(Tutorial):
 )
 def test_log_that_syncs_through_a_stored_function_passes_as_unchecked(store):
     holder = store(os.fsync)
-    result = run_power_losses(syncing_by(lambda file: holder.func(file.fileno())))
+    with pytest.warns(UncheckedSyncsWarning, match=r"Seed 1 .* has held os\.fsync") as caught:
+        result = run_power_losses(syncing_by(lambda file: holder.func(file.fileno())))
+    assert [one.filename for one in caught] == [__file__]
     assert result, str(result)
     assert "has held os.fsync" in result.unchecked[0]
 
@@ -108,7 +122,56 @@ def test_missing_sync_is_found_while_the_function_is_mocked():
         assert_missing_sync_is_found()
 
 
-def test_failure_that_needs_no_lost_data_is_reported_without_it(tmp_path):
+def test_seed_is_not_repeated_without_a_holder():
+    first_starts = []
+
+    class Counted(Forgets):
+        def start(self, place):
+            if place.is_first_start:
+                first_starts.append(place.id)
+            return super().start(place)
+
+    assert "unsynced changes" in run_power_losses(Counted()).violation.detail
+    assert sorted(first_starts) == [1, 2, 3]
+
+
+@pytest.mark.filterwarnings("error")
+def test_seed_that_passes_at_once_does_not_warn_beside_a_holder():
+    _holder = [os.fsync]
+    assert run_power_losses(OwnIo())
+    assert run(1, program=NeverSyncs(), seconds=0, without=[*ONLY_POWER, "unsynced"], pages=None)
+
+
+@pytest.mark.filterwarnings("error")
+def test_command_lists_unseen_syncs_in_place_of_the_warning(capsys):
+    _holder = [os.fsync]
+    assert (
+        main(["sim-loop", f"{__name__}:NeverSyncs", "--seed=1", "--seconds=0", "--without", ",".join(ONLY_POWER)]) == 0
+    )
+    assert "Missing syncs were not looked for" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("hash_seed", "start"), [("0", "PYTHONHASHSEED=0 "), ("random", "")])
+def test_printed_commands_carry_a_known_hash_seed(hash_seed, start, monkeypatch, tmp_path, capsys):
+    monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
+    assert f"again: {start}PYTHONPATH=" in str(run_calmly(Broken()))
+    assert main(["sim-loop", f"{__name__}:Broken", "--seed=1", "--seconds=0", f"--pages={tmp_path}"]) == 1
+    assert capsys.readouterr().out.count(f"again: {start}python -m") == 2
+
+
+def test_new_member_that_nothing_reaches_is_not_told_of_snapshots():
+    class Unconnected(Tutorial):
+        def transport(self, node):
+            peers = {id: self.module.ADDRESSES[id] for id in (1, 2, 3, node.config.id)}
+            return Transport(node, group="demo", peers=peers)
+
+    detail = run(1, program=Unconnected(), seconds=0, without=["last-lag"], pages=None).violation.detail
+    assert "learn its address" in detail
+    assert "make a snapshot" not in detail
+
+
+def test_repeat_that_fails_too_is_reported(tmp_path):
+    _holder = [os.fsync]
     detail = run_power_losses(Forgets(), tmp_path).violation.detail
     assert "unsynced changes" not in detail
     assert ",unsynced --seconds 0" in detail
@@ -116,6 +179,7 @@ def test_failure_that_needs_no_lost_data_is_reported_without_it(tmp_path):
 
 
 def test_command_repeats_shrinks_and_draws_the_reported_run(tmp_path, capsys):
+    _holder = [os.fsync]
     flags = ["--seed", "1", "--seconds", "0", "--without", ",".join(ONLY_POWER), "--pages", str(tmp_path)]
     assert main(["sim-loop", f"{__name__}:Forgets", *flags]) == 1
     output = capsys.readouterr().out
