@@ -47,6 +47,7 @@ def cancel_at_time_limit(test: asyncio.Future[Any]) -> Iterator[None]:
     loop = test.get_loop()
 
     def handle(handler: Callable[..., object], *arguments: object) -> None:
+        __tracebackhide__ = True  # pytest then shows the line that hung.
         try:
             handler(*arguments)
         except Exception:
