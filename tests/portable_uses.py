@@ -31,6 +31,22 @@ SECONDS = 600
 
 BYTES_THAT_TEXT_MODE_CHANGES = b"\n \r\n \x1a "
 
+RESET_IN_ASYNCIO = re.compile(
+    r"Traceback \(most recent call last\):\n(?: .*\n)*"
+    r'  File ".*proactor_events\.py", line \d+, in _call_connection_lost\n'
+    r" +self\._sock\.shutdown\(.*\n(?:[ ~^]+\n)?"
+    r"(?:Connection\w+|OS)Error: .*"
+)
+"""On Windows, asyncio logs this if it shuts down a socket that the peer has reset. No program can prevent it."""
+
+BLOCKING_NODE = """
+from pyraft.service import BlockingNode, Service
+
+with BlockingNode(Service()) as node, node.lock("runs"):
+    node.kv.set("runs", node.kv.get("runs", 0) + 1)
+    print(node.kv.get("runs"))
+"""
+
 REFUSED_ON_WINDOWS = (
     "-m pyraft.examples.raftexample serve --log rocksdb",
     "-m pyraft.examples.raftexample convert .",
@@ -80,11 +96,19 @@ def tails_of(nodes):
     return "".join(f"\nnode {id}:\n{nodes.tail(id)}" for id in nodes.nodes)
 
 
+def without_resets(log):
+    """Remove asyncio's tracebacks after a reset. The lines of a local cluster are first sorted by their node."""
+    by_node = {}
+    for node, line in re.findall(r"^(\d+ \| )?(.*\n?)", log, re.MULTILINE):
+        by_node.setdefault(node, []).append(line)
+    return "".join(RESET_IN_ASYNCIO.sub("", "".join(lines)) for lines in by_node.values())
+
+
 def stop_in_good_order(nodes):
     """Stop all nodes. None may have logged a traceback, or a file that Windows has refused."""
     assert nodes.stop_all(SECONDS), tails_of(nodes)
     for child in nodes.nodes.values():
-        log = log_of(child)
+        log = without_resets(log_of(child))
         found = re.search(r"Traceback|\[WinError (3|5|32|145)\]", log)
         assert not found, f"{child.log.name} has:\n{log[max(0, found.start() - 500) : found.end() + 2500]}"
 
@@ -189,6 +213,13 @@ def restart_the_first_tables(folder):
             stop_in_good_order(nodes)
 
 
+def restart_a_blocking_node(folder):
+    names = ("PYRAFT_LISTEN", "PYRAFT_CLIENT_LISTEN", "PYRAFT_ADMIN_LISTEN")
+    variables = {name: f"{LOOPBACK}:{port}" for name, port in zip(names, free_ports(3), strict=True)}
+    variables["PYRAFT_SECRET"] = Secret.generate()
+    assert [output_of(folder, "-c", BLOCKING_NODE, **variables) for _ in range(2)] == ["1\n", "2\n"]
+
+
 def is_listening(address):
     with suppress(OSError), socket.create_connection(address.split(":"), timeout=30):
         return True
@@ -232,6 +263,7 @@ USES = {
     "replay": replay_traces_and_old_recordings,
     "host": restart_the_first_host,
     "tables": restart_the_first_tables,
+    "blocking_node": restart_a_blocking_node,
     "raft_cluster": run_a_test_with_raft_cluster,
     "simulators": simulate,
 }
