@@ -374,8 +374,12 @@ def _print_output(id: int, process: subprocess.Popen[bytes]) -> None:
     """Print the standard error of a node until it ends."""
 
     def say(line: str) -> None:
-        with suppress(OSError):  # if the reader of our output has exited, keep draining so the node does not block
-            print(f"{line}\n", end="", flush=True)  # one write, so that the lines of two threads do not mix
+        line += "\n"  # one write, so that the lines of two threads do not mix
+        with suppress(OSError, ValueError):  # The node needs its pipe drained even if our own output has been closed.
+            try:
+                print(line, end="", flush=True)
+            except UnicodeEncodeError:
+                print(line.encode("ascii", errors="backslashreplace").decode(), end="", flush=True)
 
     assert process.stderr is not None
     with process.stderr:

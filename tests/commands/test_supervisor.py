@@ -1,6 +1,7 @@
 """`pyraft.processes`, with programs that stand in for nodes."""
 
 import asyncio
+import io
 import socket
 import subprocess
 import sys
@@ -105,3 +106,22 @@ def test_a_reserved_port_is_held_until_its_node_is_forgotten():
         socket.create_server(address).close()
         with pytest.raises(OSError, match="in use"):
             other.bind(address)
+
+
+def exit_code_of_a_talkative_node():
+    program = r"import sys; sys.stderr.buffer.write(b'\xc3\xa9\n\xff\n' + (b'x' * 9999 + b'\n') * 50)"
+    with Supervisor({1: Child([sys.executable, "-c", program])}) as cluster:
+        cluster.start(1)
+        return cluster.wait(1, 60)
+
+
+def test_only_a_line_that_cannot_be_encoded_is_escaped(monkeypatch):
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(file := io.BytesIO(), encoding="cp1252"))
+    assert exit_code_of_a_talkative_node() == 0
+    assert file.getvalue().splitlines()[:2] == [b"1 | \xe9", rb"1 | \ufffd"]
+
+
+def test_a_closed_output_ends_no_node(monkeypatch):
+    monkeypatch.setattr(sys, "stdout", io.StringIO())
+    sys.stdout.close()
+    assert exit_code_of_a_talkative_node() == 0
