@@ -11,7 +11,16 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-__all__ = ["command_line", "import_root", "run_command", "shell_lines", "shell_word", "what_is_missing"]
+__all__ = [
+    "can_be_pasted",
+    "command_line",
+    "import_root",
+    "run_command",
+    "shell_lines",
+    "shell_word",
+    "shell_word_or",
+    "what_is_missing",
+]
 
 EXTRAS: Final = {
     "aiohttp": "examples",
@@ -28,6 +37,11 @@ EXTRAS: Final = {
 
 _POSIX_MODULES: Final = ("fcntl", "resource")
 
+_SPECIAL_TO_CMD: Final = r'"|%.*%|!.*!'
+"""What ends double quotes in cmd, or is expanded inside them."""
+_SPECIAL_TO_POWERSHELL: Final = r'[`"\u201c\u201d\u201e]|\$(?![\\ ]|\Z)'
+"""The same for PowerShell, which accepts typographic quotes too."""
+
 
 def what_is_missing(error: ModuleNotFoundError, extra: str = "") -> str:
     """Return a phrase "needs ..." that explains an import error caused by a missing extra or a non-POSIX system.
@@ -37,7 +51,8 @@ def what_is_missing(error: ModuleNotFoundError, extra: str = "") -> str:
     module = (error.name or "").partition(".")[0]
     if module in EXTRAS:
         extra = extra or EXTRAS[module]
-        return f"needs the extra `{extra}` ({module} is missing): pip install 'pyraft-core[{extra}]'"
+        requirement = shell_word(f"pyraft-core[{extra}]")
+        return f"needs the extra `{extra}` ({module} is missing): pip install {requirement}"
     if module in _POSIX_MODULES:
         return "needs a POSIX system, such as Linux or macOS; on Windows, use WSL"
     raise error
@@ -75,20 +90,42 @@ def command_line(package: str) -> str:
 def shell_word(text: str) -> str:
     """Quote `text`, such as a path, as one word of a command that is printed for the user.
 
-    On Windows, cmd still expands `%NAME%` inside the quotes, and PowerShell `$NAME`.
+    Quotes do not protect every text. For one that the user has not typed, use `can_be_pasted` or `shell_word_or`.
     """
     if sys.platform == "win32":
         return text if re.fullmatch(r"[\w:./\\-]+", text) else f'"{text}"'
     return shlex.quote(text)
 
 
+def can_be_pasted(*texts: str) -> bool:
+    """Return whether a printed command with `shell_word` of each text passes them on unchanged when it is pasted.
+
+    On Windows this must hold in both cmd and PowerShell, whose escapes differ.
+    """
+    line = " ".join(texts)  # For cmd, the name of a variable may begin in one word and end in another.
+    if sys.platform == "win32":
+        escapes_its_quote = any(shell_word(text).endswith('\\"') for text in texts)
+        if escapes_its_quote or re.search(f"{_SPECIAL_TO_CMD}|{_SPECIAL_TO_POWERSHELL}", line):
+            return False
+    return line.isprintable()
+
+
+def shell_word_or(text: str, placeholder: str) -> str:
+    """Return `shell_word(text)` if that can be pasted, and otherwise `placeholder`, for the user to fill in."""
+    return shell_word(text) if can_be_pasted(text) else placeholder
+
+
 def shell_lines(variables: Mapping[str, str], commands: Sequence[str] = ()) -> list[str]:
     """Return the lines that a user pastes to set environment `variables`, and then to run `commands`.
 
-    On Windows, they come once for cmd and once for PowerShell, each under a heading.
+    On Windows, they come once for cmd and once for PowerShell, each under a heading. If a value cannot be pasted, the
+    only line says so.
     """
+    for name, value in variables.items():
+        if not value.isprintable() or (sys.platform == "win32" and re.search(_SPECIAL_TO_CMD, value)):
+            return [f"# No commands are shown, because the value of {name} cannot be quoted."]
     if sys.platform == "win32":
-        literals = {name: value.replace("'", "''") for name, value in variables.items()}
+        literals = {name: re.sub(r"(['\u2018-\u201b])", r"\1\1", value) for name, value in variables.items()}
         return [
             "In cmd:",
             *(f'    set "{name}={value}"' for name, value in variables.items()),

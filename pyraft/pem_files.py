@@ -14,7 +14,6 @@ import ipaddress
 import logging
 import os
 import re
-import shlex
 import ssl
 import stat
 import sys
@@ -26,6 +25,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
+from pyraft.command import shell_word_or
 from pyraft.user_input import InputError, StrPath, decode_text, printable
 from pyraft.util import native
 from pyraft.util.secret_files import read_limited
@@ -271,7 +271,7 @@ def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
         if "ENCRYPTED" in label or "Proc-Type:" in body:
             if kind == "CERTIFICATE":
                 continue
-            way_out = f"openssl pkey -in {shlex.quote(os.fspath(path))} -out plain.key"
+            way_out = f"openssl pkey -in {shell_word_or(os.fspath(path), 'FILE')} -out plain.key"
             raise _refusal(path, f"the key is encrypted with a passphrase; make one without: {way_out}")
         letters = "".join(body.replace("\\r", "").replace("\\n", "").split())  # drop escapes copied from JSON
         rows = (letters[at : at + 64] for at in range(0, len(letters), 64))

@@ -17,6 +17,7 @@ import os
 import struct
 import sys
 from ctypes.wintypes import HANDLE
+from urllib.parse import unquote, urlsplit
 
 # The standard library has another way for each of these.
 sys.modules["_wmi"] = None
@@ -79,7 +80,9 @@ def check_name(path, new_handle=None):
 
 
 def check_opening(event, arguments):
-    if event in ("open", "os.mkdir", "sqlite3.connect") and not isinstance(arguments[0], int):
+    if event == "sqlite3.connect" and str(arguments[0]).startswith("file:"):
+        check_name(normalized(unquote(urlsplit(str(arguments[0])).path)))
+    elif event in ("open", "os.mkdir", "sqlite3.connect") and not isinstance(arguments[0], int):
         check_name(normalized(arguments[0]))
     elif event == "msvcrt.open_osfhandle":  # The first event of a file that was opened with CreateFileW.
         handle = arguments[0]

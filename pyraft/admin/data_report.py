@@ -11,6 +11,7 @@ import msgspec
 
 from pyraft.admin.data import Claimant, JobRow, KeyRow, Listing, LockRow, TurnRow
 from pyraft.admin.report import print_json, say, table
+from pyraft.command import shell_word_or
 from pyraft.user_input import printable
 
 _VALUE_CHARACTERS: Final = 200
@@ -27,7 +28,7 @@ def print_listing(what: str, listing: Listing[Any], *, is_json: bool) -> None:
     why = f" ({listing.why_stale})" if listing.why_stale else ""
     notes = [f"{how} {listing.node} at index {listing.applied}{why}"]
     if listing.next is not None:
-        notes.append(f"more follow: --after {listing.next}")
+        notes.append(f"more follow: --after {shell_word_or(listing.next, 'CURSOR')}")
     if listing.level == 1 and what != "keys":
         notes.append("hint: lock holders and job results are known from protocol version 2 on; see `pyraft upgrade`")
     say([*(lines or [f"no {what}"]), "", *notes])

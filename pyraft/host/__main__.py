@@ -13,7 +13,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Iterable
 
-from pyraft.command import shell_word
+from pyraft.command import can_be_pasted, shell_word
 from pyraft.host.backup import Backup, restore, restore_all, verify, verify_all
 from pyraft.host.errors import LogError
 from pyraft.host.identity import MAX_ID, normalize_address
@@ -180,6 +180,8 @@ def _advise(choice: Choice) -> None:
     command = f"  pyraft recover {shell_word(str(choice.directory))} --group={shell_word(choice.group)}"
     if choice.needs_new_id:
         _say(f"  node {choice.node} was leaving it, and needs a new id; if it has other groups, recover a copy:")
+    if not can_be_pasted(str(choice.directory), choice.group):
+        command = "  the name or the path cannot be quoted for every shell; type the command yourself, with --group"
     _say(f"{command} --as NEW_ID" if choice.needs_new_id else command)
     if has_drawn_id(choice.directory):
         print(f"  afterwards {_LISTED}")

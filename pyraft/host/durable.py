@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from pyraft.host.base import forks, open_files
+from pyraft.host.base.sqlite_paths import database_uri
 from pyraft.host.durable_connection import StateConnection
 from pyraft.host.durable_settings import Query
 from pyraft.host.durable_warnings import ReplicaWarnings
@@ -170,7 +171,9 @@ class SqliteStateMachine(ABC):
 
         Example:
             ```python
-            uri = notes.database_path().as_uri() + "?mode=ro"
+            from urllib.parse import quote
+
+            uri = "file:" + quote(bytes(notes.database_path()), safe="") + "?mode=ro"
             with closing(sqlite3.connect(uri, uri=True)) as connection:
                 rows = connection.execute("SELECT text FROM notes").fetchall()
             ```
@@ -527,7 +530,7 @@ class _Capture:
 
     def write(self, writer: SnapshotWriter) -> None:
         try:
-            with closing(sqlite3.connect(self._copy, isolation_level=None)) as target:
+            with closing(sqlite3.connect(database_uri(self._copy), uri=True, isolation_level=None)) as target:
                 target.execute("PRAGMA synchronous=OFF")  # the snapshot writer fsyncs the file
                 self._copy_pages(target, writer)
                 target.execute("PRAGMA journal_mode=DELETE")
@@ -581,7 +584,7 @@ def _unless_in_use() -> Iterator[None]:
 
 def _connect(path: Path, mode: str, kind: type[C]) -> C:
     """Open a database with `mode` "ro" (read), "rw" (read and write) or "rwc" (also create)."""
-    uri = f"{path.absolute().as_uri()}?mode={mode}"
+    uri = database_uri(path, f"mode={mode}")
     connection = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False, factory=kind)
     if isinstance(connection, StateConnection):
         forks.own(connection)

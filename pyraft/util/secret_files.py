@@ -15,12 +15,12 @@ from __future__ import annotations
 import io
 import logging
 import os
-import shlex
 import stat
 import sys
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from pyraft.command import shell_word_or
 from pyraft.user_input import InputError, StrPath, decode_text, printable
 from pyraft.util import native
 
@@ -63,7 +63,7 @@ def _check(path: str, found: os.stat_result) -> None:
     of_others = stat.S_IRWXO | (stat.S_IWGRP if found.st_uid == 0 else stat.S_IRWXG)
     if not mode & of_others or not stat.S_ISREG(found.st_mode) or os.statvfs(path).f_flag & os.ST_RDONLY:
         return
-    way_out = f"chmod 600 {shlex.quote(path)}"
+    way_out = f"chmod 600 {shell_word_or(path, 'FILE')}"
     if mode & stat.S_IWOTH:
         raise ValueError(f"{path} has secrets, and every user may change it (mode {mode:04o}): {way_out}")
     if (key := (os.path.abspath(path), mode)) not in _warned:

@@ -6,7 +6,6 @@ A new directory is built in DIRECTORY/converting, and renamed to DIRECTORY/conve
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import sqlite3
 import sys
@@ -17,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.admin import is_loopback
-from pyraft.command import command_line
+from pyraft.command import command_line, shell_word_or
 from pyraft.host import DataDirectoryError, LogError
 from pyraft.host.conversion import CONVERTED
 from pyraft.host.support import sync_directory
@@ -173,15 +172,16 @@ def _choose_again(olds: Sequence[OldDirectory], records: Mapping[int, Record]) -
 
 def _how_to_start(cluster: NewCluster, paths: Mapping[int, Path]) -> str:
     program = command_line((__package__ or "").rpartition(".")[0])
-    common = ["--cluster", ",".join(f"{id}={address}" for id, address in cluster.addresses.items())]
+    addresses = ",".join(f"{id}={address}" for id, address in cluster.addresses.items())
+    common = ["--cluster", shell_word_or(addresses, "ADDRESSES")]
     if cluster.name != Settings.cluster_name:
-        common.append(f"--cluster-name={cluster.name}")
+        common.append(shell_word_or(f"--cluster-name={cluster.name}", "--cluster-name=NAME"))
     is_public = not all(is_loopback(address.rpartition(":")[0]) for address in cluster.addresses.values())
     lines = ["", "Start each node with its old command line. Or use these, with each node's own port for clients:", ""]
     for place, id in enumerate(cluster.addresses):
         if id in paths:
-            own = ["--data-dir", str(paths[id]), "--port", str(Settings.port + place)]
-            lines.append(f"    {program} serve {shlex.join(['--id', str(id), *common, *own])}")
+            own = ["--data-dir", shell_word_or(str(paths[id]), "DIRECTORY"), "--port", str(Settings.port + place)]
+            lines.append(f"    {program} serve {' '.join(['--id', str(id), *common, *own])}")
     lines += ["", "An address or a --bind beyond loopback needs certificates now, or --insecure."]
     if is_public:
         lines.append(f"If a directory is a copy, copy its folder {CONVERTED} back into the node's own directory.")

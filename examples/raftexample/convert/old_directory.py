@@ -113,7 +113,7 @@ def read(path: Path, scratch: Path) -> OldDirectory:
         if (path / name).exists():
             shutil.copyfile(path / name, scratch / name)
     try:
-        with closing(sqlite3.connect(scratch / "raft.db")) as connection:
+        with closing(sqlite3.connect(scratch.absolute() / "raft.db")) as connection:
             connection.text_factory = bytes
             connection.execute("PRAGMA locking_mode=EXCLUSIVE")  # needs no shared memory
             connection.execute("PRAGMA trusted_schema=OFF")

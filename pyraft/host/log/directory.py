@@ -26,7 +26,6 @@ import contextlib
 import errno
 import os
 import re
-import shlex
 import sqlite3
 import struct
 import zlib
@@ -34,6 +33,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from pyraft.command import shell_word_or
 from pyraft.host.base import forks, open_files
 from pyraft.host.log import format_1
 from pyraft.host.log.file_owner import give_to_owner
@@ -262,8 +262,8 @@ class DataDirectory(LogPlace):
             raise DataDirectoryError(
                 self.path,
                 f"holds a log of the kind {found}, and {kind} was asked for",
-                f"Choose {found}, or change it: pyraft migrate-log --from {found} --to {kind} "
-                f"{shlex.quote(str(self.path))}",
+                f"Choose {found}, or change it: `pyraft migrate-log --from {found} --to {kind} "
+                f"{shell_word_or(str(self.path), 'DIRECTORY')}`",
             )
         self._new_kind = kind
 
@@ -415,7 +415,8 @@ def make_directory(path: Path, mode: int = 0o777) -> None:
     """
     is_new = not path.exists()
     if is_new:
-        make_directory(path.parent)
+        if path.parents:  # Even a root may be missing, such as a drive on Windows.
+            make_directory(path.parent)
         path.mkdir(mode, exist_ok=True)
     try:
         sync_directory(path.parent)

@@ -7,6 +7,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from pyraft.host.base.sqlite_paths import database_uri
+
 CONVERTED: Final = "converted"
 """The name of the data directory that `raftexample convert` creates inside a format 1 directory."""
 CONVERSION_FILE: Final = "conversion.json"
@@ -32,7 +34,7 @@ def has_format_1(directory: Path) -> bool:
     if not database.is_file():
         return False
     try:
-        with closing(sqlite3.connect(f"{database.absolute().as_uri()}?immutable=1", uri=True)) as connection:
+        with closing(sqlite3.connect(database_uri(database, "immutable=1"), uri=True)) as connection:
             cursor = connection.execute("SELECT * FROM identity")
             columns = [column[0] for column in cursor.description]
     except (sqlite3.Error, UnicodeDecodeError, MemoryError):  # a damaged file, which opening the log reports

@@ -28,6 +28,7 @@ from typing import Final
 
 from pyraft import MemoryStorage
 from pyraft.host.base import forks
+from pyraft.host.base.sqlite_paths import database_uri
 from pyraft.host.identity import Identity
 from pyraft.host.log.directory import DataDirectory, DataDirectoryError, LogPlace, damaged, system_errors
 from pyraft.host.log.owner import check_owner, started
@@ -240,7 +241,7 @@ def open_in(
 
 def connect(path: Path) -> sqlite3.Connection:
     """Return a writable connection that has not accessed the file yet."""
-    return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    return sqlite3.connect(database_uri(path), uri=True, timeout=0, isolation_level=None, check_same_thread=False)
 
 
 def configure(connection: sqlite3.Connection) -> None:
@@ -299,7 +300,7 @@ def _read_only(path: Path, mark: int, reader: type[Reader] = Reader) -> Found:
     try:
         with (
             explained(path),
-            closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True, timeout=0)) as connection,
+            closing(sqlite3.connect(database_uri(path.resolve(), "mode=ro"), uri=True, timeout=0)) as connection,
         ):
             connection.text_factory = bytes
             found = reader(connection, path).read(mark)

@@ -148,7 +148,7 @@ class DiskFiles:
         Some FUSE and network file systems report a size of zero, or do not support `statvfs`.
         """
         place = self.place
-        while not place.exists():
+        while place.parents and not place.exists():
             place = place.parent
         try:
             free = native.free_bytes(place)

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
+from pyraft.command import shell_word_or
 from pyraft.host import Group, Host
 
 _LIST: Final = "service.founders"
@@ -35,10 +36,11 @@ def why_foreign(host: Host, group: Group, listed: Sequence[str]) -> str:
     announced = group.announcements()
     if any(announced[id].get(_LIST) == _digest(listed) for id in members.voters):
         return ""
+    own = shell_word_or(host.address, "ADDRESS")
     return (
         f"this replica has joined a cluster whose voters at {', '.join(omitted)} are not in its PYRAFT_FOUNDERS, so it "
         "neither votes nor serves. If the list names a replica of another cluster by mistake, correct it, empty this "
-        f"volume, and run `pyraft remove {host.address}` in that cluster. If the list is meant, restart a voter with it"
+        f"volume, and run `pyraft remove {own}` in that cluster. If the list is meant, restart a voter with it"
     )
 
 

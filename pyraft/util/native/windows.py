@@ -194,7 +194,8 @@ def check_path_length(unused: Path) -> None:
         remove(unused, missing_ok=True)
     except FileNotFoundError:
         problem = f"its files need paths of {len(str(unused.absolute()))} characters, which Windows refuses"
-        raise OSError(errno.ENAMETOOLONG, f"{problem}; use a shorter path, or enable long paths") from None
+        advice = "use a shorter path, or enable long paths. A trailing space in a folder's name also causes this error"
+        raise OSError(errno.ENAMETOOLONG, f"{problem}; {advice}") from None
     except OSError:  # This is not about the length. The real files will meet it too, and report it.
         pass
 
@@ -297,6 +298,9 @@ def on_stop(loop: asyncio.AbstractEventLoop, callback: Callable[[], object] | No
     handler = signal.SIG_DFL if callback is None else _StopHandler(loop, callback)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK):
         signal.signal(number, handler)
+    # The handler needs no byte in the loop's wake-up socket, so it is no error if that is full.
+    wakeup_socket = signal.set_wakeup_fd(-1)
+    signal.set_wakeup_fd(wakeup_socket, warn_on_full_buffer=False)
     if name := os.environ.pop(_STOP_EVENT, None):
         event = _kernel.CreateEventW(None, False, False, name)
         threading.Thread(target=_wait_for_stop, args=(event,), name="pyraft-stop", daemon=True).start()

@@ -1,0 +1,44 @@
+"""Text in a printed command stays text when the command is pasted."""
+
+import sys
+
+import pytest
+
+from pyraft.command import can_be_pasted, shell_lines, shell_word_or, what_is_missing
+from pyraft.host import __main__ as offline
+from pyraft.host.survivors import Choice
+
+
+@pytest.fixture
+def windows(monkeypatch):
+    monkeypatch.setattr(sys, "platform", "win32")
+
+
+@pytest.mark.parametrize("text", ['a"b', "a\u201db", "%OS%", "!OS!", "$x", "$(x)", "a`n", "a b\\", "a\nb"])
+def test_what_a_shell_of_windows_would_change_is_left_out(windows, text):
+    assert shell_word_or(text, "NAME") == "NAME"
+
+
+@pytest.mark.parametrize("text", ["a & b", "5%", "now!", r"\\server\d$\logs", "C:\\", "ключ"])
+def test_ordinary_words_can_be_pasted(windows, text):
+    assert can_be_pasted(text)
+
+
+def test_a_variable_of_cmd_may_span_two_words(windows):
+    assert not can_be_pasted("%OS:", "b%")
+
+
+def test_a_value_cannot_end_its_quotes(windows):
+    assert "other" not in "".join(shell_lines({"A": '"&other'}))
+    assert shell_lines({"A": "a\u2019b"})[-1].endswith("'a\u2019\u2019b'")
+
+
+def test_pip_gets_quotes_that_cmd_knows(windows):
+    assert what_is_missing(ModuleNotFoundError(name="grpc")).endswith('"pyraft-core[grpc]"')
+
+
+@pytest.mark.parametrize(("group", "is_printed"), [("a b", True), ("a\tb", False)])
+def test_recover_is_printed_only_with_the_exact_name(group, is_printed, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(offline, "has_drawn_id", lambda _: False)
+    offline._advise(Choice(group, tmp_path, 1, 9, 2, (1, 2, 3), False, False))
+    assert ("pyraft recover" in capsys.readouterr().out) == is_printed
