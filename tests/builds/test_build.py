@@ -68,7 +68,8 @@ def sources() -> Iterator[tuple[str, Path]]:
         folder = Path(package.__file__ or "").parent
         for path in sorted(set(folder.rglob("*.py")) - {folder / "util" / "native" / "windows.py"}):
             name = ".".join((package.__name__, *path.relative_to(folder).with_suffix("").parts))
-            if path.stem not in {"__main__", "raft_pb2"} and not name.startswith("pyraft.examples."):
+            is_outside = name.startswith(("pyraft.examples.", "pyraft.util.pyinstaller.hook-"))
+            if path.stem not in {"__main__", "raft_pb2"} and not is_outside:
                 yield name.removesuffix(".__init__"), path
 
 
