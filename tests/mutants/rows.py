@@ -67,6 +67,7 @@ FILES: Final = (
     "async_apply.toml",
     "restarts.toml",
     "ports.toml",
+    "platforms.toml",
     "loop_sim_runs.toml",
     "blind.toml",
 )
