@@ -1,6 +1,7 @@
 """Paths that look like URIs, lie on a share, or have no root that exists."""
 
 import os
+import sqlite3
 from pathlib import Path, PureWindowsPath
 from types import SimpleNamespace
 from urllib.parse import unquote, urlsplit
@@ -36,3 +37,8 @@ def test_a_walk_up_ends_at_a_missing_root(tmp_path, monkeypatch):
         make_directory(Path("a/b"))
         assert files.free() >= 0
     assert os.path.isdir("a/b")
+
+
+def test_two_leading_slashes_name_no_server(tmp_path):
+    sqlite3.connect(database_uri(Path(f"/{tmp_path}/log")), uri=True).close()
+    assert os.listdir(tmp_path) == ["log"]
