@@ -118,13 +118,13 @@ def shell_word_or(text: str, placeholder: str) -> str:
 def shell_lines(variables: Mapping[str, str], commands: Sequence[str] = ()) -> list[str]:
     """Return the lines that a user pastes to set environment `variables`, and then to run `commands`.
 
-    On Windows, they come once for cmd and once for PowerShell, each under a heading. If a value cannot be pasted, the
-    only line says so.
+    On Windows, they come once for cmd and once for PowerShell, each under a heading. If a value cannot be pasted
+    there, the only line says so.
     """
-    for name, value in variables.items():
-        if not value.isprintable() or (sys.platform == "win32" and re.search(_SPECIAL_TO_CMD, value)):
-            return [f"# No commands are shown, because the value of {name} cannot be quoted."]
     if sys.platform == "win32":
+        for name, value in variables.items():
+            if not value.isprintable() or re.search(_SPECIAL_TO_CMD, value):
+                return [f"# No commands are shown, because the value of {name} cannot be quoted."]
         literals = {name: re.sub(r"(['\u2018-\u201b])", r"\1\1", value) for name, value in variables.items()}
         return [
             "In cmd:",
