@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from pyraft.core.ready import ReadState, Ready, SoftState
 from raftpb.codec import decode_conf_change, decode_conf_change_v2
-from raftpb.confchange import AnyConfChange, ConfChangeV2, format_changes
+from raftpb.confchange import ConfChangeV2, format_changes
 from raftpb.enums import ENTRY_CONF_CHANGE, ENTRY_NORMAL, EntryType
 from raftpb.errors import DecodeError
 from raftpb.message import (
@@ -104,19 +104,6 @@ def describe_entry(entry: Entry, formatter: EntryFormatter = quote) -> str:
 def describe_entries(entries: Sequence[Entry], formatter: EntryFormatter = quote) -> str:
     """Format entries, one per line."""
     return "".join([describe_entry(entry, formatter) + "\n" for entry in entries])
-
-
-def describe_conf_change(change: AnyConfChange) -> str:
-    """Format a membership change.
-
-    For example: `transition:ConfChangeTransitionAuto changes:{type:ConfChangeAddNode node_id:3} context:"..."`.
-    """
-    v2 = change.as_v2()
-    parts = [f"transition:{v2.transition}"]
-    parts += [f"changes:{{type:{step.type} node_id:{step.node_id}}}" for step in v2.changes]
-    if v2.context:
-        parts.append(f"context:{quote(v2.context)}")
-    return " ".join(parts)
 
 
 def describe_message(message: Message, formatter: EntryFormatter = quote) -> str:

@@ -9,7 +9,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pyraft.core.describe import (
-    describe_conf_change,
     describe_conf_state,
     describe_entries,
     describe_entry,
@@ -204,31 +203,6 @@ def test_the_formatter_decides_how_data_looks(formatter: Callable[[bytes], str],
 
 def test_the_formatter_is_not_asked_about_changes() -> None:
     assert describe_entry(v1(ConfChange(ADD_NODE, 1)), size_of) == "1/5 EntryConfChange v1"
-
-
-@pytest.mark.parametrize(
-    ("change", "text"),
-    [
-        pytest.param(
-            ConfChange(ADD_LEARNER_NODE, 30),
-            "transition:ConfChangeTransitionAuto changes:{type:ConfChangeAddLearnerNode node_id:30}",
-            id="one step",
-        ),
-        pytest.param(ConfChangeV2(), "transition:ConfChangeTransitionAuto", id="no step"),
-        pytest.param(
-            ConfChangeV2(
-                [ConfChangeSingle(ADD_NODE, 1), ConfChangeSingle(REMOVE_NODE, 2)],
-                TRANSITION_JOINT_EXPLICIT,
-                b'a"b',
-            ),
-            "transition:ConfChangeTransitionJointExplicit changes:{type:ConfChangeAddNode node_id:1} "
-            r'changes:{type:ConfChangeRemoveNode node_id:2} context:"a\"b"',
-            id="steps and a context",
-        ),
-    ],
-)
-def test_conf_change(change: ConfChange | ConfChangeV2, text: str) -> None:
-    assert describe_conf_change(change) == text
 
 
 @pytest.mark.parametrize(
