@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from pyraft.host.log.directory import DataDirectoryError, sync_directory, system_errors
-from pyraft.host.log.segments.files import sync_file
 from pyraft.host.log.watch import FileWatch, WatchedFile
 from pyraft.util import native
 
@@ -102,10 +101,10 @@ class RocksFiles:
     def sync(self) -> None:
         """Make all batches durable."""
         while self._older:
-            sync_file(self._older[0])
+            native.sync_data(self._older[0])
             os.close(self._older.pop(0))
         if self._wal is not None:
-            sync_file(self._wal.fd)
+            native.sync_data(self._wal.fd)
         if not self._is_directory_synced:
             sync_directory(self._path)
             self._is_directory_synced = True

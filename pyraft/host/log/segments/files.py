@@ -65,7 +65,7 @@ class Segment:
 
     def sync(self) -> None:
         """Make all that was written durable."""
-        sync_file(self.fd)
+        native.sync_data(self.fd)
         self.is_synced = True
 
     def read(self, at: int, length: int) -> bytes:
@@ -101,8 +101,3 @@ def read(fd: int, at: int, length: int) -> bytes:
         at += len(part)
         length -= len(part)
     return parts[0] if len(parts) == 1 else b"".join(parts)
-
-
-def sync_file(fd: int) -> None:
-    """Sync a file's data to disk, including the drive's cache on macOS."""
-    native.sync_data(fd)
