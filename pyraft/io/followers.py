@@ -26,13 +26,16 @@ class Followers:
         self._needed_from = NO_LIMIT
         """The lowest index that a follower still needs; NO_LIMIT if there is no such follower."""
         self._catching_up_from = NO_LIMIT
-        """The same, among the followers that are live or were given a snapshot, and whose entries the log still has."""
+        """The lowest index that a follower needs to catch up from the log; NO_LIMIT if there is no such follower.
+
+        A follower counts if it is live or was sent a snapshot, and the log still has the entries that it needs.
+        """
         self._sent: dict[int, int] = {}
         """By follower id, the index of a snapshot that the follower seems to have been sent, and has not confirmed."""
         self._given: set[int] = set()
         """The indexes of the snapshots that the core has really taken. An absent member is probed at one, too."""
 
-    def note_given(self, snapshot_index: int) -> None:
+    def note_snapshot_for_follower(self, snapshot_index: int) -> None:
         """Record that the core has taken the snapshot at this index for a follower."""
         self._given.add(snapshot_index)
 

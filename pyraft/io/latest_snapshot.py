@@ -33,12 +33,12 @@ class _Stored:
 
     metadata: SnapshotMetadata
     size: int
-    whole: Snapshot | None
-    """None while the data is only in the file."""
+    in_memory: Snapshot | None
+    """The snapshot with its data, or None while the data is only in the file."""
     reference: bytes = b""
     damage: str = ""
     job: Job | None = None
-    """The read for a follower, from the core's first request until the core has the result."""
+    """The background job that reads the file for a follower. It stays set for as long as the core awaits the result."""
 
 
 class LatestSnapshot:
@@ -70,8 +70,8 @@ class LatestSnapshot:
 
     def set_stored(self, metadata: SnapshotMetadata, data: StoredData) -> None:
         """Replace the snapshot by one whose data may be only in a file."""
-        whole = None if data.in_memory is None else Snapshot(data.in_memory, metadata)
-        self._stored = _Stored(metadata, data.size, whole, data.reference)
+        in_memory = None if data.in_memory is None else Snapshot(data.in_memory, metadata)
+        self._stored = _Stored(metadata, data.size, in_memory, data.reference)
 
     @property
     def metadata(self) -> SnapshotMetadata:
@@ -83,7 +83,7 @@ class LatestSnapshot:
 
     @property
     def is_in_memory(self) -> bool:
-        return self._stored.whole is not None
+        return self._stored.in_memory is not None
 
     @property
     def is_damaged(self) -> bool:
@@ -100,15 +100,15 @@ class LatestSnapshot:
 
     def read(self) -> Snapshot:
         """Return the snapshot with its data. Raises SnapshotUnavailableError if its file is damaged."""
-        if (whole := self._stored.whole) is not None:
-            return whole
+        if (in_memory := self._stored.in_memory) is not None:
+            return in_memory
         with self._loading:
             while True:
                 stored = self._stored
-                if stored.whole is None and not stored.damage:
+                if stored.in_memory is None and not stored.damage:
                     self._read_file(stored)
-                if stored.whole is not None:
-                    return stored.whole
+                if stored.in_memory is not None:
+                    return stored.in_memory
                 if stored.damage:
                     raise SnapshotUnavailableError(stored.damage)
 
@@ -120,7 +120,7 @@ class LatestSnapshot:
     def read_in_background(self) -> bool:
         """Have a thread read the file, if one is needed and can be had. Return True as long as that thread reads."""
         stored = self._stored
-        if self.submit is not None and stored.whole is None and not stored.damage:
+        if self.submit is not None and stored.in_memory is None and not stored.damage:
             if stored.job is None:
                 with suppress(RuntimeError):  # A pool refuses jobs after its shutdown, or the end of the main thread.
                     stored.job = self.submit(self.read_ahead)
@@ -130,12 +130,12 @@ class LatestSnapshot:
         return False
 
     def _read_file(self, stored: _Stored) -> None:
-        """Set `stored.whole` or `stored.damage`; or neither, if a newer snapshot has removed the file.
+        """Set `stored.in_memory` or `stored.damage`; or neither, if a newer snapshot has removed the file.
 
         Damage does not stop the node, because the application's state can replace the file.
         """
         try:
-            stored.whole = Snapshot(self._load(stored.reference), stored.metadata)
+            stored.in_memory = Snapshot(self._load(stored.reference), stored.metadata)
         except (OSError, DataDirectoryError) as error:
             cause = f"{error.path} {error.problem}" if isinstance(error, DataDirectoryError) else str(error)
             with self._writing:  # A transaction can release the old file before it has set its own snapshot.

@@ -637,7 +637,7 @@ class SqliteStorage:
         self._check()
         if self._snapshot.read_in_background():
             raise SnapshotUnavailableError("the snapshot is being read")
-        self._followers.note_given(self._snapshot.metadata.index)
+        self._followers.note_snapshot_for_follower(self._snapshot.metadata.index)
         return self.snapshot()
 
     # -- for a transport

@@ -103,10 +103,11 @@ class Cluster:
     def find_shared_state(self) -> str:
         """Return a sentence if the states of two nodes contain the same object, and otherwise an empty string."""
         for one, other in combinations(self.running.values(), 2):
-            for key in one.state.collections.keys() & other.state.collections.keys():
+            for key in one.state.mutables_by_id.keys() & other.state.mutables_by_id.keys():
                 return (
                     f"The states of nodes {one.id} and {other.id} contain the same "
-                    f"{type(one.state.collections[key]).__name__}. All nodes share module and class variables here, "
+                    f"{type(one.state.mutables_by_id[key]).__name__}. "
+                    "All nodes share module and class variables here, "
                     "so create the state in Program.start."
                 )
         return ""

@@ -79,7 +79,7 @@ class CoreWatcher:
         hard_state, _ = self.raw.storage.initial_state()
         return Stored(hard_state.term, hard_state.vote, self.raw.storage.last_index())
 
-    def takes_ready(self, ready: Ready) -> None:
+    def check_ready(self, ready: Ready) -> None:
         """Check a Ready, and record its messages, also those that wait for an asynchronous write."""
         sim, messages, entries = self._sim, [], list(ready.committed_entries)
         for m in ready.messages:

@@ -81,7 +81,7 @@ class NodeProcess:
         """Drop the references to the objects of a dead process, whose finalizers may release a lock."""
         self.handle = None
         self.signal_handlers.clear()
-        self.state.collections.clear()
+        self.state.mutables_by_id.clear()
 
     async def _run_program(self) -> None:
         started = self.sim.program.start(self.place)
@@ -143,8 +143,8 @@ class NodeProcess:
 
     # -- calls from the hooks
 
-    def begins_ready_loop(self) -> None:
-        """Check the state that the program has restored."""
+    def check_restored_state(self) -> None:
+        """Check the state that the program has restored, when its Ready loop begins."""
         if self.is_serving and self.process.is_alive:
             self.state.compare_restored(self.handle)
 

@@ -120,7 +120,10 @@ class Patches(ExitStack):
 
 
 def find_holder(real: object) -> type | None:
-    """Return the type of an object through which a program can call the function `real` in spite of `install`."""
+    """Return the type of an object that still refers to the unpatched function `real`, or None if there is none.
+
+    Calls through such an object bypass the substitute that `install` has set. Known harmless references are ignored.
+    """
     return next((type(holder) for holder in gc.get_referrers(real) if not _is_harmless(holder, real)), None)
 
 

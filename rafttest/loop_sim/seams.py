@@ -46,7 +46,7 @@ def _create_raw_node(node: NodeProcess, real: Any, raw: RawNode, *arguments: Any
 
 def _ready(node: NodeProcess, real: Any, raw: RawNode) -> Ready:
     ready: Ready = real(raw)
-    node.core.takes_ready(ready)
+    node.core.check_ready(ready)
     return ready
 
 
@@ -123,7 +123,7 @@ async def _resolve(_: NodeProcess, __: Any, ___: Resolver, host: str, port: int)
 
 
 def _begin_loop(node: NodeProcess, real: Any, *arguments: Any, **options: Any) -> Any:
-    node.begins_ready_loop()
+    node.check_restored_state()
     return real(*arguments, **options)
 
 

@@ -14,7 +14,7 @@ class StateWatcher:
     """Watches the state of a serving program. `empty_states`, shared by all nodes, holds the initial state."""
 
     def __init__(self, sim: Simulation, place: Place, core: CoreWatcher, empty_states: list[Any]) -> None:
-        self.collections: dict[int, object] = {}
+        self.mutables_by_id: dict[int, object] = {}
         """The mutable collections in the state when it was last copied, by their `id`."""
         self._sim = sim
         self._place = place
@@ -53,5 +53,5 @@ class StateWatcher:
         def note_skipped(kind: type) -> None:
             self._sim.report.note_unchecked(f"The state has an object of type {kind.__name__}, which was not compared.")
 
-        self.collections.clear()
-        return freeze(self._sim.program.state(handle), note_skipped, self.collections)
+        self.mutables_by_id.clear()
+        return freeze(self._sim.program.state(handle), note_skipped, self.mutables_by_id)

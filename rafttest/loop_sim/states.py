@@ -49,20 +49,20 @@ def short(value: object) -> str:
     return _SHORT.repr(value)
 
 
-def freeze(state: object, on_skip: Callable[[type], None], collections: dict[int, object] | None = None) -> Any:
+def freeze(state: object, on_skip: Callable[[type], None], mutables_by_id: dict[int, object] | None = None) -> Any:
     """Return a deep copy that is equal to the copy of any state with the same contents.
 
     Lists and tuples are alike, because a decoder may return either. The order of a dictionary does not count. `on_skip`
-    gets the type of each object that cannot be copied, such as a connection. `collections` is filled with the mutable
-    collections in the state, by their `id`.
+    gets the type of each object that cannot be copied, such as a connection. `mutables_by_id` is filled with the
+    mutable collections in the state, by their `id`.
     """
-    return _Copier(on_skip, {} if collections is None else collections, set()).copy(state)
+    return _Copier(on_skip, {} if mutables_by_id is None else mutables_by_id, set()).copy(state)
 
 
 @dataclass(frozen=True, slots=True)
 class _Copier:
     on_skip: Callable[[type], None]
-    collections: dict[int, object]
+    mutables_by_id: dict[int, object]
     ancestors: set[int]
     enters_objects: bool = True
 
@@ -91,7 +91,7 @@ class _Copier:
     def _copy_items(self, value: Any) -> Any:
         """Return the copy of a collection's items, or None if `value` is not a collection."""
         if isinstance(value, _MUTABLE):
-            self.collections[id(value)] = value
+            self.mutables_by_id[id(value)] = value
         if type(value) is dict or isinstance(value, Mapping):  # The first test is much faster.
             if _PLAIN.issuperset(map(type, value)) and _PLAIN.issuperset(map(type, value.values())):
                 return dict(value)

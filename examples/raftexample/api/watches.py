@@ -46,8 +46,8 @@ _UNBUFFERED: Final = {"X-Accel-Buffering": "no"}
 
 _QUIET_SECONDS: Final = 5.0
 """After this much silence, a watch does a linearizable read and sends a line without changes."""
-_MAX_UNTOLD_SHARE: Final = 1 / 8
-"""A watch also sends its position once changes to other keys fill this share of the history's limits. Otherwise, a
+_MAX_SKIPPED_FRACTION: Final = 1 / 8
+"""A watch also sends its position once changes to other keys fill this fraction of the history's limits. Otherwise, a
 burst of writes could push the client's last revision out of the history, and the client could not resume."""
 _WRITE_SECONDS: Final = 10.0
 """Timeout for a client to accept one write."""
@@ -178,7 +178,7 @@ def _first(events: Sequence[Event], until: int) -> Sequence[Event]:
     return events
 
 
-def _share_of_history(events: Sequence[Event]) -> float:
+def _fraction_of_history(events: Sequence[Event]) -> float:
     """Return how much of the history `events` fill, by number or by size. 1 stands for the history's limit."""
     return max(len(events) / MAX_EVENTS, sum(len(key) + len(value or b"") for _, key, value in events) / MAX_BYTES)
 
@@ -206,8 +206,8 @@ class _Watch:
         """The next revision to be read from the history."""
         self._told = since - 1
         """The revision of the last line sent, after which the client would resume."""
-        self._untold_share = 0.0
-        """The share of the history that the changes read after revision `_told` fill."""
+        self._skipped_fraction = 0.0
+        """The fraction of the history that is filled by the changes to other keys since revision `_told`."""
         self._prefix = prefix
         self._note_answer = note_answer
 
@@ -217,7 +217,7 @@ class _Watch:
             return
         unread = forgotten[bisect_left(forgotten, (self._unread,)) :]
         kept = self._kept + [event for event in unread if event[0] <= self.until and event[1].startswith(self._prefix)]
-        if _share_of_history(kept) <= 1:
+        if _fraction_of_history(kept) <= 1:
             self._kept, self._unread = kept, min(forgotten[-1][0], self.until) + 1
 
     async def show_next(self, store: Store) -> bool:
@@ -239,16 +239,16 @@ class _Watch:
         self.since = self._kept[0][0] if self._kept else self._unread
         if shown := [event for event in events if event[1].startswith(self._prefix)]:
             await self._write([_encode_revision(tuple(some)) for _, some in groupby(shown, key=itemgetter(0))])
-            self._told, self._untold_share = shown[-1][0], 0.0
+            self._told, self._skipped_fraction = shown[-1][0], 0.0
         if self._told < self.since - 1:
-            self._untold_share += _share_of_history(events[bisect_left(events, (self._told + 1,)) :])
-            if is_overtaken or self._untold_share >= _MAX_UNTOLD_SHARE:
+            self._skipped_fraction += _fraction_of_history(events[bisect_left(events, (self._told + 1,)) :])
+            if is_overtaken or self._skipped_fraction >= _MAX_SKIPPED_FRACTION:
                 await self.send_position()
         return True
 
     async def send_position(self) -> None:
         """Send a line without changes, to report the watch's position."""
-        self._told, self._untold_share = self.since - 1, 0.0
+        self._told, self._skipped_fraction = self.since - 1, 0.0
         await self.send({"revision": self._told, "changes": []})
 
     async def send(self, line: dict[str, object]) -> None:

@@ -51,12 +51,12 @@ def open_file(path: Path | str, flags: int, mode: int = 0o777, *, pinned: bool =
 
 
 def read_at(fd: int, length: int, offset: int) -> bytes:
-    """Read up to `length` bytes at `offset`, wherever other threads move the position of `fd`."""
+    """Read up to `length` bytes at `offset`, regardless of the file position."""
     return os.pread(fd, length, offset)
 
 
 def write_at(fd: int, data: bytes | memoryview, offset: int) -> int:
-    """Write at `offset`, wherever other threads move the position of `fd`. Return the number of bytes written."""
+    """Write `data` at `offset`, regardless of the file position. Return the number of bytes written."""
     return os.pwrite(fd, data, offset)
 
 
