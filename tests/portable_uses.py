@@ -160,8 +160,8 @@ def keep_writes_through_kills(folder, example, snapshot_flag):
     output_of(folder, "-m", "rafttest", "replay", "recordings")
 
 
-def run_the_readme_loop(folder):
-    code = save_block(folder, "README.md", "loop.py")
+def run_the_loop_without_io(folder):
+    code = save_block(folder, "docs/short-loops.md", "loop.py")
     assert output_of(folder, "loop.py") == code.rpartition("# ")[2]
 
 
@@ -256,7 +256,7 @@ def open_a_storage_with_a_long_path(folder):
 
 
 USES = {
-    "loop": run_the_readme_loop,
+    "loop": run_the_loop_without_io,
     "own_loop": partial(keep_writes_through_kills, example="own_loop", snapshot_flag="--snapshot-entries"),
     "raftexample": partial(keep_writes_through_kills, example="raftexample", snapshot_flag="--snapshot-count"),
     "local": run_a_local_cluster,

@@ -50,7 +50,7 @@ def test_the_description_has_the_readmes_text_and_no_link_to_a_file(wheel):
         (name,) = (name for name in archive.namelist() if name.endswith("/METADATA"))
         text = archive.read(name).decode()
     assert "Description-Content-Type: text/markdown" in text
-    assert code_of("README.md", "loop.py") in text
+    assert code_of("README.md", "From durable.py") in text
     links = re.findall(r"]\(([^)]*)\)", text)
     assert "https://github.com/etcd-io/raft" in links
     assert [link for link in links if not link.startswith(("https://", "#"))] == []
@@ -133,7 +133,7 @@ def test_if_mypyc_refuses_the_source_auto_goes_on_and_1_fails(tmp_path):
 
 def test_the_three_uses_run_with_the_commands_of_this_environment(tmp_path):
     command = [sys.executable, ROOT / "tests/project/three_uses.py", ROOT / "tests/traces"]
-    loop = code_of("README.md", "loop.py")
+    loop = code_of("docs/short-loops.md", "loop.py")
     done = subprocess.run(command, input=loop, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.endswith("kept the value\n")

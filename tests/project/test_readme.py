@@ -1,4 +1,4 @@
-"""The programs in README.md, first-tables.md and ready.md run as they stand: the service as processes, the
+"""The programs in short-loops.md, first-tables.md and ready.md run as they stand: the service as processes, the
 loop one round after the other.
 """
 
@@ -12,22 +12,25 @@ from collections import deque
 from functools import cache
 from pathlib import Path
 from random import Random
+from textwrap import indent
 from types import CodeType
 from typing import Any
 
 import pytest
 from code_blocks import code_of
+from waiting import blocking_until
 
 import pyraft
 import raftpb
 from pyraft import Config, MemoryStorage, NullLogger, Progress, ProgressState, RawNode, ReadDropReason, Role
-from pyraft.processes import free_ports
+from pyraft.processes import Child, Supervisor, free_ports
 from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot, SnapshotMetadata, decode_message
 
 README = Path(__file__).parents[2] / "README.md"
 READY = README.parent / "docs" / "ready.md"
 FIRST_TABLES = READY.parent / "guide" / "first-tables.md"
 SNAPSHOTS = READY.with_name("snapshots.md")
+SHORT_LOOPS = READY.with_name("short-loops.md")
 NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}
 
 
@@ -147,11 +150,42 @@ class Group:
         return {id: member.applied for id, member in self.members.items()}
 
 
-@pytest.mark.parametrize(("file", "title"), [(README, "loop.py"), (READY, "ready_loop.py")])
+@pytest.mark.parametrize(("file", "title"), [(SHORT_LOOPS, "loop.py"), (READY, "ready_loop.py")])
 def test_a_program_prints_what_it_says(file: Path, title: str, capsys: pytest.CaptureFixture[str]) -> None:
     text = code_of(file, title)
     exec(compile(text, file.name, "exec"), {})
     assert capsys.readouterr().out == text.rpartition("# ")[2]
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/index.md"])
+def test_the_first_screen_shows_an_excerpt_of_the_durable_loop(page):
+    assert indent(code_of(page, "From durable.py"), "    ") in code_of(SHORT_LOOPS, "durable.py")
+
+
+@pytest.mark.long
+def test_the_durable_loop_keeps_its_greetings_when_all_nodes_are_killed(tmp_path):
+    program = code_of(SHORT_LOOPS, "durable.py")
+    for id, port in enumerate(free_ports(3), 1):
+        program = program.replace(f':710{id}"', f':{port}"')
+
+    def run_until(count):
+        logs = {id: tmp_path / f"{id}-{count}.log" for id in (1, 2, 3)}
+        nodes = {id: Child([sys.executable, "-c", program, str(id)], log=logs[id], cwd=tmp_path) for id in logs}
+
+        def greetings():
+            return [re.findall(r"\d+ b'hello from \d'", log.read_text())[:count] for log in logs.values()]
+
+        with Supervisor(nodes) as supervisor:
+            for id in nodes:
+                supervisor.start(id)
+            blocking_until(lambda: min(map(len, greetings())) == count, every=0.1)
+            for id in nodes:
+                supervisor.kill(id)
+        first, second, third = greetings()
+        assert first == second == third
+        return first
+
+    assert run_until(1) == run_until(2)[:1]
 
 
 def test_members_replicate_and_answer_reads() -> None:

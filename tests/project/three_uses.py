@@ -2,7 +2,7 @@
 
     python three_uses.py TRACES... <loop.py
 
-Its input is the README's block with the title loop.py.
+Its input is the manual's block with the title loop.py.
 It needs only the standard library, so that it can run where nothing but the README's install has been made.
 """
 
@@ -30,7 +30,7 @@ def run_the_loop(program):
     assert program, "the input is empty"
     Path("loop.py").write_text(program)
     assert output_of(sys.executable, "loop.py") == program.rpartition("# ")[2]
-    print("the Ready/Advance loop prints what the README says")
+    print("the Ready/Advance loop prints what the manual says")
 
 
 def ask(port, method, data=None):
