@@ -8,6 +8,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Final
 
 from rich.console import Console
@@ -77,7 +78,11 @@ def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], op
     for note in run.notes():
         console.print(note, markup=False)
     is_other_run = options.match or options.before or options.interpreted
-    if not is_other_run and (options.rounds, options.seconds) == (_ROUNDS, _SECONDS):
+    if options.output is not None:
+        options.output.mkdir(parents=True, exist_ok=True)
+        run.write(options.output / RESULTS.name)
+        console.print(f"written to {options.output}")
+    elif not is_other_run and (options.rounds, options.seconds) == (_ROUNDS, _SECONDS):
         run.write(RESULTS)
         console.print(f"written to {RESULTS} and {RESULTS.with_suffix('.md').name}")
         draw(console)
@@ -121,6 +126,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--profile", action="store_true", help="instead: where the time of our nodes goes, by function")
     add("--interpreted", action="store_true", help="do not compile our nodes, and do not build uvloop")
     add("--look", action="store_true", help="exit with 0 though a target is missed")
+    add("--output", type=Path, metavar="FOLDER", help="store the run there, even if it is not a complete one")
     add("--draw", action="store_true", help=f"only draw the chart again, from {RESULTS.name}")
     return parser
 

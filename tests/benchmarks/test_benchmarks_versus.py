@@ -167,6 +167,14 @@ def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, che
     assert not results.exists()
 
 
+def test_a_partial_run_is_stored_only_where_output_says(results, checkouts, tmp_path, monkeypatch):
+    monkeypatch.setattr(versus, "measure", lambda side, loads, *_: dict.fromkeys(loads, Sample(7)))
+    monkeypatch.setattr(Side, "build", lambda _: None)
+    assert main(["--match", "default snapshots", "--output", str(tmp_path / "part")]) == 0
+    assert [one.ours[0].figure for one in Run.read(tmp_path / "part" / "versus.json").results] == [7] * 3
+    assert not results.exists()
+
+
 def test_a_profile_adds_up_stacks():
     stacks = read_stacks("main.run;pyraft.host.driver.run 1\nmain.run;pyraft.host.driver.run;json.dumps 3\n")
     assert [(one.name, one.own, one.total) for one in shares(stacks)] == [
