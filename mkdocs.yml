@@ -59,15 +59,10 @@ nav:
       - Overview: index.md
       - Installation: install.md
       - Concepts: concepts.md
-  - Tutorials:
+  - The core in your own loop:
+      - Two short loops: short-loops.md
       - Your own loop: guide/own-loop.md
-      - The key-value store: guide/key-value-store.md
-      - Testing with traces: guide/testing-with-traces.md
-      - Simulating your loop: guide/simulating-your-loop.md
-      - Your first tables: guide/first-tables.md
-      - A FastAPI service: guide/fastapi.md
-      - Your first host: guide/first-service.md
-  - Core:
+      - Coming from etcd: differences.md
       - The Ready contract: ready.md
       - Reads: reads.md
       - Membership: membership.md
@@ -75,7 +70,30 @@ nav:
       - Storage: storage.md
       - Transport: transport.md
       - Threads, trio and asyncio: event-loops.md
-  - Service:
+      - The complete node: examples/own_loop/README.md
+  - The key-value store:
+      - Running raftexample: guide/key-value-store.md
+      - Using the store: raftexample.md
+      - Operation and recovery: examples/raftexample/operating.md
+      - Errors and limits: examples/raftexample/reference.md
+      - How it is built: examples/raftexample/README.md
+  - Deterministic testing:
+      - Overview: testing.md
+      - Testing with traces: guide/testing-with-traces.md
+      - Simulating your loop: guide/simulating-your-loop.md
+      - Traces: traces.md
+      - Recordings: recording.md
+      - Simulators: simulator.md
+  - Host (optional):
+      - Your first host: guide/first-service.md
+      - State machines: state-machines.md
+      - Requests and clients: host.md
+      - Members and leaders: members.md
+      - Threads and forks: threads.md
+      - Custom networks and logs: streams.md
+  - Service (optional):
+      - Your first tables: guide/first-tables.md
+      - A FastAPI service: guide/fastapi.md
       - Tables and transactions: tables.md
       - Changing a model: changing-a-model.md
       - Keys and watches: keys.md
@@ -84,12 +102,6 @@ nav:
       - Nodes and clients: clients.md
       - Commands and versions: commands.md
       - Testing a service: testing-a-service.md
-  - Host:
-      - State machines: state-machines.md
-      - Requests and clients: host.md
-      - Members and leaders: members.md
-      - Threads and forks: threads.md
-      - Custom networks and logs: streams.md
   - Operations:
       - Deploying: deploying.md
       - Security: security.md
@@ -97,12 +109,13 @@ nav:
       - Maintenance, backup and recovery: operating.md
       - Troubleshooting: troubleshooting.md
       - Upgrading: upgrading.md
-  - Testing:
-      - Overview: testing.md
-      - Traces: traces.md
-      - Recordings: recording.md
-      - Simulators: simulator.md
-  - The example store: raftexample.md
+  - More examples:
+      - PostgreSQL failover: examples/patroni/README.md
+      - A lock service: examples/lock/README.md
+      - A sharded store:
+          - Using shardkv: examples/shardkv/manual.md
+          - Errors and limits: examples/shardkv/reference.md
+          - How it is built: examples/shardkv/README.md
   - API:
       - Public import paths: api/index.md
       - pyraft: api/pyraft.md
@@ -129,7 +142,6 @@ nav:
       - Operations: reference/operations.md
   - Background:
       - Performance: performance.md
-      - Coming from etcd: differences.md
       - Coming from other libraries: other-libraries.md
   - For contributors:
       - Design: contributing/design.md

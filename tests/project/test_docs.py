@@ -203,8 +203,8 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
 
 @pytest.mark.checkout
 @pytest.mark.parametrize("page", STORE_PAGES, ids=lambda page: f"{page.parent.name}-{page.stem}")
-def test_the_links_of_a_page_outside_the_site_lead_somewhere(page):
-    """`make docs` checks the links of the pages in docs/."""
+def test_the_links_of_a_stores_page_lead_somewhere_in_the_checkout(page):
+    """`make docs` checks the links on the site."""
     for link in re.findall(r"\]\(([^)\s:]+)\)", page.read_text()):
         name, _, anchor = link.partition("#")
         target = page.parent / name if name else page
@@ -212,6 +212,18 @@ def test_the_links_of_a_page_outside_the_site_lead_somewhere(page):
         if anchor:
             headings = re.findall(r"^#+ (.*)", target.read_text().lower(), re.MULTILINE)
             assert anchor in {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}, link
+
+
+@pytest.mark.checkout
+def test_a_link_to_the_api_has_an_anchor_unless_it_names_the_whole_page():
+    """`make docs` checks that the anchors exist."""
+    without_anchor = [
+        f"{page.relative_to(ROOT)}: {label}"
+        for page in [*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *ROOT.glob("examples/*/*.md")]
+        for label, name in re.findall(r"\[([^\[\]]*)\]\([\w./]*api/(\w+)\.md\)", page.read_text())
+        if name != "index" and label.strip("`") not in (name, f"pyraft.{name}")
+    ]
+    assert without_anchor == []
 
 
 def test_every_page_is_in_the_navigation_or_points_onward():
@@ -225,6 +237,7 @@ def test_every_page_is_in_the_navigation_or_points_onward():
     }
     navigation = set(re.findall(r": ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
     pages = {path.relative_to(DOCS).as_posix() for path in DOCS.rglob("*.md") if not path.name[0].isdigit()}
+    pages |= {path.relative_to(ROOT).as_posix() for path in ROOT.glob("examples/*/*.md")}
     assert pages == navigation | named_by_released_messages
 
 
