@@ -285,7 +285,8 @@ def test_waiting_at_ever_new_names_leaves_nothing_behind(end, write, monkeypatch
                 assert not writing.done()
             await writing
         await asyncio.sleep(1)
-        await asyncio.create_task(asyncio.sleep(0))  # a new task makes the loop drop them
+        for _ in range(200):  # The loop drops them when its tasks have doubled.
+            await asyncio.create_task(asyncio.sleep(0))
         gc.collect()
         kinds = Counter(map(type, gc.get_objects()))
         return Counter({kind: kinds[kind] for kind in kinds if str(kind.__module__).startswith("pyraft.service.")})
