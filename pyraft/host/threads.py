@@ -208,8 +208,8 @@ class BlockingHost:
     def close(self) -> None:
         """Close all groups, stop the node, and block until that is done.
 
-        In the host's own thread, the call returns without waiting. So it may in a signal handler that has interrupted
-        another call. In a forked child, it does nothing.
+        In the host's own thread, the call returns without waiting. In a forked child, it does nothing. In a signal
+        handler, it may return early or, rarely, hang; call `sys.exit()` there, and let a `with` block close the host.
 
         A call of an `async def apply` that is still running after `HostOptions.close_seconds` is cancelled. A thread
         that it awaits is not stopped.

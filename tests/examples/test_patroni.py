@@ -125,7 +125,7 @@ def test_each_call_ends_within_a_changed_retry_timeout(start):
         except DCSError:
             outcome = DCSError
         assert outcome is expected, name
-        assert 1 < time.monotonic() - began < 8, name
+        assert 7 < time.monotonic() - began < 8, name
 
     stores = [start(has_quorum=False), start(patronictl=True)]
     for dcs in stores:

@@ -101,7 +101,7 @@ def test_a_refused_original_hears_of_its_copy(tmp_path, caplog):
             await until(lambda: "neither votes" in caplog.text)
 
     asyncio.run(scenario())
-    assert all("started elsewhere" in line for line in caplog.messages if "old copy" in line)
+    assert {"started elsewhere" in line for line in caplog.messages if "old copy" in line} == {True}
 
 
 def test_a_caller_that_hangs_up_is_not_said_to_expect_tls(caplog):

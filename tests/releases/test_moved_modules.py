@@ -76,7 +76,7 @@ def test_each_module_of_0_4_can_be_imported(release):
             importlib.import_module(name)
         except ModuleNotFoundError as error:
             # rocksdict has no wheel for the newest Python, and msvcrt exists only on Windows.
-            if error.name not in ("rocksdict", "msvcrt"):
+            if error.name != "rocksdict" and (name, error.name) != ("pyraft.util.native.windows", "msvcrt"):
                 lacking.append(name)
     assert len(paths) > 40
     assert set(lacking) <= {"pyraft.service.parts.with_blocks"}  # internal, and deleted rather than moved

@@ -13,7 +13,7 @@ from dataclasses import replace
 import pytest
 from waiting import blocking_until
 
-from pyraft.host import DirectoryLockedError, GroupOptions, Secret
+from pyraft.host import DirectoryLockedError, GroupOptions, Host, Secret
 from pyraft.processes import free_ports
 from pyraft.service import (
     BlockingNode,
@@ -152,6 +152,27 @@ def test_wait_raises_the_cause_of_a_failure(app, cause):
             node.kv.get("a")
 
 
+def test_close_raises_an_error_of_the_host_once_and_frees_the_service(app, monkeypatch):
+    async def close_and_fail(host):
+        monkeypatch.undo()
+        await host.close()
+        raise TimeoutError("a thread hangs")
+
+    node = BlockingNode(app)
+    monkeypatch.setattr(Host, "close", close_and_fail)
+    with pytest.raises(TimeoutError, match="a thread hangs"):
+        node.close()
+    node.close()
+    with BlockingNode(app) as again:
+        assert again.call(Tally.add, 1) == 1
+
+
+@pytest.mark.parametrize(("timeout", "error"), [(-1, ValueError), ("1", TypeError)])
+def test_wait_refuses_a_bad_timeout(app, timeout, error):
+    with BlockingNode(app) as node, pytest.raises(error, match="timeout"):
+        node.wait(timeout)
+
+
 def test_a_plain_with_names_it_although_a_service_is_no_blocking_context_manager(app):
     with pytest.raises(TypeError, match="BlockingNode"), app:
         pass
@@ -195,6 +216,22 @@ node.kv.set("a", "served")
 threading.Thread(target=outlive_main, args=[node]).start()
 del node
 """
+STUBBORN = """
+import asyncio
+from contextlib import suppress
+
+async def ignore_cancellation():
+    while True:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+
+async def start(_):
+    return asyncio.create_task(ignore_cancellation())
+
+with BlockingNode(app) as node:
+    task = node.run(start)
+print(node.wait(0), task.done())
+"""
 FORK = """
 with BlockingNode(app) as node:
     if os.fork() == 0:
@@ -233,6 +270,7 @@ print(BlockingNode(app).kv.get("a", "served"))
     ("program", "expected"),
     [
         pytest.param(EXIT, "served stopped", id="exit"),
+        pytest.param(STUBBORN, "True False", id="a task that ignores its cancellation"),
         pytest.param(FORK, "refused served", id="fork", marks=pytest.mark.posix),
         pytest.param(CTRL_C, "interrupted served", id="Ctrl-C", marks=pytest.mark.posix),
     ],

@@ -76,14 +76,15 @@ def test_a_renamed_helper_runs_the_seed_again(tmp_path):
     assert simulate(tmp_path, "sim-host", "--machine", "mine:Mine")[0] != 0
 
 
-def test_a_stored_failure_is_named_until_the_program_changes(tmp_path):
+def test_a_stored_failure_is_named_until_the_program_changes(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     write(tmp_path / "mine.py", PROGRAM.format("first bug"))
     assert simulate(tmp_path, "sim-loop", "mine:Mine")[0] == 1
     code, said = simulate(tmp_path, "sim-loop", "mine:Mine")
     assert code == 1
     assert said.startswith("seed 1 violates ")
     assert "first bug" in said
-    assert " python -m rafttest sim-loop mine:Mine --seed 1 --until 1\n" in said
+    assert "  again: python -m rafttest sim-loop mine:Mine --seed 1 --until 1\n" in said
     assert NOT_RUN in said
     write(tmp_path / "mine.py", PROGRAM.format("second bug"))
     assert "second bug" in simulate(tmp_path, "sim-loop", "mine:Mine")[1]

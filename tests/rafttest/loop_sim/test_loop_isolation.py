@@ -202,5 +202,5 @@ def test_it_does_not_run_inside_an_event_loop():
     async def main():
         run(1, program=Tutorial())
 
-    with pytest.raises(RuntimeError, match=r"asyncio\.to_thread"):
+    with pytest.raises(RuntimeError, match=r"not async.*asyncio\.to_thread"):
         asyncio.run(main())

@@ -51,7 +51,8 @@ def test_time_limit_ends_the_test_and_allows_clean_up(ring, place):
     loop = FixtureLoop()
     with pytest.raises(Limit):
         loop.run(test())
-    if place != "group":  # In newer Pythons, a failed TaskGroup passes the cancellation on to the next await.
+    # In newer Pythons, a failed TaskGroup passes the cancellation on to the next await.
+    if place != "group" or sys.version_info < (3, 13):
         assert cleaned_up_at == [1]
     assert loop.run(asyncio.sleep(1, "torn down")) == "torn down"
     loop.end()
@@ -89,4 +90,4 @@ def test_new_tasks_do_not_each_inspect_the_old_ones():
         await asyncio.gather(*(asyncio.sleep(0) for _ in range(4500)))
 
     run(test())
-    assert len(looks) < 10
+    assert 0 < len(looks) < 10

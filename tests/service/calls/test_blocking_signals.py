@@ -1,6 +1,7 @@
 """Signal handlers that call the blocking client, waits that Ctrl-C must end, and a lock's loss that is swallowed."""
 
 import asyncio
+import ctypes
 import sys
 import threading
 import time
@@ -107,6 +108,33 @@ def test_a_handler_may_close_a_blocking_host_at_any_line_of_a_call():
         return was_reached
 
     assert next(line for line in count() if not attempt(line)) > 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("wait", ["run", "result", "exception"])
+def test_a_wait_in_steps_notices_a_ctrl_c_that_wakes_no_thread(node, wait, monkeypatch):
+    monkeypatch.setattr(native, "CTRL_C_POLL_SECONDS", 0.2)
+    was_interrupted = threading.Event()
+
+    async def interrupt_and_hang(_=None):
+        await asyncio.sleep(0.05)
+        # As with Ctrl-C on Windows, the exception is raised only when the thread runs again.
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(waiter.ident), ctypes.py_object(KeyboardInterrupt))
+        await asyncio.Event().wait()
+
+    def block():
+        try:
+            if wait == "run":
+                node.run(interrupt_and_hang)
+            else:
+                getattr(host.call(interrupt_and_hang()), wait)()
+        except KeyboardInterrupt:
+            was_interrupted.set()
+
+    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+        waiter = threading.Thread(target=block, daemon=True)
+        waiter.start()
+        assert was_interrupted.wait(10)
 
 
 def test_waiting_in_steps_keeps_results_and_a_calls_own_timeout(node, monkeypatch):
