@@ -1,4 +1,4 @@
-"""Deprecated aliases for the `Config` options and `CoreState` fields, as they were named in release ae89cbd.
+"""Deprecated aliases for the `Config` options and `CoreState` fields, as they were named in release 0.1.
 
 Each alias still works and emits a DeprecationWarning. `install` adds them when `pyraft` is imported, which keeps them
 out of the class definitions and hidden from type checkers.

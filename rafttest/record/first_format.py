@@ -1,4 +1,4 @@
-"""Converts the Header and records of format 1, which release ae89cbd wrote, to the current format.
+"""Converts the Header and records of format 1, which release 0.1 wrote, to the current format.
 
 The old Header has different names for four options, lacks the options added later, and stores the state as flat fields
 with their own encodings. The records differ in one argument. The current core makes different Storage calls to produce

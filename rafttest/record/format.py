@@ -53,7 +53,7 @@ from pyraft.user_input import StrPath, as_path
 
 VERSION: Final = 3
 FIRST_VERSION: Final = 1
-"""The format version of release ae89cbd, which `first_format` still reads. No release wrote version 2."""
+"""The format version of release 0.1, which `first_format` still reads. No release wrote version 2."""
 MAGIC: Final = b"RAFTREC" + bytes((VERSION,))
 SUFFIX: Final = ".rec"
 SYNC: Final = b"\x8e\xd1\x07mark\xb5"

@@ -224,7 +224,7 @@ _ADDED_ATTRIBUTES: Final[dict[str, dict[str, Codec[Any]]]] = {
     ),
     "refused_conf_changes": {"change": codecs.CONF_CHANGE},
 }
-"""Attributes added after release f6ac69f to the items of a list field. Each is stored under its own name, with one
+"""Attributes added after the second 0.4 to the items of a list field. Each is stored under its own name, with one
 value per item. They keep their defaults if a recording does not contain them.
 """
 

@@ -10,7 +10,7 @@ from pyraft.host.snapshots.saved import decode_saved, encode_host, encode_saved
 
 
 def without_owner(saved: bytes) -> bytes:
-    """Return what a state has saved as 1069777 writes it."""
+    """Return what a state has saved as 0.2 writes it."""
     held = decode_saved(saved)
     host = encode_host(held.sessions_made, held.replies_crc, held.processes, held.clients)
     return encode_saved(held.index, held.members, host)

@@ -50,7 +50,7 @@ class Node:
             return sums.sum("a")
 
     def remove_owner(self, state: str) -> None:
-        """Leave the state as 1069777 writes it."""
+        """Leave the state as 0.2 writes it."""
         with closing(self.kind(self.home / state)) as sums:
             sums.save(without_owner(sums.saved()))
 

@@ -46,7 +46,7 @@ def test_emptied_founders_stop(tmp_path: Path, how: str) -> None:
 
 
 def give_cluster_id(hosts: Hosts, id: int, cluster_id: str) -> None:
-    """Give a node a new disk that does not say what its cluster replaces, as a restore by 1069777 leaves it."""
+    """Give a node a new disk that does not say what its cluster replaces, as a restore by 0.2 leaves it."""
     hosts.disks[id] = VirtualDisk(
         id,
         hosts._random,

@@ -1,4 +1,4 @@
-"""A service with a secret, its nodes in one process. A release from ca95568 on writes, and today's code reads.
+"""A service with a secret, its nodes in one process. A release from 0.4 on writes, and today's code reads.
 
     depot.py write FOLDER FORM ADDRESS...    writes, prints what it sees as JSON, and dies
     depot.py read FOLDER FORM ADDRESS...     prints what each node shows

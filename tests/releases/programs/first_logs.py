@@ -1,4 +1,4 @@
-"""Runs on ae89cbd. Writes data directories with logs that real nodes have only by rare chance, through that release's
+"""Runs on 0.1. Writes data directories with logs that real nodes have only by rare chance, through that release's
 own disk, and says what its own state machine makes of each.
 
     first_logs.py FOLDER        makes FOLDER/CASE/NODE, and FOLDER/CASE/NODE.json with keys and members

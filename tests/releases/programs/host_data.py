@@ -1,4 +1,4 @@
-"""Runs on a release from 1069777 on to write a node's data, and on today's code to read it.
+"""Runs on a release from 0.2 on to write a node's data, and on today's code to read it.
 
     host_data.py write|read FOLDER LOG
 

@@ -1,8 +1,8 @@
-"""Runs from ca95568 on, and writes a log of `pyraft.io` that test_io_of_a_release.py knows.
+"""Runs from 0.4 on, and writes a log of `pyraft.io` that test_io_of_a_release.py knows.
 
 io_file.py FILE close|kill SNAPSHOT_BYTES [pieces]
 
-From 975be01 on, `pieces` passes the snapshot as an iterator.
+From 0.7 on, `pieces` passes the snapshot as an iterator.
 """
 
 import os

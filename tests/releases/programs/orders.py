@@ -1,4 +1,4 @@
-"""A service in two compatible versions, for releases from ca95568 on. The second gives its orders another field.
+"""A service in two compatible versions, for releases from 0.4 on. The second gives its orders another field.
 
 orders.py VERSION node NAME=VALUE...       runs a replica with these settings
 orders.py VERSION place ADDRESSES COUNT    places orders

@@ -1,4 +1,4 @@
-"""Runs from f6ac69f on: `own_digest.py FOLDER` prints the digest version that a class with its own digest announces."""
+"""`own_digest.py FOLDER` prints the digest version that a class with its own digest announces. Since the second 0.4."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""Runs from 69813da on: `python -m examples.own_loop` with the same flags, but the node keeps its whole log."""
+"""Runs from 0.5 on: `python -m examples.own_loop` with the same flags, but the node keeps its whole log."""
 
 import runpy
 

@@ -1,4 +1,4 @@
-"""Runs on 1069777: `shardkv serve`, with a snapshot after few entries, which no flag of that release asks for."""
+"""Runs on 0.2: `shardkv serve`, with a snapshot after few entries, which no flag of that release asks for."""
 
 import sys
 from functools import partial

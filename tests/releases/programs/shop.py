@@ -1,4 +1,4 @@
-"""A service with records, keys, a lock and jobs, and its clients. Runs from bcd9ed3 on.
+"""A service with records, keys, a lock and jobs, and its clients. Runs from 0.3 on.
 
 shop.py node VARIABLE=VALUE...    a node
 shop.py load ADDRESSES NAME       writes until its standard input ends, a line for each round; then checks it all

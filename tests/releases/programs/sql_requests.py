@@ -1,4 +1,4 @@
-"""Requests whose results ca95568 has settled: `sql_requests.py write|read FOLDER STATE` prints the tables as JSON.
+"""Requests whose results 0.4 has settled: `sql_requests.py write|read FOLDER STATE` prints the tables as JSON.
 
 With a new folder for the STATE, the whole log is applied again.
 """

@@ -1,4 +1,4 @@
-"""Runs on 1069777: `raftexample serve`, whose new store stays at level 3."""
+"""Runs on 0.2: `raftexample serve`, whose new store stays at level 3."""
 
 import sys
 

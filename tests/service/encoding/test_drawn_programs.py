@@ -19,7 +19,7 @@ from pyraft.service.statemachine.machine import Machine, begin
 from pyraft.service.statemachine.protocol_versions import LEVELS
 
 sys.path.append(str(Path(__file__).parents[2] / "releases"))
-from released_code import start
+from released_code import V0_3, start
 
 EXAMPLES = settings().max_examples * 10 // 3  # 200 by default, and fewer in `.ci/run`
 DRAWN = settings(max_examples=EXAMPLES, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
@@ -151,7 +151,7 @@ def judge(text):
 def test_release_0_3_takes_no_class_that_is_refused_now_and_has_the_same_bytes_at_level_1():
     serve = JUDGE + "for line in sys.stdin: print(json.dumps(judge(json.loads(line))), flush=True)"
     exec(JUDGE.replace("logging.disable()", ""), today := {})
-    with start("bcd9ed3", ["-c", serve], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as release:
+    with start(V0_3, ["-c", serve], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as release:
 
         @DRAWN
         @given(programs())
