@@ -39,6 +39,7 @@ del sys.path[0]
 
 INTERPRETED_IN_THE_CORE = {
     "__init__": "a package only gathers names",
+    "build": "its constant has another value for the compiler",
     "errors": "applications catch and derive from them",
     "duties": "applications derive from it",
     "logger": "a protocol that applications implement",

@@ -51,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Count, print and judge; return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.instructions", description=__doc__)
     parser.add_argument("--before", metavar="CHECKOUT", type=Path, help="a directory to compare with")
-    parser.add_argument("--engines", default="C,I", help="of C, L and I (default: C,I)")
+    parser.add_argument("--engines", default="C,I", help="of C, L, I and P (default: C,I)")
     parser.add_argument("--match", default="", metavar="TEXT", help="only rows whose label has TEXT")
     parser.add_argument("--limit", type=float, default=2, metavar="PERCENT", help="most that is added (default: 2)")
     options = parser.parse_args(arguments)

@@ -1,11 +1,12 @@
 """MemoryStorage: a log in memory, for tests, examples, and as the read side of a log that is written elsewhere.
 
 An application that keeps its log on disk can write each Ready there, mirror it here, and give this object to the core.
-It is not thread-safe. The compiled class cannot be subclassed, so wrap it instead.
 
     first_index() - 1          first_index()                last_index()
     [index, term known]   |    entry    |    entry    | ... |   entry    |
      the snapshot's index, or the last compacted one
+
+No public method is called under the lock, because a subclass may override it and take a lock of its own.
 
 Source: etcd storage.go MemoryStorage.
 """
@@ -16,6 +17,7 @@ from typing import final
 
 from pyraft.core.errors import CompactedError, SnapshotOutOfDateError, StorageError, UnavailableError
 from pyraft.core.log_reader import UNKNOWN, LogReader
+from pyraft.core.storage_lock import lock_of
 from pyraft.core.types import copy_if_buffer, limited_slice, u64
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
@@ -24,7 +26,12 @@ from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetada
 class MemoryStorage(LogReader):
     """A `Storage` that keeps the entries, the hard state and the snapshot in memory.
 
-    Use it in tests, or as an in-memory copy of a log that you also write to disk.
+    Use it in tests, or as an in-memory copy of a log that you also write to disk. As in Go, each call is atomic, so
+    another thread may write or compact while the node reads. A process that was forked during such a call must not use
+    the storage.
+
+    To change a method, wrap the storage in a class of your own. The compiled class cannot be subclassed, and a node
+    does not call a subclass's `snapshot` or `term`.
 
     Example:
         ```python
@@ -44,7 +51,8 @@ class MemoryStorage(LogReader):
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         """Return the hard state that was last stored, and the members listed in the snapshot."""
-        return self._hard_state, self._snapshot.metadata.conf_state
+        with lock_of(self):
+            return self._hard_state, self._snapshot.metadata.conf_state
 
     def first_index(self) -> u64:
         """Return the index of the oldest entry in the log. If the log is empty, return the next entry's index."""
@@ -52,7 +60,8 @@ class MemoryStorage(LogReader):
 
     def last_index(self) -> u64:
         """Return the index of the last log entry, or the snapshot's index if no entry follows the snapshot."""
-        return self._offset + len(self._entries)
+        with lock_of(self):
+            return self._offset + len(self._entries)
 
     def term(self, index: u64) -> u64:
         """Return the term of the log entry at `index`.
@@ -61,11 +70,12 @@ class MemoryStorage(LogReader):
             CompactedError: `index` is below `first_index() - 1`.
             UnavailableError: `index` is above `last_index()`.
         """
-        if index < self._offset:
-            raise CompactedError
-        if index > self.last_index():
-            raise UnavailableError
-        return self.term_or_unknown(index)
+        with lock_of(self):
+            if index < self._offset:
+                raise CompactedError
+            if index > self._unlocked_last_index():
+                raise UnavailableError
+            return self._unlocked_term(index)
 
     def entries(self, lo: u64, hi: u64, max_size: u64) -> list[Entry]:
         """Return the log entries from index `lo` up to, but not including, `hi`.
@@ -79,36 +89,38 @@ class MemoryStorage(LogReader):
         """
         if lo >= hi:
             raise ValueError(f"[{lo}, {hi}) holds no index")
-        if lo <= self._offset:
-            raise CompactedError
-        if hi > self.last_index() + 1:
-            raise UnavailableError
-        return limited_slice(self._entries, lo - self._offset - 1, hi - self._offset - 1, max_size)
+        with lock_of(self):
+            if lo <= self._offset:
+                raise CompactedError
+            if hi > self._unlocked_last_index() + 1:
+                raise UnavailableError
+            return limited_slice(self._entries, lo - self._offset - 1, hi - self._offset - 1, max_size)
 
     def snapshot(self) -> Snapshot:
         """Return the most recently stored snapshot, or an empty snapshot if none has been stored."""
-        return self._snapshot
+        with lock_of(self):
+            return self._snapshot
 
     def term_or_unknown(self, index: u64) -> u64:
         """Return the term of the log entry at `index`, or `UNKNOWN` if the storage does not have that term."""
-        position: u64 = index - self._offset
-        if position == 0:
-            return self._offset_term
-        if position < 0 or position > len(self._entries):
-            return UNKNOWN
-        return self._entries[position - 1].term
+        with lock_of(self):
+            return self._unlocked_term(index)
 
     def entries_or_none(self, lo: u64, hi: u64, max_size: u64) -> list[Entry] | None:
         """Return `entries(lo, hi, max_size)`, or None if the entry at `lo` was compacted."""
         if lo <= self._offset:
             return None
-        return self.entries(lo, hi, max_size)
+        try:
+            return self.entries(lo, hi, max_size)
+        except CompactedError:  # Another thread has just compacted it.
+            return None
 
     def snapshot_or_none(self) -> Snapshot | None:
         """Return the most recent snapshot. The result is never None, because a snapshot in memory is always
         available.
         """
-        return self._snapshot
+        with lock_of(self):
+            return self._snapshot
 
     # -- what the application writes
 
@@ -131,22 +143,25 @@ class MemoryStorage(LogReader):
         if len(entries) > 1:
             self._check_consecutive(entries)
         first: u64 = entries[0].index
-        if first + len(entries) - 1 <= self._offset:
-            return
-        if first <= self._offset:
-            entries = entries[self._offset + 1 - first :]
-            first = self._offset + 1
-        keep: u64 = first - self._offset - 1
-        if keep > len(self._entries):
-            raise StorageError(f"entry {first} would leave a gap after the last index {self.last_index()}")
-        if entries[0].term < self.term_or_unknown(first - 1):
-            raise StorageError(f"entry {first} has a lower term ({entries[0].term}) than the entry before it")
-        if keep < len(self._entries):
-            del self._entries[keep:]
-        if len(entries) == 1:
-            self._entries.append(entries[0])
-        else:
-            self._entries.extend(entries)
+        with lock_of(self):
+            if first + len(entries) - 1 <= self._offset:
+                return
+            if first <= self._offset:
+                entries = entries[self._offset + 1 - first :]
+                first = self._offset + 1
+            keep: u64 = first - self._offset - 1
+            if keep > len(self._entries):
+                raise StorageError(
+                    f"entry {first} would leave a gap after the last index {self._unlocked_last_index()}"
+                )
+            if entries[0].term < self._unlocked_term(first - 1):
+                raise StorageError(f"entry {first} has a lower term ({entries[0].term}) than the entry before it")
+            if keep < len(self._entries):
+                del self._entries[keep:]
+            if len(entries) == 1:
+                self._entries.append(entries[0])
+            else:
+                self._entries.extend(entries)
 
     def _check_consecutive(self, entries: list[Entry]) -> None:
         previous = entries[0]
@@ -171,18 +186,19 @@ class MemoryStorage(LogReader):
                 entries.
         """
         index: u64 = snapshot.metadata.index
-        current: u64 = self._snapshot.metadata.index
-        if current != 0 and current >= index:
-            raise SnapshotOutOfDateError(f"a snapshot at {current} is already there; one at {index} is not newer")
-        if index < self._offset or (index == 0 and self._entries):
-            raise SnapshotOutOfDateError(
-                f"the log is compacted up to {self._offset} and ends at {self.last_index()}; a snapshot at {index} "
-                "would lose entries that nothing replaces"
-            )
-        self._snapshot = snapshot
-        self._offset = index
-        self._offset_term = snapshot.metadata.term
-        self._entries = []
+        with lock_of(self):
+            current: u64 = self._snapshot.metadata.index
+            if current != 0 and current >= index:
+                raise SnapshotOutOfDateError(f"a snapshot at {current} is already there; one at {index} is not newer")
+            if index < self._offset or (index == 0 and self._entries):
+                raise SnapshotOutOfDateError(
+                    f"the log is compacted up to {self._offset} and ends at {self._unlocked_last_index()}; a snapshot "
+                    f"at {index} would lose entries that nothing replaces"
+                )
+            self._snapshot = snapshot
+            self._offset = index
+            self._offset_term = snapshot.metadata.term
+            self._entries = []
 
     def create_snapshot(self, index: u64, conf_state: ConfState, data: bytes | bytearray | memoryview) -> Snapshot:
         """Store and return a snapshot of your state. The log keeps its entries until you call `compact`.
@@ -206,15 +222,18 @@ class MemoryStorage(LogReader):
         """
         if not isinstance(conf_state, ConfState):
             raise TypeError(f"conf_state is {conf_state!r}; give the ConfState at index {index}")
-        if index <= self._snapshot.metadata.index:
-            raise SnapshotOutOfDateError(f"a snapshot at {self._snapshot.metadata.index} is already there")
-        if index > self.last_index():
-            raise UnavailableError(f"a snapshot at {index} would lie beyond the last index {self.last_index()}")
-        if index < self._offset:
-            raise CompactedError(f"the term of entry {index} is gone: the log is compacted up to {self._offset}")
-        metadata = SnapshotMetadata(conf_state, index, self.term_or_unknown(index))
-        self._snapshot = Snapshot(copy_if_buffer(data), metadata)
-        return self._snapshot
+        with lock_of(self):
+            if index <= self._snapshot.metadata.index:
+                raise SnapshotOutOfDateError(f"a snapshot at {self._snapshot.metadata.index} is already there")
+            if index > self._unlocked_last_index():
+                raise UnavailableError(
+                    f"a snapshot at {index} would lie beyond the last index {self._unlocked_last_index()}"
+                )
+            if index < self._offset:
+                raise CompactedError(f"the term of entry {index} is gone: the log is compacted up to {self._offset}")
+            metadata = SnapshotMetadata(conf_state, index, self._unlocked_term(index))
+            self._snapshot = Snapshot(copy_if_buffer(data), metadata)
+            return self._snapshot
 
     def compact(self, index: u64) -> None:
         """Delete the entries up to and including `index`.
@@ -227,10 +246,24 @@ class MemoryStorage(LogReader):
             CompactedError: These entries are already deleted.
             UnavailableError: `index` is beyond the end of the log.
         """
-        if index <= self._offset:
-            raise CompactedError(f"the log is compacted up to {self._offset} already")
-        if index > self.last_index():
-            raise UnavailableError(f"cannot compact up to {index}: the last index is {self.last_index()}")
-        self._offset_term = self.term_or_unknown(index)
-        del self._entries[: index - self._offset]
-        self._offset = index
+        with lock_of(self):
+            if index <= self._offset:
+                raise CompactedError(f"the log is compacted up to {self._offset} already")
+            if index > self._unlocked_last_index():
+                raise UnavailableError(f"cannot compact up to {index}: the last index is {self._unlocked_last_index()}")
+            self._offset_term = self._unlocked_term(index)
+            del self._entries[: index - self._offset]
+            self._offset = index
+
+    # -- for callers that hold the lock
+
+    def _unlocked_last_index(self) -> u64:
+        return self._offset + len(self._entries)
+
+    def _unlocked_term(self, index: u64) -> u64:
+        position: u64 = index - self._offset
+        if position == 0:
+            return self._offset_term
+        if position < 0 or position > len(self._entries):
+            return UNKNOWN
+        return self._entries[position - 1].term

@@ -105,9 +105,13 @@ DETERMINISTIC: Final = frozenset(
 )
 """What a module may import from outside: nothing that could tell two runs apart."""
 
-EXCEPTIONS: Final = {"pyraft.core.config": {"logging", "random"}, "pyraft.core.read_queue": {"librt"}}
-"""Where the collaborators that an application brings have their defaults; and mypyc's own library, which reads a number
-from bytes."""
+EXCEPTIONS: Final = {
+    "pyraft.core.config": {"logging", "random"},
+    "pyraft.core.read_queue": {"librt"},
+    "pyraft.core.storage_lock": {"_thread", "weakref"},
+}
+"""Where the collaborators that an application brings have their defaults; mypyc's own library, which reads a number
+from bytes; and the lock of an interpreted MemoryStorage."""
 
 
 def modules(package: str) -> dict[str, Path]:
@@ -174,7 +178,7 @@ def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
         calls = [node for node in ast.walk(tree_of(HOUSE[module])) if isinstance(node, ast.Call)]
         return {call.func.id for call in calls if isinstance(call.func, ast.Name)} & forbidden
 
-    assert found_in(CORE, forbidden_calls) == {}
+    assert found_in(CORE, forbidden_calls) == {"pyraft.core.storage_lock": {"id"}}
 
 
 def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
@@ -219,7 +223,7 @@ def forbidden_imports(module):
             continue
         if own == "pyraft.io" and HOST_PARTS & {package, f"{package}.{name}"}:
             continue
-        if package == "pyraft.moved" or (package, name) == ("pyraft.util", "native"):
+        if package in ("pyraft.moved", "pyraft.second_import") or (package, name) == ("pyraft.util", "native"):
             continue
         if package in open_packages:
             if name not in public_names(package):
