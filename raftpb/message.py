@@ -29,6 +29,8 @@ LOCAL_APPEND_THREAD: Final = -1
 LOCAL_APPLY_THREAD: Final = -2
 """The pseudo node id that receives MsgStorageApply and sends its response. etcd/raft uses 2^64 - 2."""
 
+_ENTRY_TYPES: Final = list(EntryType)
+
 T = TypeVar("T")
 
 
@@ -77,7 +79,7 @@ class Entry:
     __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, type: EntryType = ENTRY_NORMAL, term: u64 = 0, index: u64 = 0, data: bytes = b"") -> None:
-        self.type = type
+        self.type = type if type is ENTRY_NORMAL else _convert_number(type)
         self.term = term
         self.index = index
         self.data = data
@@ -115,6 +117,17 @@ class Entry:
 
     def __reduce__(self) -> tuple[type[Entry], tuple[EntryType, int, int, bytes]]:
         return (Entry, (self.type, self.term, self.index, self.data))
+
+
+def _convert_number(entry_type: EntryType) -> EntryType:
+    """Return the member for a type's number, which JSON and SQL give back. Return any other value as it is.
+
+    The rules compare types by identity. The compiled build has refused a number before it gets here.
+    """
+    given: object = entry_type
+    if type(given) is int and 0 <= given < len(_ENTRY_TYPES):
+        return _ENTRY_TYPES[given]
+    return entry_type
 
 
 def varint_size(value: u64) -> u64:

@@ -178,7 +178,7 @@ class Unstable:
             if first < self.base:
                 self.base_term = UNKNOWN
             self.base = first
-            self.entries = entries[:]
+            self.entries = list(entries)
             self.kept_bytes = 0
         else:
             for position in range(first - self.base, self.offset - self.base):

@@ -13,6 +13,7 @@ from threading import Lock
 from typing import Final, Protocol, Self
 
 from pyraft import (
+    COMPILED,
     NO_LIMIT,
     CompactedError,
     LogWrite,
@@ -198,6 +199,7 @@ class SqliteStorage:
             ValueError: The entries would leave a gap, or the hard state would undo a term or a vote. Nothing is
                 written.
             SnapshotOutOfDateError: The snapshot is older than the stored one. Nothing is written.
+            TypeError: An entry for a file has a str as its data, or a term that is no int. Nothing is written.
 
         Example:
             ```python
@@ -555,6 +557,8 @@ class SqliteStorage:
         if not entries:
             return
         _check_entries(entries, covered, last)
+        if not COMPILED and isinstance(self._file, LogFile):  # A compiled Entry checks its own fields.
+            _check_field_types(entries)
         before = self.term(entries[0].index - 1) if snapshot is None else snapshot.metadata.term
         if any(a > b for a, b in pairwise([before, *(entry.term for entry in entries)])):
             raise ValueError(f"the terms of the entries from {entries[0].index} on go down")
@@ -712,6 +716,16 @@ def _check_entries(entries: Sequence[Entry], covered: int, last: int) -> None:
             f"expected consecutive entries that begin between {covered + 1} and {last + 1}, got {len(entries)} from "
             f"{first} to {entries[-1].index}; save every Ready, in order"
         )
+
+
+def _check_field_types(entries: Sequence[Entry]) -> None:
+    """Refuse values that SQLite stores with another type. The next start would find the file damaged."""
+    for entry in entries:
+        data: object = entry.data
+        if isinstance(data, str):
+            raise TypeError(f"the data of entry {entry.index} is a str; expected bytes")
+        if not isinstance(entry.term, int):
+            raise TypeError(f"the term of entry {entry.index} is a {type(entry.term).__name__}; expected an int")
 
 
 def _check_count(name: str, value: int) -> None:

@@ -18,6 +18,7 @@ from public_api import LIBRARY, ROOT, compiled_modules, public_things
 import pyraft
 
 DIFFERENCES_OF_THE_CORE = {
+    "core/test_deserialized_values.py": "compiled classes refuse fields of a wrong type",
     "core/test_misuse.py": "compiled, a bool that is passed for a number is that number",
     "host/log/test_disk.py": "compiled, a value with a number beyond 2^63 - 1 cannot be made",
     "rafttest/sim/leases/test_lease_search.py": "compiled, the core cannot be patched",

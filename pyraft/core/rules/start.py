@@ -1,6 +1,7 @@
 """Startup: build a follower from a Config and the content of its Storage.
 
-An inconsistent Storage is rejected here, before it can affect other nodes.
+An inconsistent Storage is rejected here, before it can affect other nodes. Entry types are compared by value, because
+an application that loads its log may assign a plain number to `Entry.type`.
 
 Source: etcd raft.go newRaft, loadState; docs/storage.md on restarting.
 """
@@ -16,7 +17,7 @@ from pyraft.core.log_reader import UNKNOWN
 from pyraft.core.rules import membership, transitions
 from pyraft.core.rules.raft import Raft
 from pyraft.core.types import MAX_INTEGER, NONE_ID, u64
-from raftpb.enums import ENTRY_NORMAL
+from raftpb.enums import ENTRY_CONF_CHANGE, ENTRY_CONF_CHANGE_V2, ENTRY_NORMAL
 from raftpb.errors import with_cause
 from raftpb.message import ConfState, HardState
 
@@ -78,7 +79,9 @@ def _check_log(r: Raft) -> None:
 def _check_hard_state(r: Raft, state: HardState) -> None:
     numbers: tuple[object, ...] = (state.term, state.vote, state.commit)
     for number in numbers:
-        if not isinstance(number, int) or not 0 <= number <= MAX_INTEGER:
+        if not isinstance(number, int):
+            raise StorageError(f"{state!r} holds a value of type {type(number).__name__}; expected int")
+        if not 0 <= number <= MAX_INTEGER:
             raise StorageError(f"{state!r} holds a number outside [0, 2^63)")
     if state.term == 0 and state.vote != NONE_ID:
         raise StorageError(f"{state!r} votes in term 0, where there are no elections")
@@ -130,12 +133,16 @@ def _commit_changes(r: Raft) -> None:
     before: u64 = 0
     change: u64 = 0
     founded: u64 = 0  # the last change written by `bootstrap`; a crash may have cut off later ones
+    unknown: u64 = 0  # the last entry of an unknown type
     while index <= last:
         entries = log.slice(index, last + 1, log.max_applying_size)
         if not entries:
             break
         for entry in entries:
-            if entry.type is ENTRY_NORMAL:
+            if entry.type == ENTRY_NORMAL:
+                continue
+            if entry.type not in (ENTRY_CONF_CHANGE, ENTRY_CONF_CHANGE_V2):
+                unknown = entry.index
                 continue
             if entry.index == founded + 1 and entry.term == 1:
                 founded = entry.index
@@ -143,6 +150,8 @@ def _commit_changes(r: Raft) -> None:
                 before = change
             change = entry.index
         index += len(entries)
+    if unknown != 0:
+        r.logger.warning("%x: entry %d has an unknown type; load each entry's type as an EntryType", r.id, unknown)
     log.commit_to(before)
 
 
@@ -227,7 +236,7 @@ def _has_change_after(r: Raft, covered: u64) -> bool:
         if not entries:
             break
         for entry in entries:
-            if entry.type is not ENTRY_NORMAL:
+            if entry.type != ENTRY_NORMAL:
                 return True
         index += len(entries)
     return False
@@ -248,7 +257,7 @@ def _check_no_change_is_skipped(r: Raft, covered: u64) -> None:
                 f"expected a value: entries {index} to {log.applied} are gone, and may have changed the members",
             )
         for entry in entries:
-            if entry.type is not ENTRY_NORMAL:
+            if entry.type != ENTRY_NORMAL:
                 raise ConfigError(
                     "conf_state",
                     f"expected a value: entry {entry.index}, a membership change, lies between the snapshot at "

@@ -1,0 +1,119 @@
+"""Values as a program's own serializer returns them: numbers or names for types, tuples for lists, text for bytes."""
+
+import json
+from fractions import Fraction
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from random_cluster import SETTINGS, RandomCluster, random_moves
+
+from pyraft import COMPILED, NO_LIMIT, Config, MemoryStorage, RawNode, Ready, StorageError
+from pyraft.io import SqliteStorage
+from raftpb import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata
+
+pytestmark = pytest.mark.skipif(COMPILED, reason="compiled classes refuse these values")
+
+
+def through_json(entry):
+    *numbers, data = json.loads(json.dumps([entry.type, entry.term, entry.index, entry.data.hex()]))
+    return Entry(*numbers, bytes.fromhex(data))
+
+
+def readies_with_restarts(setting, seed, load):
+    """Play a random history in which the nodes restart in turn, each from entries that `load` has made anew."""
+    cluster = RandomCluster(setting, seed)
+    for turn, member in enumerate(cluster.members[:3]):
+        cluster.play(random_moves(seed + turn, 25))
+        cluster.play([("lead", turn, 11), *[("propose", turn, 1)] * 3, *[("work", turn, 0)] * 3])  # an uncommitted tail
+        log = member.storage
+        if log.first_index() <= log.last_index():
+            log.append([load(entry) for entry in log.entries(log.first_index(), log.last_index() + 1, NO_LIMIT)])
+        cluster.play([("crash", turn, 1), ("settle", turn, 11)])
+    return [repr(said) for said in cluster.said if isinstance(said, Ready)]
+
+
+@given(st.sampled_from(list(SETTINGS)), st.integers(0, 10**6))
+def test_a_log_that_went_through_json_gives_the_same_readies(setting, seed):
+    clean = readies_with_restarts(setting, seed, lambda entry: entry)
+    assert readies_with_restarts(setting, seed, through_json) == clean
+
+
+@pytest.mark.parametrize("member", EntryType)
+def test_entry_converts_the_number_of_a_type(member):
+    assert Entry(int(member)).type is member
+
+
+@pytest.mark.parametrize("value", [-1, 3, "0", "EntryNormal", None, []])
+def test_entry_keeps_an_unknown_type(value):
+    assert Entry(value).type is value
+
+
+def log_with_assigned_types(*types):
+    """Return a log with a snapshot at 1, and then an uncommitted entry of each type."""
+    log = MemoryStorage()
+    log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState([1, 2, 3]), 1, 1)))
+    log.set_hard_state(HardState(2, 1, 1))
+    for index, entry_type in enumerate(types, 2):
+        entry = Entry(term=2, index=index)
+        entry.type = entry_type
+        log.append([entry])
+    return log
+
+
+@pytest.mark.parametrize(
+    ("types", "commit", "warnings"),
+    [
+        ((0, 0, 0), 1, 0),
+        ((0, 1, 0, 2, 0), 3, 0),
+        (("EntryNormal",) * 3, 1, 1),
+        ((None, 1, 7, b"0"), 1, 1),
+    ],
+)
+def test_a_start_commits_only_for_known_membership_changes(types, commit, warnings, caplog):
+    node = RawNode(Config(id=1, storage=log_with_assigned_types(*types)))
+    assert node.basic_status().hard_state.commit == commit
+    assert caplog.text.count("has an unknown type") == warnings
+
+
+def test_applied_normal_entries_with_numbered_types_need_no_conf_state():
+    node = RawNode(Config(id=1, storage=log_with_assigned_types(0, 0), applied=3))
+    assert node.basic_status().applied == 3
+
+
+def test_a_hard_state_with_text_is_refused_for_its_type():
+    log = MemoryStorage()
+    log.set_hard_state(HardState("2"))
+    with pytest.raises(StorageError, match="holds a value of type str; expected int"):
+        RawNode(Config(id=1, storage=log))
+
+
+def test_a_follower_can_append_after_a_tuple_of_entries_replaced_its_log():
+    node = RawNode(Config(id=1, storage=log_with_assigned_types(EntryType.EntryNormal)))
+    first, second = Entry(term=3, index=2), Entry(term=3, index=3)
+    node.step(Message(MessageType.MsgApp, 1, 2, 3, log_term=1, index=1, entries=(first,)))
+    node.step(Message(MessageType.MsgApp, 1, 2, 3, log_term=3, index=2, entries=(second,)))
+    assert node.ready().entries == [first, second]
+
+
+@pytest.mark.parametrize("fields", [{"data": "text"}, {"data": ""}, {"term": 1.0}, {"term": Fraction(1)}], ids=str)
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_save_refuses_a_wrong_field_type_before_it_writes_to_the_file(fields, has_snapshot, tmp_path):
+    first, second = Entry(term=1, index=1), Entry(term=1, index=2)
+    snapshot = Snapshot(b"", SnapshotMetadata(ConfState([1]), 1, 1)) if has_snapshot else None
+    wrong = Entry(**{"term": 1, "index": 3, **fields})
+    with SqliteStorage(tmp_path / "log.db") as log:
+        log.save(Ready(entries=[first]))
+        with pytest.raises(TypeError, match=f"the {next(iter(fields))} of entry 3"):
+            log.save(Ready(hard_state=HardState(5), entries=[second, wrong], snapshot=snapshot))
+        assert log.last_index() == 1
+        log.save(Ready(entries=[second]))
+    with SqliteStorage(tmp_path / "log.db") as log:
+        assert log.entries(1, log.last_index() + 1, NO_LIMIT) == [first, second]
+        assert log.initial_state()[0].is_empty()
+
+
+def test_save_accepts_text_without_a_file():
+    with SqliteStorage(":memory:") as log:
+        log.save(Ready(entries=[Entry(term=1, index=1, data="text")]))
+        assert log.entries(1, 2, NO_LIMIT)[0].data == "text"
