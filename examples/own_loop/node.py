@@ -83,7 +83,8 @@ class Node(StoreCalls):
         async for ready in self._transport.readies(TICK_SECONDS):
             # 1. Persist the snapshot, the entries and the vote, and send the messages. With `defer_commit`, a new
             #    commit index travels with the next write, which saves a transaction and half of the messages.
-            await self._transport.save_and_send(ready, defer_commit=True)
+            #    A thread saves a snapshot, which may be large, so that the event loop keeps running.
+            await self._transport.save_and_send(ready, in_thread=ready.snapshot is not None, defer_commit=True)
 
             # 2. Apply what is committed, which answers the writes.
             if ready.snapshot is not None:
