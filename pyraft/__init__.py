@@ -22,6 +22,16 @@ from pyraft.core.anomalies import Anomalies
 from pyraft.core.bootstrap import Peer
 from pyraft.core.config import Config, RandomSource
 from pyraft.core.core_state import CoreState
+from pyraft.core.describe import (
+    describe_conf_state,
+    describe_entries,
+    describe_entry,
+    describe_hard_state,
+    describe_message,
+    describe_ready,
+    describe_snapshot,
+    describe_soft_state,
+)
 from pyraft.core.driven_node import DrivenNode
 from pyraft.core.duties import Duties
 from pyraft.core.errors import (
@@ -70,11 +80,13 @@ from pyraft.core.types import (
     TransferRefusal,
 )
 from pyraft.moved import keep_old_paths as _keep_old_paths
+from pyraft.second_import import warn_if_imported_again as _warn_if_imported_again
 
+_warn_if_imported_again(_rawnode, Config)
 _deprecated.install()
 _keep_old_paths()
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 COMPILED = not (_rawnode.__file__ or "").endswith(".py")
 """True if the core runs as machine code, False if it is interpreted."""
@@ -141,4 +153,12 @@ __all__ = [
     "TransferRefusal",
     "UnavailableError",
     "WritableStorage",
+    "describe_conf_state",
+    "describe_entries",
+    "describe_entry",
+    "describe_hard_state",
+    "describe_message",
+    "describe_ready",
+    "describe_snapshot",
+    "describe_soft_state",
 ]

@@ -56,6 +56,7 @@ from pyraft.host.machine import (
     StateMachine,
 )
 from pyraft.host.membership import Members
+from pyraft.host.net import connection as _connection
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.secret import Credential, Secret
 from pyraft.host.net.streams import Streams, StreamServer, run_stream
@@ -68,8 +69,10 @@ from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, Sn
 from pyraft.host.threads import BlockingGroup, BlockingHost
 from pyraft.host.versions import HasVersions, Versions, VersionStatus
 from pyraft.moved import keep_old_paths
+from pyraft.second_import import warn_if_imported_again as _warn_if_imported_again
 from pyraft.user_input import escape_logs
 
+_warn_if_imported_again(_connection, Limits)
 keep_old_paths()
 escape_logs(__name__)  # many log messages contain group names, addresses or text from peers
 

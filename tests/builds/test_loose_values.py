@@ -36,6 +36,9 @@ NOT_TRIED = {
     "These work on files, and no argument reaches compiled code.": """
         Pairs.* SetWriter.* SnapshotReader.* SnapshotWriter.* remove_leftovers""",
     "Only the host and its commands call these.": "MemoryLog.* Replay.* SnapshotStore.* open_store",
+    "These only format the core's own values, and change nothing.": """
+        describe_conf_state describe_entries describe_entry describe_hard_state describe_message describe_ready
+        describe_snapshot describe_soft_state""",
 }
 """Public calls that can reach compiled code and are in no program, by the reason."""
 

@@ -12,6 +12,7 @@ from harness import leader
 
 from pyraft import Config, ConfigError, MemoryStorage, NullLogger, RawNode, ReadOnlyOption, TraceEvent
 from pyraft.core.types import MAX_INTEGER, NO_LIMIT
+from raftpb import ConfState
 
 
 class Listener(NullLogger):
@@ -259,6 +260,10 @@ def test_what_is_given_to_the_reference_is_taken_over() -> None:
         "max_size_per_msg": 5,
         "max_committed_size_per_ready": 6,
         "max_inflight_msgs": 8,
+        "max_inflight_bytes": 11,
+        "max_uncommitted_entries_size": 12,
+        "disable_proposal_forwarding": True,
+        "conf_state": ConfState([7]),
         "check_quorum": True,
         "pre_vote": True,
         "read_only_option": ReadOnlyOption.ReadOnlyLeaseBased,

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from pyraft.core.describe import (
+from pyraft import (
     describe_conf_state,
     describe_entries,
     describe_entry,
@@ -17,8 +17,8 @@ from pyraft.core.describe import (
     describe_ready,
     describe_snapshot,
     describe_soft_state,
-    quote,
 )
+from pyraft.core.describe import quote
 from pyraft.core.errors import ReadDropReason
 from pyraft.core.ready import AbortedRead, ReadState, Ready, RefusedConfChange, SoftState
 from pyraft.core.types import CANDIDATE, LEADER
