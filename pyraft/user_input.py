@@ -268,6 +268,8 @@ def typed_path(text: str) -> Path:
         return literal
     if not cleaned:
         raise InputError("expected a path")
+    if cleaned == "-":
+        _log.warning("the path `-` is a file of that name, not the standard input or output; if you mean it, write ./-")
     return meant
 
 

@@ -210,8 +210,19 @@ class Client:
         query = f"?max_age={max_age}" if max_age else ""
         answer = await self._ask("GET", node, _path(key) + query, expected=(200, 404))
         if answer.status == HTTPStatus.NOT_FOUND:
+            if not answer.has_code("not_found"):
+                await self._check_reaches_node(self._urls[node] + _path(key))
             return None
         return Found(key if isinstance(key, bytes) else key.encode(), answer.body, answer.revision)
+
+    async def _check_reaches_node(self, url: str) -> None:
+        """Raise UnavailableError if a 404 for `url` was a proxy's own, and not a node's with a replaced error page.
+
+        A node refuses an invalid `max_age` with 400. The path stays the same, because a proxy may hide other ones.
+        """
+        answer = await self._send("GET", f"{url}?max_age=invalid", None, None)
+        if answer.status == HTTPStatus.NOT_FOUND:
+            raise UnavailableError(f"{_node(url)} answers 404 without asking a node; check the address and the proxy")
 
     async def page(
         self, node: int, prefix: Key = b"", *, after: Key | None = None, limit: int = 1000, max_age: float = 0.0
@@ -472,6 +483,13 @@ class _Answer(NamedTuple):
         if not isinstance(document, dict):
             raise ProtocolError(f"expected the answer of a node, got {self.body[:60]!a}")
         return document
+
+    def has_code(self, code: str) -> bool:
+        """Return True if the body is a node's error with this code."""
+        try:
+            return self.json.get("code") == code
+        except ProtocolError:
+            return False
 
     @property
     def revision(self) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -70,11 +71,14 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
     urls = {id: f"{scheme}://127.0.0.1:{options.port + id - 1}" for id in ids}
     certs = _make_certificates(directory) if options.secure else None
     print(f"{options.nodes} nodes start, with their data in {printable(str(directory))}.", flush=True)
+    # The nodes keep the user's working directory, for relative paths in `rest`. -P stops them importing from it.
+    serve = [sys.executable, "-P", "-m", __package__, "serve"]
+    environment = {"PYTHONPATH": os.pathsep.join(filter(None, [str(SOURCE), os.environ.get("PYTHONPATH")]))}
     nodes = {}
     for id in ids:
         own = ["--id", str(id), "--port", str(options.port + id - 1), "--data-dir", str(directory / f"node-{id}")]
         own += _credentials(certs, id) if certs is not None else []
-        nodes[id] = Child([sys.executable, "-m", __package__, "serve", *own, "--cluster", peers, *rest], cwd=SOURCE)
+        nodes[id] = Child([*serve, *own, "--cluster", peers, *rest], environment=environment)
     cluster = Supervisor(nodes)
     # Do not poll a node whose port is taken: it exits with an error, and the port's owner would answer instead.
     asked = [id for id in ids if is_port_free(options.port + id - 1)]

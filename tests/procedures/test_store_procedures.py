@@ -132,7 +132,7 @@ def present(port, keys, query=""):
 
 
 def back_up_and_restore(terminal, writer):
-    backup, restore = code_of("docs/raftexample.md", "Back up and restore").splitlines()
+    backup, restore = code_of("docs/raftexample.md", "Back up and restore").strip().rsplit("\n", 1)
     with writer:
         let_one_lag(terminal, writer)
         required = list(writer.keys)

@@ -50,7 +50,7 @@ def _condition(document: dict[str, object]) -> bytes:
             return kv.if_value(key, to_bytes(value))
         case {"exists": bool(exists)} if len(document) == 2:
             return kv.if_present(key) if exists else kv.if_absent(key)
-    raise bad_request('expected a condition, {"key": "a"} with one of "revision", "value" and "exists"')
+    raise bad_request('expected a condition, {"key": "a"} with one of "revision": 7, "value": "1" and "exists": true')
 
 
 def _change(document: dict[str, object]) -> bytes:

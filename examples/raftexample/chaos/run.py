@@ -310,7 +310,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(f"{asked.nodes} nodes, faults: {', '.join(asked.faults)}, seed {seed}, files in {directory}", flush=True)
     try:
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(run(directory, asked, seed))
+            runner.run(run(directory.absolute(), asked, seed))  # The nodes have another working directory.
     except (FailedError, NodeDiedError, ProtocolError, TimeoutError) as error:
         print(f"\nNOT SO (seed {seed}, logs in {directory}):\n{type(error).__name__}: {error}", flush=True)
         return 1

@@ -97,11 +97,13 @@ def _add_keys(command: AddCommand) -> None:
     get.add_argument(
         "--max-age", type=float, default=0.0, metavar="S", help="accept a value that is up to S seconds old"
     )
+    get.add_argument("--no-newline", action="store_true", help="print no newline after the value")
     delete = command("del", "delete a key", "delete")
     delete.add_argument("key", type=os.fsencode)
     cas = command("cas", "write a value if the key is as expected (compare-and-set)")
     cas.add_argument("key", type=os.fsencode)
     cas.add_argument("value", type=os.fsencode)
+    cas.add_argument("--stdin", action="store_true", help="if VALUE is `-`, read it from the standard input")
     expected = cas.add_mutually_exclusive_group(required=True)
     expected.add_argument(
         "--revision", type=int, metavar="N", help="the expected revision of the key; 0: it does not exist"
@@ -126,7 +128,10 @@ def _add_keys(command: AddCommand) -> None:
         help="do not advance the store beyond the revisions of the backup; only if no client has kept one of them",
     )
     txn = command("txn", "do several writes in one transaction")
-    txn.add_argument("transaction", help='{"if": [{"key": "a", "revision": 7}], "do": [{"put": "a", "value": "1"}]}')
+    txn.add_argument(
+        "transaction",
+        help='{"if": [{"key": "a", "revision": 7}], "do": [{"put": "a", "value": "1"}]}, or `-` for the standard input',
+    )
 
 
 def _add_members(command: AddCommand) -> None:

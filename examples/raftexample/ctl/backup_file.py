@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import os
+import stat
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
@@ -20,6 +21,7 @@ from typing import Any, Final, NamedTuple
 from pyraft.user_input import InputError, parse_json, read_lines
 
 from ..json_bytes import from_bytes, to_bytes
+from .output import warn
 
 VERSION: Final = 2
 
@@ -46,6 +48,8 @@ def write(path: Path, revision: int, values: Mapping[bytes, bytes]) -> None:
             file.writelines(json.dumps(line) + "\n" for line in _lines(revision, sorted(values.items())))
             file.flush()
             os.fsync(file.fileno())
+        if _has_more_readers(part, target):
+            warn(f"more users may read the new {path} than the file that it replaces; run `umask 077` first")
         rename(part, target)
         sync_directory(target.parent)
     except OSError as error:
@@ -53,6 +57,13 @@ def write(path: Path, revision: int, values: Mapping[bytes, bytes]) -> None:
     finally:
         if part.exists():
             remove(part)
+
+
+def _has_more_readers(new: Path, old: Path) -> bool:
+    try:
+        return bool(new.stat().st_mode & ~old.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
+    except FileNotFoundError:
+        return False
 
 
 def _lines(revision: int, pairs: Sequence[Pair]) -> Iterator[dict[str, object]]:

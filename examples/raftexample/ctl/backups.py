@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import json
-import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Final
-
-from pyraft.user_input import printable
 
 from ..client import (
     BadRequestError,
@@ -25,7 +22,7 @@ from ..client import (
 from . import backup_file
 from .cluster import Cluster
 from .formats import present_revision, skip_revisions
-from .output import Output, readable
+from .output import Output, readable, warn
 
 _BATCH_KEYS: Final = 100
 _BATCH_CHARACTERS: Final = 1 << 18
@@ -54,9 +51,9 @@ async def restore(cluster: Cluster, options: Namespace, output: Output) -> bool:
     saved = backup_file.read(options.file)
     batches = list(_batches(saved.pairs))
     if saved.revision is None and not saved.pairs:
-        _warn(f"{options.file} is empty, so nothing was restored; if the store had keys, use another copy")
+        warn(f"{options.file} is empty, so nothing was restored; if the store had keys, use another copy")
     elif saved.revision is None:
-        _warn(f"{options.file} has no count and checksum, so it cannot be checked: it may be incomplete or damaged")
+        warn(f"{options.file} has no count and checksum, so it cannot be checked: it may be incomplete or damaged")
     if not options.reuse_revisions:
         await _leave_revisions_behind(cluster, saved)
     count = 0
@@ -95,11 +92,7 @@ async def _leave_revisions_behind(cluster: Cluster, saved: backup_file.Backup) -
         try:
             await skip_revisions(cluster, now)
         except RefusedError as error:
-            _warn(f"revisions begin at 1 again, so clients have to forget those of the old store: {error}")
-
-
-def _warn(text: str) -> None:
-    print(f"ctl: warning: {printable(text)}", file=sys.stderr)
+            warn(f"revisions begin at 1 again, so clients have to forget those of the old store: {error}")
 
 
 def _batches(pairs: Iterable[backup_file.Pair]) -> Iterator[dict[bytes, bytes]]:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from pyraft.user_input import parse_json
+from pyraft.user_input import decode_text, parse_json
 
 from ..client import (
     Found,
@@ -24,7 +24,7 @@ from ..json_bytes import from_bytes
 from .backups import backup, restore
 from .cluster import Cluster, Effect
 from .formats import advance_revision, upgrade
-from .output import Output, readable, table
+from .output import Output, readable, table, warn
 from .status import status
 
 _PAGE_KEYS: Final = 1000
@@ -53,13 +53,17 @@ async def compare_and_set(cluster: Cluster, options: Namespace, output: Output) 
     """Write a value if the key is as expected."""
     expected = {"revision": options.revision} if options.old is None else {"value": from_bytes(options.old)}
     condition = {"key": from_bytes(options.key)} | expected
-    return await _transact(cluster, output, write_all({options.key: options.value}, [condition]))
+    if options.value == b"-" and not options.stdin:
+        warn("the new value is the character `-`; add --stdin to read it from the standard input")
+    value = sys.stdin.buffer.read() if options.value == b"-" and options.stdin else options.value
+    return await _transact(cluster, output, write_all({options.key: value}, [condition]))
 
 
 async def transact(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Run the transaction given as JSON on the command line."""
+    """Run the transaction given as JSON on the command line or the standard input."""
     try:
-        transaction = parse_json(options.transaction)
+        text = decode_text(sys.stdin.buffer.read()) if options.transaction == "-" else options.transaction
+        transaction = parse_json(text)
     except ValueError as error:
         raise RefusedError(f"expected a transaction in JSON: {error}") from None
     return await _transact(cluster, output, transaction)
@@ -77,7 +81,7 @@ async def get(cluster: Cluster, options: Namespace, output: Output) -> bool:
     if found is None:
         print(f"ctl: there is no key {readable(options.key)}", file=sys.stderr)
         return False
-    output.value(_described(found), found.value)
+    output.value(_described(found), found.value, end=b"" if options.no_newline else b"\n")
     return True
 
 
@@ -92,7 +96,7 @@ async def scan(cluster: Cluster, options: Namespace, output: Output) -> bool:
 
     while left > 0:
         page = await cluster.ask(next_page)
-        rows = [(found.revision, readable(found.key), readable(found.value)) for found in page.found]
+        rows = [(found.revision, output.shortened(found.key), output.shortened(found.value)) for found in page.found]
         output.rows(("REVISION", "KEY", "VALUE"), rows, map(_described, page.found), is_first=is_first)
         is_first = False
         left -= len(page.found)
@@ -135,9 +139,10 @@ async def watch(cluster: Cluster, options: Namespace, output: Output) -> bool:
 
 def _show_changes(revision: int, changes: Mapping[bytes, bytes | None], output: Output) -> None:
     for key, value in changes.items():
-        text = "deleted" if value is None else f"= {readable(value)}"
+        text = "deleted" if value is None else f"= {output.shortened(value)}"
         end = {"deleted": True} if value is None else {"value": from_bytes(value)}
-        output.show({"revision": revision, "key": from_bytes(key), **end}, f"{revision}  {readable(key)}  {text}")
+        line = f"{revision}  {output.shortened(key)}  {text}"
+        output.show({"revision": revision, "key": from_bytes(key), **end}, line)
 
 
 async def members(cluster: Cluster, _: Namespace, output: Output) -> bool:
@@ -160,7 +165,7 @@ async def members(cluster: Cluster, _: Namespace, output: Output) -> bool:
         for task in attempts:
             task.cancel()
         await asyncio.gather(*attempts, return_exceptions=True)
-    print("ctl: warning: no quorum has confirmed this list, so it may be out of date", file=sys.stderr)
+    warn("no quorum has confirmed this list, so it may be out of date")
     _show_members(max(lists, key=lambda document: document["version"]), output)
     return True
 

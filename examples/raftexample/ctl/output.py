@@ -18,6 +18,16 @@ class Output:
 
     def __init__(self, *, is_json: bool) -> None:
         self.is_json = is_json
+        self._has_shortened = False
+
+    def shortened(self, data: bytes) -> str:
+        """Return `readable(data)`, and warn once if that cuts data on its way to a pipe or a file."""
+        text = readable(data)
+        if not self.is_json and not self._has_shortened and text.endswith("...") and text != printable(data):
+            self._has_shortened = True
+            if sys.stdout and not sys.stdout.isatty():
+                warn(f"this output cuts keys and values to {_LONGEST} characters; use --json to get them whole")
+        return text
 
     def show(self, document: object, text: str = "") -> None:
         """Print `document` as one line in JSON mode; otherwise print `text`, if any."""
@@ -35,15 +45,21 @@ class Output:
                 self.show(one)
             return
         lines = table(names, rows).splitlines()
-        print("\n".join(lines if is_first else lines[1:]))
+        print("\n".join(lines if is_first else lines[1:]), flush=True)
 
-    def value(self, document: object, value: bytes) -> None:
-        """Print `document` in JSON mode, otherwise `value` and a newline. `value` is escaped only for a terminal."""
+    def value(self, document: object, value: bytes, end: bytes = b"\n") -> None:
+        """Print `document` in JSON mode, otherwise `value` and `end`. `value` is escaped only for a terminal."""
         if self.is_json:
             self.show(document)
         else:
-            sys.stdout.buffer.write(for_terminal(value, sys.stdout) + b"\n")
+            sys.stdout.buffer.write(for_terminal(value, sys.stdout) + end)
             sys.stdout.flush()
+
+
+def warn(text: str) -> None:
+    """Print a warning to the standard error."""
+    if sys.stderr:  # If it is closed, `print` would put the warning among the data.
+        print(f"ctl: warning: {printable(text)}", file=sys.stderr)
 
 
 def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:

@@ -154,7 +154,8 @@ def test_faults_of_all_kinds_under_load_lose_nothing(
     """Limits of time are for `make chaos`: here other tests have the processors, too."""
     monkeypatch.setattr(membership, "CHANGE_SECONDS", 300.0)
     monkeypatch.setattr(snapshots, "CAUGHT_UP_SECONDS", 300.0)
-    code = chaos.main(["--kills", "4", "--seed", "3", "--serves-seconds", "60", "--directory", str(tmp_path)])
+    monkeypatch.chdir(tmp_path.parent)  # The nodes start elsewhere, and must still find a relative directory.
+    code = chaos.main(["--kills", "4", "--seed", "3", "--serves-seconds", "60", "--directory", tmp_path.name])
     said = capsys.readouterr().out
     assert code == 0, said
     assert "contested keys are linearizable" in said

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import shlex
@@ -10,8 +11,11 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from threading import Thread
 
 import pytest
 from waiting import blocking_until
@@ -99,18 +103,104 @@ def test_keys_and_values_may_be_any_bytes(ctl: Shell) -> None:
     assert ctl("get", key) == (1, "ctl: there is no key \\xff\\x80\n")
 
 
+def test_cas_reads_the_standard_input_only_with_its_flag(ctl, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"piped\r\n")))
+    code, said = ctl("cas", "dash", "-", "--revision", "0")
+    assert (code, "add --stdin" in said) == (0, True)
+    code, said = ctl("cas", "dash", "-", "--stdin", "--value", "-")
+    assert (code, "warning" in said) == (0, False)
+    assert ctl("get", "dash", "--no-newline") == (0, "piped\r\n")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_txn_reads_a_dash_from_the_standard_input(ctl, monkeypatch, encoding):
+    transaction = json.dumps({"do": [{"put": encoding, "value": "é"}]}, ensure_ascii=False)
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(transaction.encode(encoding))))
+    assert ctl("txn", "-")[0] == 0
+    assert ctl("get", encoding) == (0, "é\n")
+    code, said = ctl("txn", "-")  # The input is now empty.
+    assert (code, "expected a transaction in JSON" in said) == (3, True)
+
+
+@pytest.mark.parametrize("command", ["scan", "watch"])
+def test_cut_data_causes_one_warning_and_only_in_a_pipe(ctl, monkeypatch, command):
+    def warnings(key, value, *flags):
+        revision = json.loads(ctl("--json", "put", key, value)[1])["revision"]
+        span = ["--from", str(revision), "--count", "1"] if command == "watch" else []
+        return ctl(command, key, *span, *flags)[1].count("warning")
+
+    assert warnings("cut/short", "and so on...") == 0
+    assert warnings("cut/" + "k" * 99, "v") == warnings("cut/" + "k" * 99, "v" * 99) == 1
+    assert warnings("cut/json", "v" * 99, "--json") == 0
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert warnings("cut/terminal", "v" * 99) == 0
+
+
+@pytest.mark.parametrize(("name", "warns"), [("-", True), ("./-", False)])
+def test_a_backup_to_a_bare_dash_warns_that_it_is_a_file(ctl, tmp_path, monkeypatch, caplog, name, warns):
+    monkeypatch.chdir(tmp_path)
+    assert ctl("backup", name)[0] == 0
+    assert (os.listdir(), "not the standard input or output" in caplog.text) == (["-"], warns)
+
+
+@pytest.mark.parametrize(
+    ("old_mode", "umask", "warns"),
+    [(0o600, 0o022, True), (0o640, 0o022, True), (0o644, 0o022, False), (0o600, 0o077, False)],
+)
+def test_a_backup_follows_the_umask_and_warns_if_it_gains_readers(ctl, tmp_path, old_mode, umask, warns):
+    (file := tmp_path / "backup").touch()
+    file.chmod(old_mode)
+    previous = os.umask(umask)
+    try:
+        code, said = ctl("backup", str(file))
+    finally:
+        os.umask(previous)
+    assert (code, "umask 077" in said, file.stat().st_mode & 0o777) == (0, warns, 0o666 & ~umask)
+
+
+@pytest.mark.parametrize(("has_route", "code"), [(True, 1), (False, 3)])
+def test_a_404_from_a_proxy_means_a_missing_key_only_if_a_node_was_asked(endpoints, has_route, code):
+    class Proxy(BaseHTTPRequestHandler):
+        def do_GET(self):
+            with closing(HTTPConnection(endpoints.split(",")[0].removeprefix("http://"))) as node:
+                node.request("GET", self.path)
+                self.send_error(node.getresponse().status if has_route else 404)
+
+    with HTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        Thread(target=proxy.serve_forever, args=[0.01]).start()
+        try:
+            assert main(["--endpoints", f"127.0.0.1:{proxy.server_port}", "--timeout", "0", "get", "absent"]) == code
+        finally:
+            proxy.shutdown()
+
+
+@pytest.mark.long
+def test_local_records_into_the_users_directory_and_imports_nothing_from_it(tmp_path):
+    (tmp_path / "examples.py").write_text("raise SystemExit(9)")
+    port, peer_port = map(str, free_ports(2))
+    command = [sys.executable, "-P", "-m", "examples.raftexample", "local", "-n", "1", "--record", "recordings"]
+    command += ["--port", port, "--peer-port", peer_port]
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(ROOT)}) as local:
+        try:
+            assert main(["--endpoints", f"127.0.0.1:{port}", "--timeout", "60", "put", "a", "1"]) == 0
+        finally:
+            local.terminate()
+    assert list(tmp_path.glob("recordings/*.rec"))
+
+
 def test_tables_and_json(ctl: Shell) -> None:
     revision = json.loads(ctl("--json", "put", "list/a", "two\nlines")[1])["revision"]
     ctl("put", "list/long name", "x" * 100)
     code, said = ctl("scan", "list/")
-    names, one, other = said.splitlines()
+    names, one, other, warning = said.splitlines()
+    assert warning.endswith("use --json to get them whole")
     assert (code, names.split()) == (0, ["REVISION", "KEY", "VALUE"])
     assert one.split("  ")[-1] == "two\\nlines"
     assert one.index("two") == other.index("xxx")
     assert other.endswith("x...")
     rows = ctl("scan", "list/", "--limit", "1")[1].splitlines()[1:]
     assert [row.split() for row in rows] == [[str(revision), "list/a", "two\\nlines"]]
-    rows = ctl("scan", "list/", "--after", "list/a")[1].splitlines()
+    rows = ctl("scan", "list/", "--after", "list/a")[1].removesuffix(f"{warning}\n").splitlines()
     assert [row.split()[1] for row in rows] == ["KEY", "list/long"]
     assert ctl("scan", "list/a", "--json") == (
         0,

@@ -1,5 +1,6 @@
 """Type the `console` blocks of the store's tutorial and guide into one shell, with real nodes on free ports."""
 
+import json
 import os
 import re
 import shutil
@@ -101,3 +102,17 @@ def test_the_requests_of_the_guide_print_what_it_shows(tmp_path):
             ports = f"--port 912{node} --stream-port 922{node}"
             terminal.type(f"raftexample serve --id {node} --cluster {cluster} {ports} 2>{node}.log &")
         follow(page, terminal)
+
+
+def test_the_script_of_the_guide_keeps_every_byte_and_makes_a_private_backup(tmp_path):
+    logo = bytes(range(256)) + b"\r\n\n"
+    (tmp_path / "logo.png").write_bytes(logo)
+    with closing(Terminal(tmp_path)) as terminal:
+        terminal.type("raftexample serve --id 1 --cluster http://127.0.0.1:9021 --port 9121 2>1.log &")
+        terminal.type("umask 022; export RAFTEXAMPLE_ENDPOINTS=127.0.0.1:9121")
+        code, output = terminal.type(f"({code_of(DOCS / 'raftexample.md', 'script.sh')})")
+    assert (code, "ctl:" in output) == (0, False), output
+    assert (tmp_path / "copy.png").read_bytes() == logo
+    first, second = map(json.loads, (tmp_path / "files.jsonl").read_text().splitlines())
+    assert (first["key"], second["key"], second["value"]) == ("files/logo", "files/version", "v1")
+    assert (tmp_path / "private.backup").stat().st_mode & 0o777 == 0o600
