@@ -28,11 +28,13 @@ _REPLAYED: Final = (
 )
 _DISCARDED: Final = (
     "an earlier group has left unsaved requests in this state machine object. Its database was rolled back to the last "
-    "save, but in any state outside the database those requests count twice"
+    "save, but a cache or other state was not, unless you reset it in `discard_unsaved`. With such state, acknowledged "
+    "requests may be lost or count twice, also on the disk"
 )
 _NOT_DISCARDED: Final = (
     "an earlier group has left unsaved requests in this state machine object, which has no method `discard_unsaved`. "
-    "Those requests count twice, unless you have rolled them back"
+    "Unless you have reset its database and any cache, acknowledged requests may be lost or count twice, also on the "
+    "disk"
 )
 
 

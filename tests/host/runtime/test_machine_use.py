@@ -6,9 +6,11 @@ import weakref
 from contextlib import closing
 
 import pytest
+from code_blocks import code_of
 from durable_sums import KINDS, Sums
 from host_cluster import Notebook
 from real_hosts import run
+from waiting import until
 
 from pyraft.host import Host, HostOptions, NotServedError, Request
 
@@ -60,7 +62,46 @@ def test_a_restart_loop_applies_each_request_once_to_a_durable_object(kind, opti
             assert machine.sum("a") == 1111
 
     run(scenario())
-    assert ["was rolled back" in text for text in warnings()] == [True, True]
+    assert ["was rolled back" in text and names_the_loss(text) for text in warnings()] == [True, True]
+
+
+def names_the_loss(warning):
+    return all(words in warning for words in ("lost or count twice", "on the disk", "new object", "discard_unsaved"))
+
+
+@pytest.mark.parametrize("kind", KINDS.values())
+def test_the_save_after_a_discard_has_none_of_the_discarded_requests(kind, tmp_path):
+    with closing(kind(tmp_path / "state")) as machine:
+        machine.apply([Request(0, 0, b"a 1"), Request(0, 0, b"b 10")])
+        machine.discard_unsaved()
+        machine.apply([Request(0, 0, b"a 100")])
+        machine.save(b"position")
+    with closing(kind(tmp_path / "state")) as machine:
+        assert machine.apply([Request(0, 0, b"a 0"), Request(0, 0, b"b 0")]) == [b"100", b"0"]
+
+
+@pytest.mark.slow
+def test_the_restart_loop_of_the_manual_keeps_every_write_without_a_warning(options, tmp_path, warnings):
+    manual, opened = {}, []
+
+    class ObservedHost(Host):
+        async def open_group(self, name, machine):
+            opened.append((self, await super().open_group(name, machine)))
+
+    async def scenario():
+        serving = asyncio.create_task(manual["serve"](options, lambda: Sums(tmp_path / "state")))
+        for total in (b"1", b"2"):
+            await until(lambda: opened)
+            host, group = opened.pop()
+            assert await group.propose(b"a 1") == total
+            host.fail(LookupError("no such page"))
+        serving.cancel()
+        await asyncio.wait([serving])
+
+    exec(code_of("docs/state-machines.md", "restart.py"), manual)
+    manual["Host"] = ObservedHost
+    run(scenario())
+    assert warnings() == []
 
 
 def test_a_durable_object_that_cannot_roll_back_gets_a_warning(options, tmp_path, warnings):
@@ -76,6 +117,7 @@ def test_a_durable_object_that_cannot_roll_back_gets_a_warning(options, tmp_path
         run(scenario(machine))
     [warning] = warnings()
     assert "has no method `discard_unsaved`" in warning
+    assert names_the_loss(warning)
 
 
 @pytest.mark.parametrize("kind", KINDS.values())
