@@ -189,7 +189,8 @@ class Reloading(Generic[T]):
 
     def __init__(self, read: Callable[[], T], *paths: StrPath) -> None:
         self._read = read
-        self._paths = tuple(os.fspath(path) for path in paths)
+        self._paths = paths
+        self._names = tuple(os.fspath(path) for path in paths)
         self._stamps = self._stamp()
         self._value = read()
 
@@ -204,7 +205,7 @@ class Reloading(Generic[T]):
             stamps = self._stamp()  # stat first, so the next call sees a change made during the read
             if stamps != self._stamps:
                 self._value, self._stamps = self._read(), stamps
-                self._log_once(logging.INFO, f"using the new {', '.join(self._paths)}", str(stamps))
+                self._log_once(logging.INFO, f"using the new {', '.join(self._names)}", str(stamps))
         except (OSError, ValueError) as error:
             text = f"files have changed but cannot be used; the old ones stay in use until that is fixed: {error}"
             self._log_once(logging.WARNING, text)
@@ -218,8 +219,8 @@ class Reloading(Generic[T]):
         ]
 
     def _log_once(self, level: int, text: str, version: str = "") -> None:
-        if _last_logged.get(self._paths) != text + version:
-            _last_logged[self._paths] = text + version
+        if _last_logged.get(self._names) != text + version:
+            _last_logged[self._names] = text + version
             logger.log(level, "%s", printable(text))
 
 

@@ -174,6 +174,7 @@ class Child:
     log: Path | None = None
     """The file to which the node's output is appended. None prints its stderr, prefixed with the node id."""
     cwd: Path | None = None
+    """The node's working directory. If you call `os.chdir` before a restart, give an absolute `cwd` and `log`."""
     environment: Mapping[str, str] = field(default_factory=dict)
     """Environment variables to set in addition to those inherited from this process."""
     process: Process | None = field(default=None, init=False)

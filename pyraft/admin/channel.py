@@ -15,6 +15,7 @@ from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, Unkn
 from pyraft.host import TlsFiles
 from pyraft.pem_files import client_context, load_certificate, renewing_context, why_not_trusted
 from pyraft.user_input import StrPath
+from pyraft.util.paths import KeptPath
 
 T = TypeVar("T")
 
@@ -54,6 +55,8 @@ class NodeConnector(aiohttp.TCPConnector):
 
 def make_context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None = None) -> ssl.SSLContext:
     """Return an SSL context for a NodeConnector. `pair` is the client certificate and its key. Raises OSError."""
+    authority = authority and KeptPath(authority)
+    pair = pair and (KeptPath(pair[0]), KeptPath(pair[1]))
     return renewing_context(partial(_context, authority, pair), *filter(None, (authority, *(pair or ()))))
 
 

@@ -26,6 +26,7 @@ from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replic
 from pyraft.host import Secret, TlsFiles
 from pyraft.host.backup import ArchiveError, Backup, SetWriter, save_archive
 from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
+from pyraft.util.paths import anchored
 
 T = TypeVar("T")
 
@@ -527,6 +528,7 @@ class AdminClient:
             raise RefusedError(f"{path} is not a regular file; name the file that is to be written", "file")
         if not path.parent.is_dir():
             raise RefusedError(f"{path.parent}: there is no such directory", "file")
+        path = anchored(path)
         found = await self._find(group)
         query = {"group": found.name, "seconds": self._seconds, "stale": stale}
         doubtful = {one.admin: one.node for one in found.replicas if not _agrees_with_quorum(one, found.voters)}
@@ -582,6 +584,7 @@ class AdminClient:
             backups = await admin.backup_all("monday")
             ```
         """
+        directory = anchored(as_path(directory, "directory"))
         groups = [group for group in (await self.status()).groups if group.voters]
         if not groups:
             raise UnavailableError("no node that answers has an open group", "no_group")

@@ -31,7 +31,7 @@ from pyraft import __version__
 from pyraft.admin.directory import in_turns
 from pyraft.admin.state import lags_of
 from pyraft.host import Group, GroupStatus, Host
-from pyraft.host.support import disk_space
+from pyraft.host.support import directory_of, disk_space
 
 T = TypeVar("T")
 
@@ -232,7 +232,7 @@ class Metrics(Collector):
 
         Other tasks keep running while this method reads the status of the groups and measures the disk usage.
         """
-        size = await asyncio.to_thread(_size, self._host.options.data_dir)
+        size = await asyncio.to_thread(_size, directory_of(self._host))
         self._scrape = _Scrape(self._host, [group.status() async for group in in_turns(self._groups())], size)
         try:
             encode, content_type = choose_encoder(request.headers.get("Accept", ""))
@@ -243,7 +243,7 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the host's current metrics as Prometheus metric families. A Prometheus registry calls this method."""
         host, prefix = self._host, self._prefix
-        at = self._scrape or _Scrape(host, [group.status() for group in self._groups()], _size(host.options.data_dir))
+        at = self._scrape or _Scrape(host, [group.status() for group in self._groups()], _size(directory_of(host)))
         yield from metric_families(prefix, _HOST_GAUGES, _HOST_COUNTERS, {(): at})
         yield from _times(prefix, at.figures)
         if self._group is not None:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.user_input import printable, typed_text
+from pyraft.util.paths import KeptPath
 from pyraft.util.secret_files import read_secret
 
 logger = logging.getLogger("pyraft.admin")
@@ -126,7 +127,7 @@ class TokenFile:
 
         Raises OSError or ValueError, so that a port never starts with an unusable file.
         """
-        self._path = path
+        self._path = KeptPath(path)
         self._is_single = is_single
         self._seconds = seconds
         self._due = time.monotonic() + seconds
@@ -154,7 +155,7 @@ class TokenFile:
     def _read_again(self) -> None:
         text = ""
         try:
-            text = read_secret(self._path)
+            text = read_secret(Path(self._path))
             version: bytes | str = _digest(text)
         except (OSError, ValueError) as error:
             version = str(error)

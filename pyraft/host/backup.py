@@ -44,6 +44,7 @@ from pyraft.host.snapshots.new_directory import NewDirectory
 from pyraft.host.snapshots.store import SnapshotStore
 from pyraft.user_input import StrPath, as_path
 from pyraft.util import native
+from pyraft.util.paths import anchored
 from raftpb import ConfState, Snapshot, SnapshotMetadata
 
 __all__ = [
@@ -112,6 +113,7 @@ async def save_archive(pieces: AsyncGenerator[bytes, None], path: StrPath) -> Ba
 
 
 async def _save(pieces: AsyncGenerator[bytes, None], path: Path, check: Callable[[Path], T]) -> T:
+    path = anchored(path)
     descriptor, unfinished = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
     try:
         with open(descriptor, "wb") as file:
@@ -187,7 +189,7 @@ def restore(
     Raises ArchiveError or OSError, ValueError for invalid `founders`, and DataDirectoryError if the directory is in use
     or holds other data.
     """
-    path, directory = as_path(path), as_path(directory, "directory")
+    path, directory = anchored(as_path(path)), anchored(as_path(directory, "directory"))
     options = _options_of(cluster, node, founders, log)
     if path.is_file():  # a pipe can be read only once
         verify(path)
@@ -219,7 +221,7 @@ def restore_all(
     `keep_voters`, each group keeps its old voters, which must be among `founders`. `unlisted` is as in `verify_all`.
     `progress(done, total)` counts two steps per file: verifying and restoring.
     """
-    source, directory = as_path(source, "source"), as_path(directory, "directory")
+    source, directory = anchored(as_path(source, "source")), anchored(as_path(directory, "directory"))
     options = _options_of(cluster, node, founders, log)
     backups = _verify_set(source, unlisted, lambda done, total: progress(done, 2 * total))
     for backup in backups.values():

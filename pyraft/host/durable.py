@@ -38,6 +38,7 @@ from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 from pyraft.host.state_directory import ReplacedStates, StateDirectory, state_error
 from pyraft.user_input import StrPath, as_path
 from pyraft.util import native
+from pyraft.util.paths import anchored
 
 logger = logging.getLogger("pyraft.host")
 
@@ -125,7 +126,7 @@ class SqliteStateMachine(ABC):
         Raises:
             DataDirectoryError: Another process has the directory open, or it is incomplete or damaged.
         """
-        self._directory = directory = as_path(directory, "directory")
+        self._directory = directory = anchored(as_path(directory, "directory"))
         self._place = StateDirectory(directory, ".db")
         forks.own(self)
         self._numbers = count(1)
@@ -259,7 +260,12 @@ class SqliteStateMachine(ABC):
                 self._database.checkpoint(self._database.connection.query, wait=False)
 
     def discard_unsaved(self) -> None:
-        """Roll back to the last database commit. The host calls this before it reuses the object of a failed group."""
+        """Roll back to the last database commit. The host calls this before it reuses the object of a failed group.
+
+        This does not reset your attributes. With a stale cache, requests may be lost or count twice, also on the disk.
+        So give each `open_group` a new object, or override this method to reload the cache after
+        `super().discard_unsaved()`.
+        """
         self._database.connection.discard_unsaved()
 
     def reclaim_space(self) -> bool:

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from random import Random
 from types import TracebackType
 from typing import cast
@@ -59,7 +60,7 @@ from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
 from pyraft.host.runtime.machine_use import MachineUse
 from pyraft.host.runtime.network import HostNetwork
-from pyraft.host.runtime.opening import open_store
+from pyraft.host.runtime.opening import open_store_in
 from pyraft.host.runtime.placement import Placement
 from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.ranking import Ranking
@@ -71,6 +72,7 @@ from pyraft.host.runtime.slowness import Slowness
 from pyraft.host.snapshots.space import DiskSpace
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.host.versions import HasVersions, Versions, levels_of
+from pyraft.util.paths import anchored
 from raftpb import Message, Snapshot
 
 logger = logging.getLogger(__name__)
@@ -101,6 +103,7 @@ class Host:
         """Do not call this directly; use `Host.open`."""
         forks.own(self)
         self.options = options
+        self._directory = options.data_dir
         self.node = options.node
         self.system = system
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -247,14 +250,16 @@ class Host:
         if streams is not None and not all(callable(getattr(streams, name, None)) for name in ("connect", "listen")):
             raise TypeError(f"expected Streams, with the methods connect and listen, got {type(streams).__name__}")
         founded = cluster_id(options.cluster, options.founders) if options.founders else ""
+        directory = options.data_dir and anchored(options.data_dir)  # Another task may call `os.chdir` at any await.
         if store is None:
-            store = await open_store(options, founded)
+            store = await open_store_in(directory, options, founded, options.node)
         try:
             if snapshots is None and options.data_dir is None and not isinstance(store, MemoryLog):
                 raise ValueError("a log on the disk needs its snapshots there, too: give data_dir, or snapshots")
             if snapshots is None:
-                snapshots = snapshots_in(options.data_dir, options.limits.snapshot_bytes_per_second_made)
+                snapshots = snapshots_in(directory, options.limits.snapshot_bytes_per_second_made)
             host = cls(options, store, snapshots, make_node, system or System(), streams)
+            host._directory = directory
         except BaseException:
             store.close()
             raise
@@ -963,6 +968,11 @@ class Host:
 
     def _make_scope(self) -> Scope:
         return Scope(self._workers, self._turns.fail)
+
+
+def directory_of(host: Host) -> Path | None:
+    """Return the host's data directory. Unlike a relative `HostOptions.data_dir`, it stays right after `os.chdir`."""
+    return host._directory
 
 
 def disk_space(host: Host) -> DiskSpace | None:

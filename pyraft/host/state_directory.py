@@ -49,7 +49,7 @@ class StateDirectory:
         native.check_path_length(path / "path-length".ljust(len(f"snapshot-999999{suffix}-journal"), "-"))
         self._path = path.resolve()
         self._given_path = path
-        """The path as the application gave it, for error messages."""
+        """The path without its symbolic links resolved, for error messages."""
         self._suffix = suffix
         self._generation = 0
         with _LOCK:

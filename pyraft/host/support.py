@@ -9,7 +9,7 @@ errno_of, is_of_disk                                  the cause of an error from
 crc32                                                 zlib's checksum, faster with the extra `fast`
 FailedRequestError, open_store                        only for `pyraft.service`: skip a command, read a directory's id
 differing_from, quorum_against                        the members whose states have diverged, by their announcements
-disk_space                                            the free and needed bytes of a host's disk
+directory_of, disk_space                              a host's data directory, and its disk's free and needed bytes
 open_files_limit, raise_open_files_limit              read the limit on open files; raise it in a program's `main`
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    the wire format between nodes (docs/contributing/wire.md)
@@ -21,7 +21,7 @@ from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.open_files import open_files_limit, raise_open_files_limit
 from pyraft.host.base.workers import outlive
 from pyraft.host.errors import FailedRequestError
-from pyraft.host.host import disk_space
+from pyraft.host.host import directory_of, disk_space
 from pyraft.host.log.directory import errno_of, has_log, is_of_disk, kind_of, refuse_traces, sync_directory
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
@@ -45,6 +45,7 @@ __all__ = [
     "crc32",
     "decode_hello",
     "differing_from",
+    "directory_of",
     "disk_space",
     "errno_of",
     "has_log",

@@ -25,7 +25,7 @@ from pyraft.host import (
     NewerVersionError,
     NotServedError,
 )
-from pyraft.host.support import has_log, open_store
+from pyraft.host.support import directory_of, has_log, open_store
 from pyraft.service.api import STATES, ServiceParts
 from pyraft.service.calls.callers import LeadingTask, P, R, RunningTask, S
 from pyraft.service.calls.usage_errors import ExplainsPlainWith
@@ -38,6 +38,7 @@ from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.schema import Schema
 from pyraft.service.statemachine.snapshot_warnings import foreseen_losses
 from pyraft.util import native
+from pyraft.util.paths import anchored
 
 logger = logging.getLogger(__name__)
 
@@ -418,7 +419,7 @@ def _seconds_to_wait(lock: Path) -> float:
 
 def _tell_how_to_start_afresh(error: BaseException, host: Host) -> None:
     """Add advice on deleting the data directory to an error about code that does not match the stored data."""
-    if (directory := host.options.data_dir) is None:
+    if (directory := directory_of(host)) is None:
         return
     advice = f"To start afresh in development, delete the directory {directory.absolute()}; that deletes all its data"
     if type(error) in _MISFITS:
@@ -436,6 +437,7 @@ async def _open_host(settings: Settings) -> Host:
         _check_directory(settings, options)
         if not settings.listed:
             return await Host.open(options)
+        options = replace(options, data_dir=options.data_dir and anchored(options.data_dir))  # for both steps
         store = await open_store(options, "", any_node=True)
         return await Host.open(replace(options, node=store.identity.node), store=store)
     except DirectoryLockedError as error:

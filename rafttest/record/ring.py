@@ -15,6 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from pyraft.util.paths import KeptPath
 from rafttest.record.format import MAGIC, SUFFIX, SYNC, Chain, RecordKind, varint
 from rafttest.record.values import number as encoded_number
 
@@ -30,7 +31,7 @@ class Ring:
     def __init__(
         self, directory: Path, node: int, segment_bytes: int, total_bytes: int, clock: Callable[[], float] | None
     ) -> None:
-        self._directory = directory
+        self._directory = KeptPath(directory)
         self._node = node
         self._segment_bytes = segment_bytes
         self._total_bytes = total_bytes
@@ -47,15 +48,17 @@ class Ring:
         """Identifies this process run by the number of its first segment."""
         self.number = 0
         """Number of the segment that is being written."""
-        self._older: list[tuple[int, Path, int]] = []
+        self._older: list[tuple[int, str, int]] = []
+        """The number, file name and size of each finished segment."""
         self._older_bytes = 0
-        self._expired: list[Path] = []
+        self._expired: list[str] = []
         """The segments that count no longer, and are still to be deleted."""
 
     def open(self) -> None:
         """Create the directory if necessary, and scan it for this node's existing segments."""
-        self._directory.mkdir(parents=True, exist_ok=True)
-        self._older = [(found, path, path.stat().st_size) for found, path in segments(self._directory, self._node)]
+        directory = Path(self._directory)
+        directory.mkdir(parents=True, exist_ok=True)
+        self._older = [(found, path.name, path.stat().st_size) for found, path in segments(directory, self._node)]
         self._older_bytes = sum(size for _, _, size in self._older)
         self.life = self._older[-1][0] + 1 if self._older else 1
         self.number = self.life - 1
@@ -69,7 +72,7 @@ class Ring:
         """Start the next segment. Its Header holds the node, run, segment and input numbers, followed by `header`."""
         self.close()
         self.number += 1
-        path = self._directory / segment_name(self._node, self.number)
+        path = Path(self._directory, segment_name(self._node, self.number))
         self._chain = Chain()
         self._file_bytes = 0
         try:
@@ -108,7 +111,7 @@ class Ring:
             file, self._file = self._file, None
             self._parts = []
             self._older_bytes += self._file_bytes
-            self._older.append((self.number, self._directory / segment_name(self._node, self.number), self._file_bytes))
+            self._older.append((self.number, segment_name(self._node, self.number), self._file_bytes))
             os.close(file)
 
     def abandon(self) -> None:
@@ -139,11 +142,11 @@ class Ring:
     def _make_room(self, more: int) -> None:
         """Delete the oldest segments until `more` bytes fit."""
         while self._older and self._older_bytes + self._file_bytes + more > self._total_bytes:
-            _, path, size = self._older.pop(0)
+            _, name, size = self._older.pop(0)
             self._older_bytes -= size
-            self._expired.append(path)
+            self._expired.append(name)
         if self._expired:
-            self._expired = [path for path in self._expired if not _try_to_delete(path)]
+            self._expired = [name for name in self._expired if not _try_to_delete(Path(self._directory, name))]
 
 
 def _try_to_delete(path: Path) -> bool:

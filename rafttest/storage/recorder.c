@@ -112,7 +112,13 @@ static int locate(int at, const char *name, char *path)
     ssize_t size = readlink(link, base, sizeof base - 1);
     if (size <= 0)
         return 0;
-    base[size] = 0;
+    base[size == 1 ? 0 : size] = 0; /* The directory "/" becomes empty, since a slash is added below. */
+    while (strncmp(name, "../", 3) == 0) { /* The kernel has resolved the symbolic links of `base`. */
+        char *slash = strrchr(base, '/');
+        if (slash)
+            *slash = 0;
+        name += 3;
+    }
     if (snprintf(path, PATH_MAX, "%s/%s", base, name) >= PATH_MAX)
         return 0;
     return is_below(path);

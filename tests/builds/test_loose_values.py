@@ -26,7 +26,7 @@ ON_PUBLIC_NAMES = ("pyraft.admin", "pyraft.blocks", "pyraft.service", "pyraft.__
 """These reach compiled code only through the calls that are tried; `test_import_rules.py` checks the first three."""
 
 NOT_TRIED = {
-    "It reads an attribute of the host, and calls no compiled code.": "disk_space",
+    "These read an attribute of the host, and call no compiled code.": "directory_of disk_space",
     "Only the library makes these, and returns them.": """
         Anomalies Backup BasicStatus Choice Configuration CoreState DrivenNode Group GroupStatus Host LogWrite Members.*
         Migrated NodeAddresses PeerStatus Progress.* Recovered Request Status""",

@@ -28,6 +28,7 @@ BESIDE: Final = (
     "pyraft.command",
     "pyraft.user_input",
     "pyraft.pem_files",
+    "pyraft.util.paths",
     "pyraft.util.secret_files",
     "pyraft.processes",
     "pyraft.util.signatures",

@@ -39,6 +39,7 @@ from pyraft.host.log import format_1
 from pyraft.host.log.file_owner import give_to_owner
 from pyraft.host.log.watch import FileWatch
 from pyraft.util import native
+from pyraft.util.paths import anchored
 from raftpb.errors import reduce_error
 
 _SLOT: Final = struct.Struct(">QI")
@@ -224,6 +225,7 @@ class DataDirectory(LogPlace):
 
         Raises DataDirectoryError, also if the directory has a log of another backend.
         """
+        path = anchored(path)
         super().__init__(path / DATA[kind], path / "raft.mark")
         self._new_kind = ""
         """The backend to write to `raft.kind` once the directory passes its checks; empty if no change is needed."""

@@ -15,6 +15,7 @@ from typing import Final
 from pyraft.host.net.nodes import PeerRefusedError, Refusal
 from pyraft.pem_files import load_authority, load_certificate, read_pem, renewing_context
 from pyraft.user_input import StrPath, as_path
+from pyraft.util.paths import KeptPath
 
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "UNSUPPORTED_PROTOCOL")
 
@@ -68,14 +69,17 @@ class TlsFiles:
         If they are half-written or do not match, the old ones stay in use and one warning is logged. Without
         `needs_certificate`, a server also accepts clients that have no certificate.
         """
+        # A subclass may find its certificates in another way, so its paths stay as they are.
+        kept = [KeptPath(path) for path in self.paths] if type(self) is TlsFiles else []
 
         def make() -> ssl.SSLContext:
-            context = self.context(is_server)
+            files = TlsFiles(kept[0], kept[1], kept[2]) if kept else self
+            context = files.context(is_server)
             if is_server and not needs_certificate:
                 context.verify_mode = ssl.CERT_OPTIONAL
             return context
 
-        return renewing_context(make, *self.paths)
+        return renewing_context(make, *(kept or self.paths))
 
     def check_names(self, names: Collection[str], id: int) -> None:
         """Raise PeerRefusedError unless the certificate's DNS `names` include the name of node `id`."""

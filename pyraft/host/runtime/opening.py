@@ -7,6 +7,7 @@ import os
 import threading
 from contextvars import copy_context
 from functools import partial
+from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -16,6 +17,7 @@ from pyraft.host.log.interface import LogStore
 from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.options import HostOptions
+from pyraft.util.paths import anchored
 
 _turns: Final[WeakValueDictionary[tuple[int, str], threading.Lock]] = WeakValueDictionary()
 """A lock per (process id, directory). It makes an open wait for a cancelled one whose thread still holds the
@@ -30,17 +32,23 @@ async def open_store(options: HostOptions, cluster_id: str, *, any_node: bool = 
     `options.node`, and a new directory gets a random id. If the caller is cancelled, the store is closed again, which
     frees the directory.
     """
+    directory = options.data_dir and anchored(options.data_dir)
+    return await open_store_in(directory, options, cluster_id, 0 if any_node else options.node)
+
+
+async def open_store_in(directory: Path | None, options: HostOptions, cluster_id: str, node: int) -> LogStore:
+    """Like `open_store`, for a caller that has anchored `options.data_dir` as `directory`. A `node` of 0 means any."""
     lock = threading.Lock()
     is_wanted = True
     opened: LogStore | None = None
 
-    place = os.path.abspath(options.data_dir) if options.data_dir is not None else ""
+    place = os.path.abspath(directory) if directory is not None else ""
     turn = _turns.setdefault((os.getpid(), place), threading.Lock())
 
     def work() -> None:
         nonlocal opened
         with turn:
-            store = _open(options, cluster_id, 0 if any_node else options.node)
+            store = _open(directory, options, cluster_id, node)
             with lock:
                 opened = store
                 if not is_wanted:
@@ -58,11 +66,11 @@ async def open_store(options: HostOptions, cluster_id: str, *, any_node: bool = 
     return opened
 
 
-def _open(options: HostOptions, cluster_id: str, node: int) -> LogStore:
-    if options.data_dir is None:
+def _open(directory: Path | None, options: HostOptions, cluster_id: str, node: int) -> LogStore:
+    if directory is None:
         return MemoryLog(cluster=options.cluster, cluster_id=cluster_id, node=node)
-    open = find_kind(choose_kind(options.data_dir, options.log)).open
-    take_kind(options.data_dir, options.log)
-    store = open(options.data_dir, cluster=options.cluster, cluster_id=cluster_id, node=node)
-    keep_kind(options.data_dir)
+    open = find_kind(choose_kind(directory, options.log)).open
+    take_kind(directory, options.log)
+    store = open(directory, cluster=options.cluster, cluster_id=cluster_id, node=node)
+    keep_kind(directory)
     return store

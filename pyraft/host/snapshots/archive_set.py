@@ -20,6 +20,7 @@ from pyraft.host.log.directory import make_directory, sync_directory
 from pyraft.host.snapshots.archive import Archive, ArchiveError
 from pyraft.user_input import StrPath, as_path
 from pyraft.util import native
+from pyraft.util.paths import anchored
 
 _CONTENTS: Final = "contents.json"
 _SUFFIX: Final = ".backup"
@@ -33,7 +34,7 @@ class SetWriter:
     """
 
     def __init__(self, directory: StrPath) -> None:
-        self._directory = self._place = as_path(directory, "directory")
+        self._directory = self._place = anchored(as_path(directory, "directory"))
         self._directory.mkdir(mode=0o700, exist_ok=True)
         self.replaces = (self._directory / _CONTENTS).exists()
         """True if the directory already holds a backup set."""

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from pyraft.host.log.directory import make_directory, sync_directory
 from pyraft.user_input import StrPath, as_path
 from pyraft.util import native
+from pyraft.util.paths import anchored
 
 PLENTY: Final = 1 << 62
 
@@ -69,7 +70,7 @@ class DiskFiles:
 
     def __init__(self, place: StrPath) -> None:
         """Use the directory `place`, which is created on the first write."""
-        self.place = as_path(place, "place")
+        self.place = anchored(as_path(place, "place"))
 
     def names(self, directory: str) -> list[str]:
         """Return the sorted names of the entries in `directory`, or an empty list if the directory does not exist."""

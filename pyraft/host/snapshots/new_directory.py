@@ -34,6 +34,7 @@ from pyraft.host.log.kinds import choose_kind, kind_in
 from pyraft.host.log.transaction import Contents
 from pyraft.host.snapshots.store import snapshots_in
 from pyraft.util import native
+from pyraft.util.paths import anchored
 from raftpb import HardState, Snapshot
 
 logger = logging.getLogger("pyraft.host")
@@ -52,7 +53,7 @@ class NewDirectory:
         Removes the leftovers of an interrupted attempt, this node's log if it never had a group, and the log of a
         replica that was never admitted to a cluster.
         """
-        self._path = path
+        self._path = path = anchored(path)
         self._owner = (cluster, node)
         self._is_kind_chosen = is_kind_chosen
         self._note = path / "snapshots" / "unfinished"

@@ -64,3 +64,23 @@ def test_a_script_with_a_guard_is_checked_although_its_store_prints(tmp_path):
 def test_a_check_of_no_states_is_refused(states):
     with pytest.raises(ValueError, match="nothing would be checked"):
         check_crashes(one_file_log.OneFileLog, states=states)
+
+
+ON_A_RELATIVE_PATH = """
+from pathlib import Path
+
+def open_relative(directory):
+    return OneFileLog(Path(os.path.relpath(directory)))
+
+if __name__ == "__main__":
+    os.chdir(sys.argv[1])
+    print(check_crashes(open_relative, states=5))
+"""
+
+
+@pytest.mark.slow
+@needs_recorder
+@pytest.mark.parametrize("working_directory", [".", "/"])
+def test_a_store_that_uses_relative_paths_is_checked(tmp_path, working_directory):
+    ended = run_script(tmp_path, ON_A_RELATIVE_PATH, "mine.py", working_directory)
+    assert "CrashReport(states=5," in ended.stdout, ended.stderr
