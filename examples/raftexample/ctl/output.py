@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import sys
 from collections.abc import Iterable, Sequence
@@ -57,9 +58,12 @@ class Output:
 
 
 def warn(text: str) -> None:
-    """Print a warning to the standard error."""
-    if sys.stderr:  # If it is closed, `print` would put the warning among the data.
-        print(f"ctl: warning: {printable(text)}", file=sys.stderr)
+    """Print a warning to the standard error. If that is closed or on a full disk, the command still succeeds."""
+    try:
+        if sys.stderr:  # With None, `print` would put the warning among the data.
+            print(f"ctl: warning: {printable(text)}", file=sys.stderr)
+    except OSError:
+        sys.stderr = io.StringIO()  # Otherwise Python would try again at its exit, and end with status 120.
 
 
 def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:

@@ -158,6 +158,17 @@ def test_a_backup_follows_the_umask_and_warns_if_it_gains_readers(ctl, tmp_path,
     assert (code, "umask 077" in said, file.stat().st_mode & 0o777) == (0, warns, 0o666 & ~umask)
 
 
+@pytest.mark.slow
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+@pytest.mark.parametrize("redirection", ["2>/dev/full", "2>&-"])
+def test_a_warning_that_cannot_be_written_changes_neither_output_nor_status(ctl, endpoints, monkeypatch, redirection):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    ctl("put", "unheard", "v" * 99)
+    command = [sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", endpoints, "scan", "unheard"]
+    output = subprocess.check_output(f"{shlex.join(command)} {redirection}", shell=True, cwd=ROOT, text=True)
+    assert [line.split()[1] for line in output.splitlines()] == ["KEY", "unheard"]
+
+
 @pytest.mark.parametrize(("has_route", "code"), [(True, 1), (False, 3)])
 def test_a_404_from_a_proxy_means_a_missing_key_only_if_a_node_was_asked(endpoints, has_route, code):
     class Proxy(BaseHTTPRequestHandler):
