@@ -119,6 +119,8 @@ class PyRaft(dcs.AbstractDCS):
         return self._ttl
 
     def set_ttl(self, ttl: int) -> None:
+        if ttl != self._ttl:
+            self.event.set()  # Renew the keys now. With their old ttl, they could expire during a longer `loop_wait`.
         self._ttl = ttl
 
     def set_retry_timeout(self, retry_timeout: float) -> None:
@@ -270,7 +272,8 @@ class PyRaft(dcs.AbstractDCS):
             return bool(super().update_leader(*args, **kwargs))
 
     def _update_leader(self, leader: dcs.Leader) -> bool:
-        return bool(self._change(self.leader_path, self._name, self._is_mine, self.ttl))
+        # After an outage, the key can expire between a cycle's read and this call. False would demote the primary.
+        return self.attempt_to_acquire_leader()
 
     def delete_leader(self, *args: Any, **kwargs: Any) -> bool:
         with self._one_deadline():  # This also writes the status key.

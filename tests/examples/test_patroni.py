@@ -88,8 +88,27 @@ def test_the_leader_key_has_one_holder_until_it_expires(start):
     assert a.touch_member({})
     assert a.update_leader(cluster, None)
     blocking_until(lambda: b.get_cluster().is_empty())
-    assert not a.update_leader(cluster, None)
     assert b.acquire_leader_lock()
+    assert not a.update_leader(cluster, None)
+
+
+def test_a_renewal_creates_an_expired_leader_key_again(start):
+    a = start()
+    assert a.acquire_leader_lock()
+    cluster = a.get_cluster()
+    a.set_ttl(0.05)
+    assert a.update_leader(cluster, None)
+    blocking_until(lambda: a.get_cluster().leader is None)
+    a.set_ttl(30)
+    assert a.update_leader(cluster, None)
+    assert a.get_cluster().leader.name == "a"
+
+
+def test_only_a_changed_ttl_ends_the_next_watch(start):
+    a = start(ttl=20)
+    for ttl, is_woken in (20, False), (60, True), (60, False):
+        a.reload_config({"ttl": ttl, "loop_wait": 10, "retry_timeout": 5})
+        assert a.watch(None, 0) == is_woken
 
 
 def test_a_change_of_leader_wakes_patroni_and_a_renewal_does_not(start):

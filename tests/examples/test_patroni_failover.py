@@ -2,7 +2,9 @@
 
 import json
 import os
+import select
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -10,9 +12,11 @@ import threading
 import time
 from collections import namedtuple
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
+from socketserver import ThreadingTCPServer
+from urllib.request import urlopen
 from uuid import uuid4
 
 import psutil
@@ -49,29 +53,57 @@ def install(folder, python):
     subprocess.run([ROOT / ".ci/install", folder / "env/bin/python", *packages], env=environment, check=True)
     shutil.copy(EXAMPLE / "pyraft.py", next(folder.glob("env/lib/*/site-packages/patroni/dcs")))
     shutil.copy(EXAMPLE / "patroni.yml", folder)
+    (folder / "replica.yml").write_text(yaml.safe_dump({key: CONFIG[key] for key in CONFIG.keys() - {"bootstrap"}}))
     (folder / "secret").write_text(Secret.generate())
+
+
+def split(address):
+    host, port = address.split(":")
+    return host, int(port)
+
+
+class Relay(ThreadingTCPServer):
+    """Passes connections on to a node's Raft port, except during an outage."""
+
+    daemon_threads = allow_reuse_address = True
+
+    def __init__(self, address, target, outage):
+        super().__init__(split(address), None)
+        self.target, self.outage = split(target), outage
+        threading.Thread(target=self.serve_forever).start()
+
+    def finish_request(self, caller, _):
+        with suppress(OSError), socket.create_connection(self.target) as node:
+            while not self.outage.is_set():
+                for source in select.select([caller, node], [], [], 0.1)[0]:
+                    if not (data := source.recv(1 << 16)):
+                        return
+                    (node if source is caller else caller).sendall(data)
 
 
 class Cluster:
     def __init__(self, folder, account):
         self.folder = folder
         self.options = {"cwd": folder, **account}
-        self.raft, self.clients, self.rest, self.postgres = (
-            {node: f"127.0.0.1:{port}" for node, port in zip(NODES, free_ports(3), strict=True)} for _ in range(4)
+        self.relays, self.raft, self.clients, self.rest, self.postgres = (
+            {node: f"127.0.0.1:{port}" for node, port in zip(NODES, free_ports(3), strict=True)} for _ in range(5)
         )
         self.environment = {
             "HOME": str(folder),
             "PATH": f"{folder}/env/bin:{PATH}",
-            "PYRAFT_FOUNDERS": ",".join(f"{node}={address}" for node, address in self.raft.items()),
+            "PYRAFT_FOUNDERS": ",".join(self.relays.values()),
             "PYRAFT_ADDRESSES": ",".join(self.clients.values()),
         }
         self.patronis = {}
         self.commits = []
+        self.outage = threading.Event()
 
-    def start(self):
-        for node in NODES:
+    def start(self, *nodes):
+        for node in nodes:
             environment = self.environment | {
-                "PYRAFT_NODE": str(node),
+                "PYRAFT_ADVERTISE": self.relays[node],
+                "PYRAFT_LISTEN": self.raft[node],
+                "PYRAFT_DATA_DIR": f"{self.folder}/raft{node}",
                 "PYRAFT_CLIENT_LISTEN": self.clients[node],
                 "PATRONI_NAME": f"pg{node}",
                 "PATRONI_RESTAPI_LISTEN": self.rest[node],
@@ -79,10 +111,9 @@ class Cluster:
                 "PATRONI_POSTGRESQL_DATA_DIR": f"{self.folder}/pg{node}",
                 "PATRONI_POSTGRESQL_PGPASS": f"{self.folder}/pgpass{node}",
             }
+            command = ["patroni", "patroni.yml" if node == 1 else "replica.yml"]
             with (self.folder / f"pg{node}.log").open("a") as log:
-                self.patronis[node] = subprocess.Popen(
-                    ["patroni", "patroni.yml"], env=environment, stdout=log, stderr=log, **self.options
-                )
+                self.patronis[node] = subprocess.Popen(command, env=environment, stdout=log, stderr=log, **self.options)
 
     def kill_patroni(self, node):
         if patroni := self.patronis.pop(node, None):
@@ -102,6 +133,9 @@ class Cluster:
         return subprocess.run(
             command, env=self.environment, capture_output=True, text=True, timeout=90, check=False, **self.options
         )
+
+    def log(self, node):
+        return (self.folder / f"pg{node}.log").read_text()
 
     def ctl(self, *arguments):
         return self.run("patronictl", "-c", "patroni.yml", *arguments).stdout
@@ -170,19 +204,54 @@ def cluster():
         pytest.skip("PostgreSQL is not installed")
     # PostgreSQL refuses root, and another user may be unable to read root's Python and pytest's folders.
     account = {"user": "nobody", "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         install(Path(folder), "/usr/bin/python3" if account else sys.executable)
         if account:
             shutil.chown(folder, "nobody")
         cluster = Cluster(Path(folder), account)
+        for node in NODES:
+            relay = stack.enter_context(Relay(cluster.relays[node], cluster.raft[node], cluster.outage))
+            stack.callback(relay.shutdown)
         try:
-            cluster.start()
+            cluster.start(*NODES)
             yield cluster
         finally:
             cluster.kill(*NODES)
 
 
-def test_no_commit_is_lost_through_a_switchover_a_crash_a_lost_quorum_and_a_restart(cluster):
+def keep_the_primary_through_an_outage(cluster, primary):
+    """Cut the store's nodes off from each other for longer than the `ttl`, while the Patronis reach each other."""
+    cluster.ctl("edit-config", "--force", "--set", "failsafe_mode=true")
+
+    def knows_all_members(node):
+        with suppress(OSError), urlopen(f"http://{cluster.rest[node]}/failsafe", timeout=5) as answer:
+            return len(json.load(answer) or ()) == len(NODES)
+        return False
+
+    cluster.until(lambda: all(map(knows_all_members, NODES)))
+    (started,) = cluster.sql(primary, "SELECT pg_postmaster_start_time()")
+    end = time.monotonic() + CONFIG["bootstrap"]["dcs"]["ttl"] + 5
+    cluster.outage.set()
+    while time.monotonic() < end:
+        assert cluster.next_commits() == primary
+    log = cluster.log(primary)
+    assert "continue to run as a leader because failsafe mode is enabled" in log
+    cluster.outage.clear()
+    cluster.until(lambda: cluster.log(primary)[len(log) :].count("the leader with the lock") >= 2)
+    assert cluster.settle() == cluster.next_commits() == primary
+    assert cluster.sql(primary, "SELECT pg_postmaster_start_time()") == [started], cluster.log(primary)
+    assert "Configuration changed" in cluster.ctl("edit-config", "--force", "--set", "failsafe_mode=false")
+
+
+def rebuild_from_empty_disks(cluster, replica):
+    cluster.kill(replica)
+    for name in (f"pg{replica}", f"raft{replica}"):
+        shutil.rmtree(cluster.folder / name)
+    cluster.start(replica)
+    cluster.until(lambda: cluster.sql(replica, "SELECT status FROM pg_stat_wal_receiver") == [("streaming",)])
+
+
+def test_no_commit_is_lost_through_a_switchover_an_outage_a_rebuild_a_crash_and_a_restart(cluster):
     first = cluster.settle()
     assert cluster.sql(first, "CREATE TABLE commits (id text); SELECT 1")
     with cluster.writers():
@@ -191,7 +260,11 @@ def test_no_commit_is_lost_through_a_switchover_a_crash_a_lost_quorum_and_a_rest
         second = cluster.next_commits()
         assert cluster.settle() == second != first
 
-        cluster.kill(second)
+        keep_the_primary_through_an_outage(cluster, second)
+        rebuild_from_empty_disks(cluster, first)
+        assert cluster.settle() == cluster.next_commits() == second
+
+        cluster.kill(second)  # The store's quorum now needs the rebuilt node.
         third = cluster.next_commits()
         assert third != second
 
@@ -202,11 +275,11 @@ def test_no_commit_is_lost_through_a_switchover_a_crash_a_lost_quorum_and_a_rest
         cluster.until(lambda: cluster.sql(third, "SELECT pg_is_in_recovery()") == [(True,)])
         demotion = time.monotonic() - lost
         timing = CONFIG["bootstrap"]["dcs"]
-        log = (cluster.folder / f"pg{third}.log").read_text()
+        log = cluster.log(third)
         assert demotion < timing["ttl"] - timing["loop_wait"], log  # The last renewal can be one cycle old.
 
         cluster.kill(*NODES)
-        cluster.start()
+        cluster.start(*NODES)
         cluster.next_commits()
         last = cluster.settle()
         acknowledged = {(commit.id,) for commit in cluster.commits}
