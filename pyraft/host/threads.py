@@ -17,7 +17,6 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
@@ -44,6 +43,8 @@ class _Call(Future[T]):
     def __init__(self, host: BlockingHost) -> None:
         super().__init__()
         self._host = host
+        self._task: asyncio.Task[T] | None = None
+        """The running task. Only the host's thread may free it: that runs a callback which would swallow a Ctrl-C."""
 
     def result(self, timeout: float | None = None) -> T:
         self._check_waiting(timeout)
@@ -71,11 +72,12 @@ class _Call(Future[T]):
 
     def start(self, work: Coroutine[Any, Any, T]) -> None:
         """Run `work` as a task whose outcome completes this future. Call this in the host's thread."""
-        task = asyncio.ensure_future(work)
-        task.add_done_callback(self._finish)
-        self.add_done_callback(partial(_pass_cancel, task))
+        self._task = asyncio.ensure_future(work)
+        self._task.add_done_callback(self._finish)
+        self.add_done_callback(_pass_cancel)
 
     def _finish(self, task: asyncio.Task[T]) -> None:
+        self._task = None
         if task.cancelled():
             self.cancel()
         error = None if task.cancelled() else task.exception()
@@ -87,11 +89,11 @@ class _Call(Future[T]):
             self.set_exception(error)
 
 
-def _pass_cancel(task: asyncio.Task[T], call: Future[T]) -> None:
-    if not call.cancelled() or task.done():
-        return
-    with suppress(RuntimeError):  # the loop is closed
-        task.get_loop().call_soon_threadsafe(task.cancel)
+def _pass_cancel(call: Future[T]) -> None:
+    assert isinstance(call, _Call)
+    if call.cancelled():
+        with suppress(RuntimeError):  # the loop is closed
+            call._host._loop.call_soon_threadsafe(lambda: call._task and call._task.cancel())
 
 
 class BlockingHost:

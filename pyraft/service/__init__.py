@@ -47,6 +47,7 @@ from pyraft.service.blocking_node import BlockingNode
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
 from pyraft.service.config.settings import Settings
 from pyraft.service.errors import ArgumentError, CommandError, ResultError, SettingsError
+from pyraft.service.kv.blocking import BlockingKeys, BlockingWatch
 from pyraft.service.kv.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
 from pyraft.service.locks.jobs import Turn
 from pyraft.service.server.node import Node
@@ -63,7 +64,7 @@ from pyraft.service.store.errors import (
     UnknownFieldsError,
 )
 from pyraft.service.tables.table import Table
-from pyraft.service.tables.table_keys import TableKeys
+from pyraft.service.tables.table_keys import BlockingTableKeys, TableKeys
 from pyraft.service.tables.transactions import BlockingTransaction, Transaction
 
 keep_old_paths()
@@ -74,8 +75,11 @@ __all__ = [
     "ArgumentError",
     "AsyncClient",
     "BlockingClient",
+    "BlockingKeys",
     "BlockingNode",
+    "BlockingTableKeys",
     "BlockingTransaction",
+    "BlockingWatch",
     "Change",
     "ChangeRefusedError",
     "CommandError",

@@ -178,8 +178,8 @@ class Service(ServiceParts, ExplainsPlainWith):
             node = self._node
         if node is None:
             raise NotServedError(
-                "the service does not run in this process: start it by `lifespan` or `async with`, or reach one "
-                "elsewhere by pyraft.service.connect()",
+                "the service does not run in this process: start it by `lifespan`, `async with` or `BlockingNode`, "
+                "or reach one elsewhere by pyraft.service.connect()",
                 may_still_happen=False,
             )
         return node

@@ -50,6 +50,17 @@ def start_thread(run: Callable[[], None], name: str) -> None:
         threading.Thread(target=run, name=name, daemon=True).start()
 
 
+def end_hub() -> None:
+    """Under gevent, wait for the greenlets of this native thread, which is ending, and close its hub's descriptors.
+
+    The workers of the loop's thread pool are such greenlets. If one were left, Python would wait for it at exit.
+    """
+    if _is_patched():
+        gevent = import_module("gevent")
+        gevent.wait()
+        gevent.get_hub().destroy()
+
+
 def new_selector() -> BaseSelector:
     """Return a selector for this thread's event loop. Under gevent, it lets the executor's greenlets run too."""
     if _is_patched():

@@ -3,6 +3,9 @@
 A signal handler may call `run` or `stop` at any line of another call. So the loop's thread never takes a lock that a
 caller can hold, and a caller expects the loop to close at any moment. Each caller registers a `Signal` before it posts
 to the loop, and the thread sets all that are left once the loop is closed.
+
+A caller gets only a task's result or error, never the task. Freeing a task runs the callback of a weak reference in
+asyncio, and Python ignores a Ctrl-C that arrives during such a callback.
 """
 
 from __future__ import annotations
@@ -17,8 +20,17 @@ from contextlib import suppress
 from typing import Any
 
 from pyraft.host import NotServedError
+from pyraft.service.calls.background_loop import BackgroundLoop
 from pyraft.service.calls.callers import R
-from pyraft.service.calls.gevent_threads import Signal, new_selector, real_ident, real_lock, real_rlock, start_thread
+from pyraft.service.calls.gevent_threads import (
+    Signal,
+    end_hub,
+    new_selector,
+    real_ident,
+    real_lock,
+    real_rlock,
+    start_thread,
+)
 
 
 class LoopThread(ABC):
@@ -71,6 +83,8 @@ class LoopThread(ABC):
         if real_ident() == self._thread:
             raise RuntimeError(f"a blocking call in the {self._noun}'s own thread would wait for itself")
         tasks: list[asyncio.Task[R]] = []
+        results: list[R] = []
+        errors: list[BaseException] = []
 
         async def run() -> R:
             return await work()
@@ -83,8 +97,11 @@ class LoopThread(ABC):
                 tasks[0].add_done_callback(end)
 
         def end(task: asyncio.Task[R]) -> None:
-            if not task.cancelled():
-                task.exception()  # mark it as retrieved, or asyncio logs it when the caller was interrupted
+            tasks.clear()
+            if (error := self._error_of(task)) is None:
+                results.append(task.result())
+            else:
+                errors.append(error)
             self._wake(ended)
 
         loop, ended = self._loop or self._start(), Signal()
@@ -94,9 +111,11 @@ class LoopThread(ABC):
             with suppress(RuntimeError):  # Keep the first error.
                 loop.call_soon_threadsafe(lambda: tasks and tasks[0].cancel())
             raise
-        if not tasks or not tasks[0].done() or tasks[0].cancelled():
+        if errors:
+            raise errors.pop()  # Left in the list, it would form a reference cycle through this frame.
+        if not results:
             raise self._closed_error(may_still_happen=bool(tasks))
-        return tasks.pop().result()
+        return results.pop()
 
     def stop(self, waits: bool = False) -> None:
         """Stop the thread, unless it belongs to another process or the interpreter is shutting down."""
@@ -135,7 +154,7 @@ class LoopThread(ABC):
                 with self._making_loop:
                     if self._loop is not None:
                         return
-                    self._loop = loop = asyncio.SelectorEventLoop(new_selector())
+                    self._loop = loop = BackgroundLoop(new_selector())
                     self._thread = real_ident()
                     atexit.register(self._at_exit)
             except Exception as error:
@@ -168,6 +187,14 @@ class LoopThread(ABC):
             loop.close()
             for signal in list(self._waiting):
                 self._wake(signal)
+            end_hub()  # This comes last, so that no caller waits for a running look-up.
+
+    def _error_of(self, task: asyncio.Task[R]) -> BaseException | None:
+        if not task.cancelled():
+            return task.exception()
+        if self._is_stopped:
+            return self._closed_error(may_still_happen=True)
+        return NotServedError("the call was cancelled", may_still_happen=True)
 
     def _run_until(self, loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool]) -> None:
         while not is_done():

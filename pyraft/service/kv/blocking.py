@@ -165,7 +165,8 @@ class BlockingKeys:
             after: Start after this revision, usually that of a result of `items`. By default, the watch starts when you
                 first iterate over it.
             timeout: Raise `TimeoutError` after this many seconds without a change. You can continue to iterate
-                afterwards. Values below 0.1 count as 0.1, to leave time for the request.
+                afterwards. Values below 0.1 count as 0.1, to leave time for the request. An outage causes the same
+                error, so call `get` if you need to know that the service answers.
 
         Returns:
             An endless iterator of `Change` objects.

@@ -41,7 +41,9 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
         self._open = open
         self._interrupts = interrupt
         self._process = 0
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
+        """The running task. Only the client's thread uses it, and so frees it; `loop_thread` has the reason."""
         self._is_over = asyncio.Event()
         self._mutex = real_lock()
         """Guards `_holder`, so that a thread is interrupted only inside its block.
@@ -98,16 +100,17 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
                 self._holder.forget()
             self._holder = None
             self._has_left = True
-            task = self._task
-        if task is not None:
-            with suppress(RuntimeError):  # its loop is closed
-                task.get_loop().call_soon_threadsafe(end, task)
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(lambda: self._task and end(self._task))
 
     # -- in the client's thread
 
     async def _begin(self, client: Any, holder: Holder) -> T:
-        entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._loop = asyncio.get_running_loop()
+        entered: asyncio.Future[T] = self._loop.create_future()
         self._task = asyncio.create_task(self._hold(client, self._open(client, holder), entered))
+        self._task.add_done_callback(self._drop_task)
         if self._has_left:
             self._task.cancel()
         self._task.add_done_callback(lambda _, entered=entered: entered.cancel())  # type: ignore[misc]
@@ -137,6 +140,9 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
             else:
                 entered.set_exception(error)
                 del entered  # Avoid a reference cycle through the traceback.
+
+    def _drop_task(self, _: object) -> None:
+        self._task = None
 
     async def _wait_ended(self) -> None:
         if self._task is not None:

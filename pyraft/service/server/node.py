@@ -51,8 +51,9 @@ CURRENT: Final[ContextVar[Node | None]] = ContextVar("pyraft.service.node", defa
 """The node whose task is running. A test runs several nodes of one `Service` in one process."""
 
 ONE_PROCESS: Final = (
-    "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "
-    "beside them, and give them pyraft.service.connect(). Nodes on one machine each need their own PYRAFT_DATA_DIR"
+    "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery) or a reloader (Django, Flask), "
+    "run `pyraft serve module:app` beside them, and give them pyraft.service.connect(). Nodes on one machine each "
+    "need their own PYRAFT_DATA_DIR"
 )
 FORKED: Final = f"the service was started before this process was forked. {ONE_PROCESS}"
 
