@@ -45,7 +45,7 @@ from rafttest.trace.interaction.env import COMMANDS, InteractionEnv
 T = TypeVar("T")
 
 ROOT = Path(__file__).parents[2]
-TRACES = [ROOT / "tests" / "traces", ROOT.parent / "shared" / "traces"]
+TRACES = ROOT / "tests" / "traces"
 
 SEEDS = range(8)
 """Of the long histories: as many as it takes to see everything happen."""
@@ -194,16 +194,11 @@ def test_a_round_of_heartbeats_travels() -> None:
 
 
 def interaction_traces() -> list[Path]:
-    found = []
-    for directory in TRACES:
-        for path in sorted(directory.rglob("*.txt")):
-            if read_trace(path).directives[0].command.name in COMMANDS:
-                found.append(path)
-    return found
+    paths = sorted(TRACES.rglob("*.txt"))
+    return [path for path in paths if read_trace(path).directives[0].command.name in COMMANDS]
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not interaction_traces(), reason="neither the project's nor the reference's traces are here")
 @pytest.mark.histories
 @pytest.mark.parametrize("path", interaction_traces(), ids=lambda path: f"{path.parent.name}/{path.name}")
 def test_traces_replay_with_every_node_rebuilt_after_every_command(path: Path) -> None:

@@ -23,7 +23,6 @@ from raftpb.message import ConfState
 from rafttest import InteractionEnv, run_trace
 
 OWN_TRACES = Path(__file__).parents[1] / "traces" / "interaction"
-SHARED_TRACES = Path(__file__).parents[3] / "shared" / "traces"
 
 NAMES = [
     "InitState",

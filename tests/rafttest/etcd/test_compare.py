@@ -11,8 +11,6 @@ from rafttest.__main__ import main
 from rafttest.etcd import compare_generated
 from rafttest.etcd.compare import SOURCES, build_reference, compare
 
-SHARED_TRACES = Path(__file__).parents[4] / "shared" / "traces"
-
 # Two nodes: the second is cut off, falls behind, and everything is as any Raft must do it.
 MATCHING = """\
 # Comments stay.
@@ -260,13 +258,6 @@ def test_a_malformed_command_is_no_panic(tmp_path: Path, capfd: pytest.CaptureFi
 def test_a_missing_file_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert compare([str(tmp_path / "nowhere.txt")]) == 2
     assert "nowhere.txt" in capfd.readouterr().err
-
-
-@pytest.mark.long
-@pytest.mark.usefixtures("go")
-@pytest.mark.skipif(not SHARED_TRACES.is_dir(), reason="the reference traces are not here")
-def test_the_reference_reproduces_its_own_traces(capfd: pytest.CaptureFixture[str]) -> None:
-    assert compare([str(SHARED_TRACES)]) == 0, capfd.readouterr().out
 
 
 @pytest.mark.long

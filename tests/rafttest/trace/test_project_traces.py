@@ -123,3 +123,18 @@ def test_the_reference_gives_the_same_outputs(capfd: pytest.CaptureFixture[str])
     shown = capfd.readouterr().out
     assert code == 0, shown
     assert f"in {len(FILES)} files: 0 differ" in shown
+
+
+@pytest.mark.slow
+def test_a_changed_character_of_a_trace_is_always_seen() -> None:
+    """One character of each expected block, here and there, replaced by what it is not."""
+    for path in FILES:
+        for at, directive in enumerate(read_trace(path).directives):
+            assert significant_lines(changed(directive, at)) != significant_lines(directive.expected), f"{path}:{at}"
+
+
+def changed(directive: Directive, at: int) -> str:
+    text = directive.expected
+    visible = [position for position, character in enumerate(text) if not character.isspace()]
+    position = visible[at * 7919 % len(visible)]
+    return text[:position] + ("#" if text[position] != "#" else "%") + text[position + 1 :]
