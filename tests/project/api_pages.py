@@ -48,9 +48,13 @@ class PutMainClassesFirst(griffe.Extension):
     """Reorders griffe's copy of a package's `__all__`. A name that no longer exists fails the build."""
 
     def on_package(self, *, pkg, **_):
-        for name in reversed(FIRST.get(pkg.name, "").split()):
-            pkg.exports.remove(name)
-            pkg.exports.insert(0, name)
+        for path, names in FIRST.items():
+            top, _, below = path.partition(".")
+            if top == pkg.name:
+                exports = (pkg[below] if below else pkg).exports
+                for name in reversed(names.split()):
+                    exports.remove(name)
+                    exports.insert(0, name)
 
 
 class HideInternals(griffe.Extension):
