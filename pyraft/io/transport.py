@@ -70,6 +70,7 @@ class Transport:
         listen: The address to listen on. The default is this node's address in `peers`.
         tls: A `Secret` or `TlsFiles`. With TLS, each peer must prove its id.
         limits: A `Limits`. The default accepts snapshots of up to 1 GiB, because they are held in memory.
+            Any `Limits` that you pass without `snapshot_bytes` raises that cap to 100 GiB.
             An entry may be as large as a snapshot. The limits on the rate and number of snapshots are not used.
 
     Raises:
