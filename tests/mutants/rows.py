@@ -24,53 +24,6 @@ from typing import Final
 
 HERE: Final = Path(__file__).resolve().parent
 ROOT: Final = HERE.parents[1]
-FILES: Final = (
-    "elections.toml",
-    "replication.toml",
-    "storage.toml",
-    "configuration.toml",
-    "reads.toml",
-    "leases.toml",
-    "membership.toml",
-    "messages.toml",
-    "codec.toml",
-    "checker.toml",
-    "host.toml",
-    "peers.toml",
-    "placement.toml",
-    "snapshots.toml",
-    "loop.toml",
-    "sampled.toml",
-    "shards.toml",
-    "store.toml",
-    "operating.toml",
-    "input.toml",
-    "stored.toml",
-    "calls.toml",
-    "service.toml",
-    "parts_time.toml",
-    "watches.toml",
-    "contention.toml",
-    "holders.toml",
-    "fitness.toml",
-    "ways_out.toml",
-    "together.toml",
-    "backups.toml",
-    "numbers.toml",
-    "deploying.toml",
-    "durable.toml",
-    "io_storage.toml",
-    "readiness.toml",
-    "operator.toml",
-    "kit.toml",
-    "loop_sim_disks.toml",
-    "async_apply.toml",
-    "restarts.toml",
-    "ports.toml",
-    "platforms.toml",
-    "loop_sim_runs.toml",
-    "blind.toml",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,8 +81,14 @@ CANARY: Final = Row(
 
 
 def all_rows() -> list[Row]:
-    """Every row, in order."""
-    return [_row(table) for file in FILES for table in tomllib.loads((HERE / file).read_text()).get("row", [])]
+    """Every row, ordered by id."""
+    rows = [row for file in HERE.glob("*.toml") for row in rows_of(file)]
+    return sorted(rows, key=lambda row: (row.number, row.id))
+
+
+def rows_of(file: Path) -> list[Row]:
+    """The rows of one file, which is named after the package that they change."""
+    return [_row(table) for table in tomllib.loads(file.read_text(encoding="utf-8"))["row"]]
 
 
 def _row(table: dict[str, object]) -> Row:

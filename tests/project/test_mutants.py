@@ -10,7 +10,7 @@ import pytest
 from mutants.killing import Killer, fallback_killers, shoot
 from mutants.planting import CopyError, plant
 from mutants.rotation import MAX_ROWS, due_rows
-from mutants.rows import CANARY, HERE, ROOT, Edit, Row, all_rows
+from mutants.rows import CANARY, HERE, ROOT, Edit, Row, all_rows, rows_of
 
 ROWS = [CANARY, *all_rows()]
 PLANTED = [row for row in ROWS if row.edits]
@@ -22,6 +22,14 @@ pytestmark = pytest.mark.checkout
 def test_no_number_is_missing() -> None:
     assert {row.number for row in ROWS} >= set(range(129))
     assert len({row.id for row in ROWS}) == len(ROWS)
+
+
+def test_each_row_is_in_the_file_of_its_nearest_package():
+    files = {file.stem.replace(".", "/") + "/": file for file in HERE.glob("*.toml")}
+    for package, file in files.items():
+        for row in rows_of(file):
+            if row.edits:
+                assert max(filter(row.edits[0].file.startswith, files), key=len) == package, row.id
 
 
 @cache

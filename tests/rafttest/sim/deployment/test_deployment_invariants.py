@@ -190,7 +190,7 @@ def test_each_law_has_a_planted_bug():
     ],
 )
 def test_a_seed_that_has_shown_a_bug_passes(run, point):
-    """The bugs are those of tests/mutants/operator.toml."""
+    """The rows of tests/mutants that name this test plant those bugs again."""
     result = simulate(run)
     assert result.violation is None
     assert result.counts[point] > 0
