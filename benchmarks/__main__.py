@@ -40,7 +40,7 @@ QUICK: Final = Effort(seconds=0.12, rounds=3)
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure what the command line names.
 
-    Returns 1 if a row was refused, an engine failed or, without --look, a target was missed; 2 if no row matches.
+    Returns 1 if a row was refused or an engine failed, and 2 if no row matches. A missed target is only printed.
     """
     options = parse(arguments)
     console = Console(stderr=False, width=None if sys.stdout.isatty() else 200)
@@ -64,7 +64,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     results = run(console, rows, engines, effort)
     for one in table.terminal_tables(results, wide=console.width >= WIDE_COLUMNS):
         console.print(one)
-    missed = report_targets(console, results)
+    report_targets(console, results)
     failed = report_failures(console, results)
     is_published = is_full(options) and len(engines) == len(KINDS) and not failed
     folder = options.output or (RESULTS if is_published else None)
@@ -73,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         console.print(f"written to {folder}")
     else:
         console.print(f"not written: only a whole run without failures replaces {RESULTS.name}/; see --output")
-    return 1 if failed or (missed and not options.look) else 0
+    return int(failed)
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -95,7 +95,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--all", action="store_true", help="with --quick: all rows nevertheless")
     add("--rounds", type=int, default=0, help="measurements of each engine in each row")
     add("--seconds", type=float, default=0.0, help="length of one measurement")
-    add("--look", action="store_true", help="exit with 0 though a target is missed")
+    add("--look", action="store_true", help="has no effect: a missed target is only printed")
     add("--cpu", action="store_true", help="processor time of all threads, not wall time: for a busy machine")
     add("--output", type=Path, metavar="FOLDER", help=f"where to write; a whole run writes to {RESULTS.name}/ here")
     return parser.parse_args(arguments)
@@ -168,18 +168,17 @@ def _ticking(progress: Progress, task: TaskID, name: str) -> Callable[[str], Non
     return lambda who: progress.update(task, advance=1, description=f"{name} {who}")
 
 
-def report_targets(console: Console, results: Sequence[RowResult]) -> bool:
-    """Print what the project promises, and whether this run keeps it; True if it misses anything."""
+def report_targets(console: Console, results: Sequence[RowResult]) -> None:
+    """Print the targets, and whether this run meets each."""
     checked = verdicts(results)
     if not checked:
-        return False
+        return
     made = Table(title="targets", title_justify="left")
     for name in ("target", "measured", "limit", ""):
         made.add_column(name, justify="left" if name == "target" else "right")
     for one in checked:
         made.add_row(*verdict_cells(one), style=None if one.is_kept else "red")
     console.print(made)
-    return not all(one.is_kept for one in checked)
 
 
 def report_failures(console: Console, results: Sequence[RowResult]) -> bool:

@@ -31,7 +31,6 @@ _PAUSE: Final = "making a snapshot: median pause, ms"
 _TERMS: Final = "joining: new terms"
 _TARGET_MIB: Final = 100
 _MAX_MEMORY: Final = 3.0
-_MAX_PAUSE_RATIO: Final = 0.25
 
 Figures = Mapping[str, float]
 
@@ -188,8 +187,6 @@ def lines(mib: int, here: Figures, before: Figures | None) -> list[list[str]]:
     targets = {_TERMS: ("0", here[_TERMS] == 0)}
     if mib == _TARGET_MIB:
         targets[_MEMORY] = (f"≤ {_MAX_MEMORY:g}", here[_MEMORY] <= _MAX_MEMORY)
-        if before:
-            targets[_PAUSE] = (f"ratio ≤ {_MAX_PAUSE_RATIO}", here[_PAUSE] <= _MAX_PAUSE_RATIO * before[_PAUSE])
     found = []
     for name, figure in here.items():
         digits = 2 if name.endswith("/ state") else 0

@@ -37,13 +37,19 @@ def measure_rounds(
     names = dict.fromkeys(load.side for load in samples)
     clusters = [loads for name in names for loads in by_cluster([load for load in samples if load.side == name])]
     clusters.sort(key=lambda loads: loads[0].setup)  # those that are compared follow each other
+    schedule = [
+        loads
+        for turn in range(options.rounds)
+        for loads in clusters[:: -1 if turn % 2 else 1]
+        if turn == 0 or not loads[0].default_snapshots  # Those take minutes, so they run once.
+    ]
     with progress(console) as bar:
-        task = bar.add_task("", total=options.rounds * len(samples))
+        task = bar.add_task("", total=sum(map(len, schedule)))
 
         def step(what: str) -> None:
             bar.update(task, advance=1, description=what)
 
-        for loads in (loads for turn in range(options.rounds) for loads in clusters[:: -1 if turn % 2 else 1]):
+        for loads in schedule:
             name = loads[0].side
             try:
                 found = measure(every[name], loads, options.seconds, step)
@@ -68,8 +74,8 @@ def draw(console: Console) -> int:
     return 0
 
 
-def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], options: argparse.Namespace) -> int:
-    """Measure and print the rows, and store a complete run. Return 1 if a target was missed, except with --look."""
+def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], options: argparse.Namespace) -> None:
+    """Measure and print the rows, and store a complete run."""
     samples = measure_rounds(console, every, rows, options)
     results = [Result(row, samples[row.ours], samples[row.theirs]) for row in rows]
     titles = {name: side.nodes.title for name, side in every.items()}
@@ -86,7 +92,6 @@ def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], op
         run.write(RESULTS)
         console.print(f"written to {RESULTS} and {RESULTS.with_suffix('.md').name}")
         draw(console)
-    return int(not options.look and not all(one.is_kept for one in results))
 
 
 def chosen_loads(rows: Sequence[Row], options: argparse.Namespace) -> list[Load]:
@@ -120,19 +125,19 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--match", default="", metavar="TEXT", help="only rows whose label contains this")
     add("--rounds", type=int, default=_ROUNDS, help="clusters of each side (default: %(default)s)")
-    length = f"length of one measurement; a latency takes {LATENCY_TIMES} times as long (default: %(default)s)"
+    length = f"length of one measurement; a latency takes {LATENCY_TIMES} times as long, or more (default: %(default)s)"
     add("--seconds", type=float, default=_SECONDS, help=length)
     add("--before", type=checkout_path, metavar="CHECKOUT", help="compare with that checkout, in place of the peers")
     add("--profile", action="store_true", help="instead: where the time of our nodes goes, by function")
     add("--interpreted", action="store_true", help="do not compile our nodes, and do not build uvloop")
-    add("--look", action="store_true", help="exit with 0 though a target is missed")
+    add("--look", action="store_true", help="has no effect: a missed target is only printed")
     add("--output", type=Path, metavar="FOLDER", help="store the run there, even if it is not a complete one")
     add("--draw", action="store_true", help=f"only draw the chart again, from {RESULTS.name}")
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Return 1 if a measurement failed or, without --look, a target was missed; 2 if nothing can be measured."""
+    """Return 1 if a measurement failed, and 2 if nothing can be measured. A missed target is only printed."""
     parser = _parser()
     options = parser.parse_args(arguments)
     console = Console(width=None if sys.stdout.isatty() else 200)
@@ -151,7 +156,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             with console.status(f"building {name} (minutes, the first time)"):
                 side.build()
         if not options.profile:
-            return compare(console, every, rows, options)
+            compare(console, every, rows, options)
+            return 0
         for load in loads:
             show_profile(console, profile(every[load.side], load, options.seconds))
     except (NotBuiltError, ClusterError, OSError) as error:

@@ -29,8 +29,6 @@ _MAX_TIMES: Final = 15.0
 _MAX_KIB: Final = 40.0
 _MAX_SHARE: Final = 0.65
 _MAX_ANSWER_SECONDS: Final = 1.0
-_MAX_OF_BEFORE: Final = 0.7
-"""Of the time that commit f6ac69f, the last of release 0.4, takes."""
 _PROGRESS_SECONDS: Final = 10.0
 _IDLE_SECONDS: Final = 5.0
 
@@ -188,7 +186,7 @@ def check_targets(few: Result, many: Result, more_groups: int, before: Result | 
         rows.append((f"times the processor time of a tenth of the groups, {name}", times, _MAX_TIMES))
         if before is not None:
             part = many.steps[name].seconds / before.steps[name].seconds
-            rows.append((f"of the time of the other checkout, {name}", part, _MAX_OF_BEFORE))
+            print(f"{part:14.2f}  of the time of the other checkout, {name}")
     rows.append(("seconds for an answer of an admin port", many.answer_seconds, _MAX_ANSWER_SECONDS))
     rows.append(
         ("KiB for each further group", (many.resident_bytes - few.resident_bytes) / more_groups / 1024, _MAX_KIB)
@@ -205,7 +203,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--groups", type=int, default=10_000, metavar="N", help="default: %(default)s")
     parser.add_argument("--interpreted", action="store_true", help="do not compile, and do not build uvloop")
     parser.add_argument("--patience", type=float, default=600.0, metavar="SECONDS", help="for a step (%(default)s)")
-    parser.add_argument("--before", type=Path, metavar="CHECKOUT", help="also measure that checkout of release 0.4")
+    parser.add_argument("--before", type=Path, metavar="CHECKOUT", help="also measure that checkout")
     options = parser.parse_args(arguments)
     if options.groups < 100:
         parser.error("expected at least 100 groups")

@@ -19,6 +19,8 @@ from benchmarks.versus.sides import Answer, Job, Side, client_address
 
 LATENCY_TIMES: Final = 6
 """A latency is measured so many times as long as a rate."""
+_DEFAULT_SNAPSHOTS_TIMES: Final = 72
+"""The same with default snapshots, of which raftexample makes less than one a minute."""
 _SNAPSHOTS: Final = 5
 """Of each node, while a latency is measured."""
 _WARM_UP_SECONDS: Final = 0.7
@@ -53,7 +55,8 @@ def started(side: Side, load: Load, seconds: float) -> Iterator[Cluster]:
 
 def job_of(load: Load, seconds: float) -> Job:
     """Return what the clients do for a load, if a rate is measured for `seconds`. Percentiles have the same job."""
-    kind, length = ("fixed_rate", seconds * LATENCY_TIMES) if load.rate else (load.kind, seconds)
+    times = _DEFAULT_SNAPSHOTS_TIMES if load.default_snapshots else LATENCY_TIMES
+    kind, length = ("fixed_rate", seconds * times) if load.rate else (load.kind, seconds)
     return Job(kind, load.clients, load.value_bytes, min(seconds, _WARM_UP_SECONDS), length, load.keys, load.rate)
 
 

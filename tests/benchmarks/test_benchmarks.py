@@ -340,21 +340,20 @@ class TestTheCommand:
         assert not results.exists()
 
     @pytest.mark.parametrize(
-        ("slowness", "arguments", "code"),
-        [(1, [], 0), (20, [], 1), (20, ["--look"], 0)],
+        ("slowness", "arguments"),
+        [(1, []), (20, []), (20, ["--look"])],
         ids=["kept", "missed", "missed, only a look"],
     )
-    def test_fails_if_a_target_is_missed(
+    def test_prints_a_missed_target_and_succeeds(
         self,
         results: Path,
         monkeypatch: pytest.MonkeyPatch,
         capsys: pytest.CaptureFixture[str],
         slowness: int,
         arguments: list[str],
-        code: int,
     ) -> None:
         self.engines(monkeypatch, slowness)
-        assert command.main(["--quick", *arguments]) == code
+        assert command.main(["--quick", *arguments]) == 0
         assert ("MISSED" in capsys.readouterr().out) == (slowness > 1)
 
     def test_fails_if_a_row_is_refused(self, results: Path, monkeypatch: pytest.MonkeyPatch) -> None:

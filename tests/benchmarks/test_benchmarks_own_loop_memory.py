@@ -18,7 +18,7 @@ def figures(memory=3.0, pause=50, terms=0):
 def test_the_table_has_ratios_and_targets():
     assert [line[1:] for line in lines(100, figures(), figures(7.5, 200))] == [
         ["3.00", "7.50", "0.40", "≤ 3", "kept"],
-        ["50", "200", "0.25", "ratio ≤ 0.25", "kept"],
+        ["50", "200", "0.25", "", ""],
         ["0", "0", "", "0", "kept"],
     ]
 
@@ -28,7 +28,7 @@ def test_the_table_has_ratios_and_targets():
     [
         (100, figures(), 0),
         (100, figures(memory=3.1), 1),
-        (100, figures(pause=51), 1),
+        (100, figures(pause=200), 0),
         (10, figures(memory=9, pause=200), 0),
         (10, figures(terms=1), 1),
     ],

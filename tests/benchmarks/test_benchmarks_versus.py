@@ -16,7 +16,7 @@ from benchmarks.versus import __main__ as versus
 from benchmarks.versus import many_groups
 from benchmarks.versus.__main__ import main
 from benchmarks.versus.cluster import ClusterError
-from benchmarks.versus.measuring import by_cluster, measure
+from benchmarks.versus.measuring import by_cluster, job_of, measure
 from benchmarks.versus.nodes import key_loads
 from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
@@ -162,7 +162,7 @@ def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, che
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    assert order[10:20] == order[9::-1]
+    assert order[10:18] == order[7::-1]  # without the two clusters with default snapshots
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", capsys.readouterr().out)
     assert not results.exists()
 
@@ -173,6 +173,32 @@ def test_a_partial_run_is_stored_only_where_output_says(results, checkouts, tmp_
     assert main(["--match", "default snapshots", "--output", str(tmp_path / "part")]) == 0
     assert [one.ours[0].figure for one in Run.read(tmp_path / "part" / "versus.json").results] == [7] * 3
     assert not results.exists()
+
+
+def test_default_snapshots_are_measured_once_for_180_seconds(results, checkouts, monkeypatch):
+    lengths = []
+
+    def measure(side, loads, seconds, step):
+        lengths.append(job_of(loads[0], seconds).seconds)
+        return dict.fromkeys(loads, Sample(7))
+
+    monkeypatch.setattr(versus, "measure", measure)
+    monkeypatch.setattr(Side, "build", lambda _: None)
+    assert main(["--match", "p99 at 1,000"]) == 0
+    assert lengths == [15, 15, 180, 180, 15, 15, 15, 15]
+
+
+@pytest.mark.parametrize("flags", [[], ["--look"]])
+def test_a_missed_target_is_printed_and_only_a_failed_measurement_fails(results, checkouts, monkeypatch, capsys, flags):
+    def fail(*_):
+        raise ClusterError("no leader")
+
+    monkeypatch.setattr(Side, "build", lambda _: None)
+    monkeypatch.setattr(versus, "measure", lambda side, loads, *_: dict.fromkeys(loads, Sample(7)))
+    assert main(["--match", "put 64", *flags]) == 0
+    assert "MISSED" in capsys.readouterr().out
+    monkeypatch.setattr(versus, "measure", fail)
+    assert main(["--match", "put 64", *flags]) == 1
 
 
 def test_a_profile_adds_up_stacks():
