@@ -66,7 +66,9 @@ def used() -> MemoryStorage:
         pytest.param(lambda: join_node(config_of(1, used())), "restart_node", id="join with a log"),
     ],
 )
-def test_the_wrong_beginning_is_refused_and_the_right_one_named(start: Callable[[], Node], instead: str) -> None:
+def test_wrong_start_function_raises_an_error_naming_the_right_function(
+    start: Callable[[], Node], instead: str
+) -> None:
     with pytest.raises(MisuseError) as error:
         start()
     for name in instead.split("|"):
@@ -111,7 +113,7 @@ def test_a_new_member_learns_everything_from_the_leader() -> None:
 # -- readyc, advancec
 
 
-def test_a_ready_comes_when_there_is_something_to_do() -> None:
+def test_ready_blocks_until_the_node_has_work() -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
         first = await node.ready()
@@ -126,7 +128,7 @@ def test_a_ready_comes_when_there_is_something_to_do() -> None:
     run(scenario())
 
 
-def test_the_next_ready_comes_after_advance_and_holds_all_that_has_come_together() -> None:
+def test_next_ready_waits_for_advance_and_batches_pending_proposals() -> None:
     async def scenario() -> None:
         storage = MemoryStorage()
         node = start_node(config_of(1, storage), [Peer(1)])
@@ -149,7 +151,7 @@ def test_the_next_ready_comes_after_advance_and_holds_all_that_has_come_together
     run(scenario())
 
 
-def test_who_forgets_to_advance_is_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_missing_advance_is_logged_once_per_blocked_ready(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         node = start_node(config_of(1, logger=logging.getLogger("test")), ALL)
         await node.ready()
@@ -172,7 +174,7 @@ def test_who_forgets_to_advance_is_told(caplog: pytest.LogCaptureFixture) -> Non
     run(scenario())
 
 
-def test_a_ready_that_nobody_waits_for_any_more_is_not_taken() -> None:
+def test_cancelled_ready_call_does_not_consume_the_ready() -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
         await node.ready()
@@ -188,7 +190,7 @@ def test_a_ready_that_nobody_waits_for_any_more_is_not_taken() -> None:
     run(scenario())
 
 
-def test_one_task_takes_the_readys() -> None:
+def test_concurrent_ready_call_from_a_second_task_is_refused() -> None:
     async def scenario() -> None:
         node = join_node(config_of(1))
         waiting = asyncio.create_task(node.ready())
@@ -201,7 +203,7 @@ def test_one_task_takes_the_readys() -> None:
     run(scenario())
 
 
-def test_advance_belongs_to_a_ready() -> None:
+def test_advance_without_a_ready_is_refused() -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
         with pytest.raises(MisuseError, match="without a Ready"):
@@ -211,7 +213,7 @@ def test_advance_belongs_to_a_ready() -> None:
     run(scenario())
 
 
-def test_with_asynchronous_writes_readys_follow_each_other_and_the_storage_answers() -> None:
+def test_async_storage_writes_apply_proposals_without_advance() -> None:
     async def scenario() -> None:
         storage = MemoryStorage()
         node = start_node(config_of(1, storage, async_storage_writes=True), [Peer(1)])
@@ -267,7 +269,7 @@ def test_ticks_act_at_once_also_while_a_ready_is_being_worked_on() -> None:
     run(scenario())
 
 
-def test_a_message_that_the_node_refuses_is_an_error_of_the_caller_alone() -> None:
+def test_refused_step_raises_and_leaves_the_node_usable() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             with pytest.raises(PeerNotFoundError):
@@ -277,7 +279,7 @@ def test_a_message_that_the_node_refuses_is_an_error_of_the_caller_alone() -> No
     run(scenario())
 
 
-def test_an_impossible_membership_change_changes_nothing() -> None:
+def test_removing_the_last_voter_raises_and_leaves_the_node_usable() -> None:
     async def scenario() -> None:
         async with group_of(1) as group:
             with pytest.raises(ConfChangeError):
@@ -303,7 +305,7 @@ class Meddler:
     info = warning = error = debug
 
 
-def test_a_call_from_within_a_callback_harms_nobody_who_waits() -> None:
+def test_refused_reentrant_call_does_not_fail_a_waiting_proposal() -> None:
     async def scenario() -> None:
         logger = Meddler()
         node = start_node(config_of(1, logger=logger), ALL)
@@ -320,7 +322,7 @@ def test_a_call_from_within_a_callback_harms_nobody_who_waits() -> None:
     run(scenario())
 
 
-def test_what_the_application_knows_reaches_the_node() -> None:
+def test_campaign_transfer_unreachable_and_forget_leader_reach_the_raw_node() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             await group.elect(1)
@@ -340,7 +342,7 @@ def test_what_the_application_knows_reaches_the_node() -> None:
     run(scenario())
 
 
-def test_something_else_may_stand_in_for_the_raw_node(tmp_path: Path) -> None:
+def test_node_accepts_a_recording_node_in_place_of_the_raw_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         config = config_of(1)
         recorder = RecordingNode(config, tmp_path, clock=lambda: 0.0)
@@ -385,7 +387,7 @@ class Client:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
-def test_many_tasks_call_everything_at_once(seed: int) -> None:
+def test_nodes_apply_identical_entries_under_concurrent_random_calls(seed: int) -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             clients = [Client(name, group, Random(f"{seed} {name}")) for name in range(8)]
@@ -423,7 +425,7 @@ each_that_waits = pytest.mark.parametrize("name", WAITING)
 
 
 @each_that_waits
-def test_stop_ends_whoever_waits(name: str) -> None:
+def test_stop_fails_waiting_calls_with_node_stopped_error(name: str) -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
         await node.ready()
@@ -450,7 +452,7 @@ AFTERWARDS: dict[str, Callable[[Node], object]] = {
 }
 
 
-def test_a_stopped_node_takes_no_call_but_can_be_looked_at() -> None:
+def test_stopped_node_refuses_calls_but_still_reports_status() -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
         await node.stop()
@@ -468,7 +470,7 @@ def test_a_stopped_node_takes_no_call_but_can_be_looked_at() -> None:
     run(scenario())
 
 
-def test_the_error_travels_between_processes() -> None:
+def test_node_stopped_error_survives_pickling() -> None:
     assert str(pickle.loads(pickle.dumps(NodeStoppedError()))) == str(NodeStoppedError())
 
 
@@ -495,7 +497,7 @@ class BreakingStorage:
 
 @pytest.mark.slow
 @each_that_waits
-def test_a_storage_that_fails_ends_whoever_waits(name: str) -> None:
+def test_storage_failure_fails_waiting_calls_with_node_failed_error(name: str) -> None:
     async def scenario() -> None:
         storage = BreakingStorage()
         keep(storage.log, await start_node(config_of(1, storage), ALL).ready())

@@ -52,7 +52,7 @@ def test_a_request_waits_until_there_is_a_leader(request_of: Request) -> None:
 
 
 @pytest.mark.parametrize("end", ["time-out", "cancelled"])
-def test_a_proposal_that_nobody_waits_for_any_more_is_never_made(end: str) -> None:
+def test_cancelled_or_timed_out_waiting_proposal_is_never_applied(end: str) -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             if end == "time-out":
@@ -84,7 +84,7 @@ def test_proposals_enter_the_log_in_the_order_of_the_calls() -> None:
     run(scenario())
 
 
-def test_what_waits_is_the_data_as_it_was_at_the_call() -> None:
+def test_waiting_proposal_ignores_later_changes_to_the_callers_buffer() -> None:
     async def scenario() -> None:
         async with group_of(1) as group:
             data = bytearray(b"before")
@@ -157,7 +157,7 @@ def test_a_proposal_that_is_too_large_is_refused_at_once() -> None:
     run(scenario())
 
 
-def test_a_follower_that_does_not_forward_refuses_as_soon_as_it_knows_the_leader() -> None:
+def test_follower_without_forwarding_drops_proposals_once_the_leader_is_known() -> None:
     async def scenario() -> None:
         async with group_of(3, disable_proposal_forwarding=True) as group:
             waiting = asyncio.create_task(group[2].propose(b"a"))
@@ -191,7 +191,7 @@ def test_a_wrong_argument_is_refused_without_a_leader(request_of: Request, kind:
     run(scenario())
 
 
-def test_what_a_follower_is_told_reaches_the_leader() -> None:
+def test_proposal_at_a_follower_is_applied_on_all_nodes() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             await group.elect(1)
@@ -277,7 +277,7 @@ def test_a_read_is_answered_with_the_index_to_wait_for() -> None:
     run(scenario())
 
 
-def test_a_read_waits_while_too_many_others_do() -> None:
+def test_read_index_waits_while_max_pending_reads_is_reached() -> None:
     async def scenario() -> None:
         async with group_of(3, max_pending_reads=1) as group:
             await group.elect(1)

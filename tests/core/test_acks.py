@@ -63,7 +63,7 @@ def sent_to(messages: list[Message], to: int = 2) -> list[tuple[int, int]]:
         pytest.param(3, "StateReplicate match=3 next=7 inflight=1", id="some of it"),
     ],
 )
-def test_an_acceptance_ends_the_probing(index: int, progress: str) -> None:
+def test_an_ack_moves_a_follower_from_probe_to_replicate(index: int, progress: str) -> None:
     node = leader((1,) * 5)
     assert str(node.progress(2)) == "StateProbe match=0 next=6 paused inactive"
     sent = node.step(acked(index, 2))
@@ -74,7 +74,7 @@ def test_an_acceptance_ends_the_probing(index: int, progress: str) -> None:
         assert str(node.progress(2)) == progress
 
 
-def test_an_acceptance_of_nothing_ends_it_too() -> None:
+def test_an_ack_of_index_0_moves_a_follower_from_probe_to_replicate() -> None:
     """The first entry of all is what the follower lacks."""
     node = leader()
     sent = node.step(acked(0, 1))
@@ -83,7 +83,7 @@ def test_an_acceptance_of_nothing_ends_it_too() -> None:
 
 
 @pytest.mark.parametrize("index", [0, 4, 5])
-def test_old_news_changes_nothing_but_the_sign_of_life(index: int) -> None:
+def test_a_stale_ack_only_marks_the_follower_active(index: int) -> None:
     node = replicating()
     node.tick(10)
     before = node.raw.export_state()
@@ -95,7 +95,7 @@ def test_old_news_changes_nothing_but_the_sign_of_life(index: int) -> None:
     assert node.progress(2).match == 5
 
 
-def test_an_acceptance_frees_the_window_up_to_its_index() -> None:
+def test_an_ack_frees_inflights_up_to_its_index() -> None:
     node = replicating()
     for _ in range(4):
         node.raw.propose(b"x")
@@ -106,7 +106,7 @@ def test_an_acceptance_frees_the_window_up_to_its_index() -> None:
     assert (node.progress(2).match, node.progress(2).next) == (7, 10)
 
 
-def test_an_acceptance_beyond_what_was_sent_moves_next_along() -> None:
+def test_an_ack_of_the_last_index_in_probe_advances_match_and_next() -> None:
     """A leader of an earlier term may have sent it."""
     node = leader((1,) * 5)
     node.step(acked(6, 2))
@@ -116,20 +116,20 @@ def test_an_acceptance_beyond_what_was_sent_moves_next_along() -> None:
 # Refusal
 
 
-def test_a_refusal_of_the_probe_under_way_tries_before_the_hint() -> None:
+def test_a_rejected_probe_is_retried_at_the_reject_hint() -> None:
     node = leader((1,) * 5)
     assert sent_to(node.step(rejected(5, 2, (1, 2)))) == [(2, 4)]
     assert str(node.progress(2)) == "StateProbe match=0 next=3 paused"
 
 
 @pytest.mark.parametrize("index", [4, 6, 0])
-def test_a_refusal_of_another_probe_is_old(index: int) -> None:
+def test_a_rejection_of_a_stale_probe_is_ignored(index: int) -> None:
     node = leader((1,) * 5)
     assert node.step(rejected(index, 2)) == []
     assert str(node.progress(2)) == "StateProbe match=0 next=6 paused"
 
 
-def test_a_refusal_above_match_starts_over_after_match() -> None:
+def test_a_rejection_above_match_restarts_probing_at_match() -> None:
     node = replicating()
     for _ in range(3):
         node.raw.propose(b"x")
@@ -140,14 +140,14 @@ def test_a_refusal_above_match_starts_over_after_match() -> None:
 
 
 @pytest.mark.parametrize("index", [3, 5])
-def test_a_refusal_at_or_below_match_is_old(index: int) -> None:
+def test_a_rejection_at_or_below_match_is_ignored(index: int) -> None:
     node = replicating()
     assert node.step(rejected(index, 2)) == []
     assert str(node.progress(2)) == "StateReplicate match=5 next=6"
 
 
 @pytest.mark.parametrize("index", [0, 4, 5])
-def test_a_refusal_of_what_was_acknowledged_is_not_answered(index: int) -> None:
+def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(index: int) -> None:
     """From a follower whose disk was emptied it would come back at once: only heartbeats keep the two in touch."""
     node = replicating()
     node.raw.report_unreachable(2)
@@ -158,7 +158,7 @@ def test_a_refusal_of_what_was_acknowledged_is_not_answered(index: int) -> None:
     assert sent_to(node.step(beat_back(2))) == [(5, 1)]
 
 
-def test_a_refusal_while_a_snapshot_is_under_way() -> None:
+def test_a_rejection_during_a_snapshot_lowers_next_only_if_not_stale() -> None:
     """Of the place after the snapshot: the search goes on where the follower says. Of any other: old."""
     node = compacted()
     assert node.step(rejected(9, 2, (0, 1))) == []
@@ -179,7 +179,9 @@ def test_a_refusal_while_a_snapshot_is_under_way() -> None:
         pytest.param([2, 2, 2], (2, 7), 7, id="beyond the end"),
     ],
 )
-def test_the_next_probe(ours: list[int], hint: tuple[int, int], expected: int) -> None:
+def test_next_probe_index_skips_entries_with_terms_above_the_hint_term(
+    ours: list[int], hint: tuple[int, int], expected: int
+) -> None:
     log = RaftLog(storage_of(ConfState((1,)), ours), 1)
     assert acks.next_probe_index(log, hint[1], hint[0]) == expected
 
@@ -189,7 +191,7 @@ def test_the_next_probe(ours: list[int], hint: tuple[int, int], expected: int) -
     hint_index=st.integers(0, 12),
     hint_term=st.integers(0, 7),
 )
-def test_no_entry_that_may_agree_is_skipped(ours: list[int], hint_index: int, hint_term: int) -> None:
+def test_next_probe_index_never_skips_an_entry_that_may_match(ours: list[int], hint_index: int, hint_term: int) -> None:
     """What the follower has up to its hint is of at most the hint's term."""
     log = RaftLog(storage_of(ConfState((1,)), ours), 1)
     probe = acks.next_probe_index(log, hint_index, hint_term)
@@ -199,7 +201,7 @@ def test_no_entry_that_may_agree_is_skipped(ours: list[int], hint_index: int, hi
         assert probe >= max(may_agree, default=0)
 
 
-def test_a_refusal_without_a_term_is_tried_as_it_is() -> None:
+def test_a_reject_hint_without_a_term_is_probed_at_its_index() -> None:
     node = leader((1, 1, 1, 2))
     assert sent_to(node.step(rejected(4, 3, (0, 1)))) == [(1, 4)]
 
@@ -208,7 +210,7 @@ def test_a_refusal_without_a_term_is_tried_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("state", ["probe", "replicate"])
-def test_a_heartbeat_answer_lets_a_follower_that_lacks_something_be_sent_to_again(state: str) -> None:
+def test_a_heartbeat_response_triggers_one_append_to_a_paused_lagging_follower(state: str) -> None:
     node = leader((1,) * 5, max_inflight_msgs=1)
     if state == "replicate":
         follow(node, 2, 3)
@@ -241,7 +243,7 @@ def test_an_unreachable_follower_is_probed() -> None:
     assert sent_to(node.step(beat_back(2))) == [(5, 1)]
 
 
-def test_a_snapshot_under_way_to_an_unreachable_follower_stays() -> None:
+def test_report_unreachable_keeps_a_pending_snapshot() -> None:
     node = compacted()
     node.raw.report_unreachable(2)
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"
@@ -259,7 +261,7 @@ def test_a_reported_snapshot_is_followed_by_a_pause(status: SnapshotStatus, next
     assert sent_to(node.settle()) == []
 
 
-def test_after_a_snapshot_that_was_sent_the_rest_follows() -> None:
+def test_replication_resumes_after_a_finished_snapshot_is_acked() -> None:
     node = compacted()
     node.raw.report_snapshot(2, FINISHED)
     assert sent_to(node.step(acked(8, 2))) == [(8, 2)]
@@ -281,7 +283,7 @@ def test_a_report_about_a_snapshot_that_nobody_waits_for_is_ignored(status: Snap
 
 
 @pytest.mark.parametrize("id", [0, -1, 9, 2**63])
-def test_reports_about_strangers_are_ignored(id: int) -> None:
+def test_unreachable_and_snapshot_reports_for_unknown_ids_are_ignored(id: int) -> None:
     node = replicating()
     before = node.raw.export_state()
     node.raw.report_unreachable(id)
@@ -289,7 +291,7 @@ def test_reports_about_strangers_are_ignored(id: int) -> None:
     assert node.raw.export_state() == before
 
 
-def test_reports_to_a_follower_are_ignored() -> None:
+def test_a_follower_ignores_unreachable_and_snapshot_reports() -> None:
     node = host((1,))
     before = node.raw.export_state()
     node.raw.report_unreachable(2)
@@ -308,13 +310,13 @@ def test_reports_to_a_follower_are_ignored() -> None:
         pytest.param(10, "StateReplicate match=10 next=11", id="everything"),
     ],
 )
-def test_whatever_snapshot_a_follower_has_installed_its_log_meets_ours_again(index: int, progress: str) -> None:
+def test_an_ack_at_or_above_the_pending_snapshot_resumes_replication(index: int, progress: str) -> None:
     node = compacted()
     node.step(acked(index, 2))
     assert str(node.progress(2)) == progress
 
 
-def test_an_earlier_snapshot_than_what_is_left_of_the_log_is_not_enough() -> None:
+def test_an_ack_below_the_compacted_index_keeps_the_snapshot_pending() -> None:
     node = compacted()
     node.step(acked(6, 2))
     assert str(node.progress(2)) == "StateSnapshot match=6 next=9 paused pendingSnap=8"
@@ -322,7 +324,7 @@ def test_an_earlier_snapshot_than_what_is_left_of_the_log_is_not_enough() -> Non
     assert str(node.progress(2)) == "StateSnapshot match=7 next=9 paused pendingSnap=8"
 
 
-def test_one_that_meets_the_log_ends_the_waiting_although_it_is_not_the_one_sent() -> None:
+def test_an_ack_below_the_pending_snapshot_but_in_the_log_resumes_replication() -> None:
     """The log was kept from 5 on; a snapshot at 8 is under way, and another at 6 has arrived."""
     node = leader((1,) * 9)
     node.storage.create_snapshot(8, ConfState((1, 2, 3)), b"state")
@@ -333,13 +335,13 @@ def test_one_that_meets_the_log_ends_the_waiting_although_it_is_not_the_one_sent
     assert str(node.progress(2)) == "StateReplicate match=6 next=11 inflight=1"
 
 
-def test_an_acceptance_of_nothing_does_not_end_a_snapshot() -> None:
+def test_an_ack_of_index_0_keeps_the_snapshot_pending() -> None:
     node = compacted()
     assert node.step(acked(0, 2)) == []
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"
 
 
-def test_nothing_is_sent_while_a_snapshot_is_under_way() -> None:
+def test_a_follower_with_a_pending_snapshot_is_sent_only_heartbeats() -> None:
     node = compacted()
     for _ in range(3):
         node.raw.propose(b"x")
@@ -347,7 +349,7 @@ def test_nothing_is_sent_while_a_snapshot_is_under_way() -> None:
     assert {m.type for m in sent if m.to == 2} == {MSG_HEARTBEAT}
 
 
-def test_a_leader_that_has_left_commits_on_an_old_acknowledgement_what_the_smaller_quorum_has() -> None:
+def test_a_removed_leader_commits_with_the_smaller_quorum_on_the_next_ack() -> None:
     """It does not look at the commit index when it applies its removal, so the next acknowledgement has to."""
     node = leader(conf_state=ConfState((2,), (), (1, 2, 3, 4, 5), (4,)), step_down_on_removal=False)
     follow(node, 2, 3)
@@ -360,7 +362,7 @@ def test_a_leader_that_has_left_commits_on_an_old_acknowledgement_what_the_small
     assert node.commit == 3
 
 
-def test_a_read_that_waited_for_the_first_commit_gets_its_index_though_more_was_written_with_it() -> None:
+def test_a_read_waiting_for_the_first_commit_gets_the_index_of_the_no_op() -> None:
     node = host(voters=(1,), pre_vote=False)
     node.raw.campaign()
     node.take()

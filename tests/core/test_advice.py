@@ -21,7 +21,7 @@ from raftpb import (
 ADD = ConfChangeType.ConfChangeAddNode
 
 
-def test_a_node_without_members_names_bootstrap():
+def test_errors_of_a_node_without_members_suggest_bootstrap():
     node = RawNode(Config(id=1, storage=MemoryStorage()))
     with pytest.raises(ProposalDroppedError, match=r"knows no members: call bootstrap\(\)") as dropped:
         node.propose(b"x")
@@ -43,7 +43,7 @@ def test_a_node_without_members_names_bootstrap():
         (None, False),
     ],
 )
-def test_a_change_without_a_node_is_proposed_with_a_warning(change, warns, caplog):
+def test_proposing_a_conf_change_with_node_id_0_logs_a_warning(change, warns, caplog):
     node = RawNode(Config(id=1, storage=MemoryStorage()))
     node.bootstrap([Peer(1)])
     node.ready()
@@ -65,7 +65,7 @@ UNSAVED = "is not in Config.storage"
 
 @pytest.mark.parametrize("async_storage_writes", [False, True])
 @pytest.mark.parametrize("terms", [(), (1, 1)], ids=["empty log", "old entries at these indexes"])
-def test_entries_that_are_not_in_the_memory_storage_are_reported_once(caplog, terms, async_storage_writes):
+def test_entries_not_saved_to_memory_storage_log_one_warning(caplog, terms, async_storage_writes):
     node = host(terms, logger=LOGGER, async_storage_writes=async_storage_writes)
     node.persist = lambda *_: None
     node.step(heartbeat(2))
@@ -82,7 +82,7 @@ def appending(term, terms):
 
 @pytest.mark.parametrize("async_storage_writes", [False, True])
 @pytest.mark.parametrize("meanwhile", ["more entries", "other entries", "snapshot"])
-def test_what_arrives_during_the_first_write_is_not_reported(caplog, meanwhile, async_storage_writes):
+def test_messages_during_the_first_write_cause_no_unsaved_entries_warning(caplog, meanwhile, async_storage_writes):
     node = host(logger=LOGGER, async_storage_writes=async_storage_writes)
     node.raw.step(appending(2, [2, 2]))
     node.begin()
@@ -98,7 +98,7 @@ def test_what_arrives_during_the_first_write_is_not_reported(caplog, meanwhile, 
     assert UNSAVED not in caplog.text
 
 
-def test_entries_that_are_compacted_before_advance_are_not_reported(caplog):
+def test_compaction_before_advance_causes_no_unsaved_entries_warning(caplog):
     storage = MemoryStorage()
     node = RawNode(Config(id=1, storage=storage))
     node.bootstrap([Peer(1)])
@@ -111,7 +111,7 @@ def test_entries_that_are_compacted_before_advance_are_not_reported(caplog):
 @pytest.mark.parametrize(
     ("promise_lease", "reason"), [(False, "leader 2 was heard recently"), (True, "a lease may be running")]
 )
-def test_an_ignored_vote_request_names_a_lease_only_if_there_may_be_one(caplog, promise_lease, reason):
+def test_the_log_line_for_an_ignored_vote_mentions_a_lease_only_with_promise_lease(caplog, promise_lease, reason):
     caplog.set_level(logging.INFO)
     node = host(logger=LOGGER, promise_lease=promise_lease)
     node.step(heartbeat(2))

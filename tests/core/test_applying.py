@@ -50,7 +50,7 @@ from raftpb.message import (
 )
 
 
-def test_an_apply_answer_gives_its_bytes_back_once() -> None:
+def test_a_duplicate_apply_response_releases_the_apply_quota_once() -> None:
     """A second one would let more be handed out than `max_committed_size_per_ready`."""
     node = _pages(50, 100)
     first, second = (only(work.responses) for work in node.apply_work)
@@ -63,7 +63,7 @@ def test_an_apply_answer_gives_its_bytes_back_once() -> None:
     assert node.raw.export_state().log.handed_out == ()
 
 
-def test_an_apply_answer_that_is_late_gives_its_own_bytes_back() -> None:
+def test_a_reordered_apply_response_releases_only_its_own_apply_quota() -> None:
     node = _pages(50, 100)
     first, second = (only(work.responses) for work in node.apply_work)
     node.raw.step_storage(second)
@@ -95,7 +95,7 @@ def test_apply_answers_in_any_order_release_the_quota_of_their_own_entries(order
     assert node.raw.export_state().log.handed_out == ()
 
 
-def test_a_snapshot_gives_back_what_it_overtakes() -> None:
+def test_a_snapshot_releases_the_apply_quota_of_the_entries_it_covers() -> None:
     """Otherwise these bytes would be out for ever, and applying would stop."""
     node = _pages(50, 100)
     late = [only(work.responses) for work in node.apply_work]
@@ -188,7 +188,7 @@ class Repeating(RandomCluster):
 @pytest.mark.histories
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
-def test_what_is_handed_out_is_what_the_application_has_not_answered(setting: str, rebuilt: bool) -> None:
+def test_the_apply_quota_tracks_exactly_the_unacknowledged_batches(setting: str, rebuilt: bool) -> None:
     """However often it answers, and whatever snapshots come meanwhile."""
     seen: list[tuple[bool, bool]] = []
     for seed in range(5):
@@ -201,7 +201,7 @@ def test_what_is_handed_out_is_what_the_application_has_not_answered(setting: st
         assert [any(case) for case in zip(*seen, strict=True)] == [True, True], "two at a time, and some overtaken"
 
 
-def test_entries_to_apply_come_with_an_answer_that_carries_no_term() -> None:
+def test_msg_storage_apply_carries_a_response_without_a_term() -> None:
     node = follower()
     node.step(append(1, (0, 0), log_of([1, 1])))
     node.raw.step(heartbeat(1, 2))
@@ -215,7 +215,7 @@ def test_entries_to_apply_come_with_an_answer_that_carries_no_term() -> None:
     )
 
 
-def test_what_was_applied_stays_applied_whatever_the_term() -> None:
+def test_an_apply_response_advances_applied_after_a_term_change() -> None:
     node = follower()
     node.step(append(1, (0, 0), log_of([1, 1])))
     node.raw.step(heartbeat(1, 2))
@@ -261,7 +261,9 @@ def test_a_leader_s_quota_is_released_by_the_apply_thread() -> None:
         pytest.param(Message(MSG_STORAGE_APPEND, 1, 1), InvalidReason.MALFORMED, id="the work itself"),
     ],
 )
-def test_only_this_node_s_storage_threads_come_in_here(answer: Message, reason: InvalidReason) -> None:
+def test_step_storage_refuses_all_but_responses_of_local_storage_threads(
+    answer: Message, reason: InvalidReason
+) -> None:
     node = follower()
     before = node.raw.export_state()
     with pytest.raises(InvalidMessageError) as caught:
@@ -271,7 +273,7 @@ def test_only_this_node_s_storage_threads_come_in_here(answer: Message, reason: 
 
 
 @pytest.mark.parametrize("answer", [acked(1, 1, from_=1), voted(1, from_=1), voted(1, from_=1, pre=True)])
-def test_the_answers_of_a_removed_node_about_itself_are_taken(answer: Message) -> None:
+def test_step_storage_accepts_self_addressed_responses_on_a_removed_node(answer: Message) -> None:
     """Its write was under way when its removal was applied; what follows in the same responses must not be lost."""
     node = host(voters=(2, 3), async_storage_writes=True)
     node.raw.step_storage(answer)
@@ -300,7 +302,9 @@ def test_an_answer_about_committed_entries_that_were_never_handed_out_is_ignored
         pytest.param(lambda term: Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, term), id="write"),
     ],
 )
-def test_an_answer_of_a_term_that_this_node_never_was_in_is_ignored(make: Callable[[int], Message], term: int) -> None:
+def test_a_storage_response_from_a_future_term_is_ignored_and_counted(
+    make: Callable[[int], Message], term: int
+) -> None:
     """Taken, it would raise the term; it answers nothing that was handed out."""
     node = follower()
     before = node.raw.export_state()
@@ -310,7 +314,7 @@ def test_an_answer_of_a_term_that_this_node_never_was_in_is_ignored(make: Callab
     assert replace(after, anomalies=before.anomalies) == before
 
 
-def test_without_storage_threads_there_is_no_such_door() -> None:
+def test_step_storage_needs_async_writes() -> None:
     node = host()
     with pytest.raises(MisuseError, match="async_storage_writes"):
         node.raw.step_storage(Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 0))
@@ -319,7 +323,7 @@ def test_without_storage_threads_there_is_no_such_door() -> None:
 # What advance means, synchronously
 
 
-def test_advance_stands_for_what_was_handed_out() -> None:
+def test_advance_marks_only_the_entries_of_the_last_ready_as_stable() -> None:
     """Not for what has come since."""
     node = leader(voters=(1,))
     node.raw.propose(b"a")
@@ -330,7 +334,7 @@ def test_advance_stands_for_what_was_handed_out() -> None:
     assert [entry.index for entry in node.begin().entries] == [3]
 
 
-def test_a_write_that_ends_in_another_term_counts_for_nothing() -> None:
+def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
     """It may have been replaced; the next one covers it."""
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1, 1])))
@@ -343,7 +347,7 @@ def test_a_write_that_ends_in_another_term_counts_for_nothing() -> None:
     assert [node.storage.term(index) for index in (1, 2)] == [1, 2]
 
 
-def test_the_own_pre_vote_that_starts_the_election_makes_the_write_before_it_old() -> None:
+def test_a_single_voter_elected_with_pre_vote_ends_with_a_fully_stable_log() -> None:
     """Messages to itself come first, and they may raise the term; nothing is lost by that."""
     node = host((1,), voters=(1,))
     node.raw.campaign()
@@ -428,7 +432,7 @@ class Schedule:
 
 @pytest.mark.long
 @MODES
-def test_no_order_of_disks_applications_and_messages_loses_what_was_applied(async_storage_writes: bool) -> None:
+def test_applied_entries_survive_random_schedules_and_crashes(async_storage_writes: bool) -> None:
     reached = 0
     for seed in range(40):
         schedule = Schedule(seed, async_storage_writes)

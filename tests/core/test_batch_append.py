@@ -38,7 +38,7 @@ def test_proposals_between_two_readys_share_a_message() -> None:
     assert node.progress(2).inflights.entries() == [(4, 3)]
 
 
-def test_off_each_proposal_is_a_message_of_its_own() -> None:
+def test_without_batching_each_proposal_gets_its_own_message() -> None:
     node = leader(voters=(1, 2, 3))
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -46,7 +46,7 @@ def test_off_each_proposal_is_a_message_of_its_own() -> None:
     assert sent(node.raw.ready().messages) == [(1, [2], 1), (2, [3], 1)]
 
 
-def test_what_has_left_is_not_touched() -> None:
+def test_an_append_already_returned_in_a_ready_is_not_extended() -> None:
     node = node_that_batches()
     node.raw.propose(b"a")
     first = node.raw.ready()
@@ -56,7 +56,7 @@ def test_what_has_left_is_not_touched() -> None:
     assert sent(node.raw.ready().messages) == [(2, [3], 1)]
 
 
-def test_another_message_to_the_follower_in_between_ends_it() -> None:
+def test_a_heartbeat_between_proposals_ends_the_batch() -> None:
     """The order of what a follower is sent stays."""
     node = node_that_batches()
     node.raw.propose(b"a")
@@ -74,14 +74,14 @@ def test_another_message_to_the_follower_in_between_ends_it() -> None:
         pytest.param(1 << 20, [[2, 3, 4]], id="room for all"),
     ],
 )
-def test_a_message_stays_within_its_limit(limit: int, expected: list[list[int]]) -> None:
+def test_batching_respects_max_size_per_msg(limit: int, expected: list[list[int]]) -> None:
     node = node_that_batches(max_size_per_msg=limit, max_committed_size_per_ready=1 << 20)
     for _ in range(3):
         node.raw.propose(b"x" * 10)
     assert [entries for _, entries, _ in sent(node.raw.ready().messages)] == expected
 
 
-def test_the_window_of_bytes_holds() -> None:
+def test_batching_respects_max_inflight_bytes() -> None:
     node = node_that_batches(max_size_per_msg=100, max_inflight_bytes=100)
     for _ in range(8):
         node.raw.propose(b"x" * 20)
@@ -120,7 +120,7 @@ def test_an_append_made_in_probe_is_not_extended() -> None:
 
 
 @pytest.mark.parametrize("rounds", [1, 5])
-def test_nor_does_its_window_leak(rounds: int) -> None:
+def test_batching_after_a_probe_does_not_leak_inflight_bytes(rounds: int) -> None:
     """Where the window had been used, its count of bytes grew for ever, and the follower was starved."""
     node = node_that_batches(max_size_per_msg=4096, max_inflight_bytes=8192)
     for _ in range(rounds):
@@ -141,7 +141,7 @@ def test_nor_does_its_window_leak(rounds: int) -> None:
 
 
 @given(sizes=st.lists(st.integers(0, 60), min_size=1, max_size=30), limit=st.integers(0, 300))
-def test_followers_get_the_same_entries_as_without(sizes: list[int], limit: int) -> None:
+def test_followers_get_the_same_entries_with_and_without_batching(sizes: list[int], limit: int) -> None:
     got = []
     for batching in (False, True):
         node = leader(
@@ -164,6 +164,6 @@ class _Tracing:
         """Nobody listens."""
 
 
-def test_a_state_trace_and_batching_do_not_go_together() -> None:
+def test_config_refuses_batch_append_with_a_trace_logger() -> None:
     with pytest.raises(ConfigError, match="batch_append"):
         Config(id=1, storage=MemoryStorage(), batch_append=True, trace_logger=_Tracing())

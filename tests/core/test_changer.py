@@ -105,7 +105,9 @@ def describe(tracker: ProgressTracker) -> str:
         ),
     ],
 )
-def test_change(before: Configuration, command: str, after: str) -> None:
+def test_a_valid_change_yields_the_expected_config_and_progress(
+    before: Configuration, command: str, after: str
+) -> None:
     tracker = tracker_of(before)
     config, progress = apply(tracker, command)
     assert str(config) == after
@@ -214,7 +216,7 @@ def replicating(tracker: ProgressTracker) -> None:
         pytest.param(Configuration([4], [1, 2], [3], [2]), "leave", [2], id="leave joint"),
     ],
 )
-def test_who_stays_keeps_its_progress(before: Configuration, command: str, cloned: list[int]) -> None:
+def test_remaining_members_keep_their_progress(before: Configuration, command: str, cloned: list[int]) -> None:
     tracker = tracker_of(before)
     replicating(tracker)
     untouched = describe(tracker)
@@ -231,7 +233,7 @@ def test_who_stays_keeps_its_progress(before: Configuration, command: str, clone
             assert new is None or new is old
 
 
-def test_a_clone_has_a_window_of_its_own() -> None:
+def test_a_promoted_learner_gets_an_independent_copy_of_its_inflights() -> None:
     tracker = tracker_of(Configuration([1], (), [2]))
     replicating(tracker)
     _, progress = apply(tracker, "simple v2")
@@ -240,7 +242,7 @@ def test_a_clone_has_a_window_of_its_own() -> None:
     assert tracker.progress[2].inflights.count() == 1
 
 
-def test_who_was_removed_starts_anew_unless_the_outgoing_half_still_has_it() -> None:
+def test_a_re_added_member_gets_fresh_progress_unless_it_is_an_outgoing_voter() -> None:
     tracker = tracker_of(Configuration([1, 2], (), [3]))
     replicating(tracker)
     _, simple = apply(tracker, "simple r2 v2", last_index=50)
@@ -251,7 +253,7 @@ def test_who_was_removed_starts_anew_unless_the_outgoing_half_still_has_it() -> 
 
 
 @given(CHANGES, CHANGES)
-def test_a_simple_change_is_the_joint_one_entered_and_left(
+def test_a_simple_change_equals_entering_and_leaving_a_joint_config(
     setup: list[ConfChangeSingle], changes: list[ConfChangeSingle]
 ) -> None:
     tracker = tracker_of(Configuration([1]))

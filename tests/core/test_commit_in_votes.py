@@ -25,7 +25,7 @@ def told(m):
 
 @ON_OFF
 @BOTH_KINDS
-def test_requests_and_rejections_tell_the_commit_index_and_its_term(pre, on):
+def test_vote_requests_and_rejections_carry_the_commit_index_and_its_term(pre, on):
     expected = (2, 3) if on else (0, 0)
     node = host((1, 2, 2, 3), commit=3, pre_vote=pre, commit_in_votes=on)
     assert told(only(node.step(vote_for(4, (1, 1), pre=pre)))) == expected
@@ -33,13 +33,13 @@ def test_requests_and_rejections_tell_the_commit_index_and_its_term(pre, on):
     assert [told(m) for m in of_type(node.settle(), MSG_PRE_VOTE, MSG_VOTE)] == [expected, expected]
 
 
-def test_so_does_the_rejection_of_a_pre_vote_for_an_earlier_term():
+def test_the_rejection_of_a_stale_pre_vote_carries_the_commit_index():
     node = host((1, 2, 2, 3), commit=3)
     assert told(only(node.step(vote_for(2, (1, 1), pre=True)))) == (2, 3)
 
 
 @BOTH_KINDS
-def test_a_granted_vote_neither_tells_nor_teaches(pre):
+def test_a_granted_vote_neither_carries_nor_advances_the_commit_index(pre):
     assert told(only(host((1, 2), commit=2).step(vote_for(3, (2, 2), pre=pre)))) == (0, 0)
     node = host((1, 2), pre_vote=pre, voters=(1, 2, 3, 4, 5))
     node.raw.campaign()
@@ -51,7 +51,7 @@ def test_a_granted_vote_neither_tells_nor_teaches(pre):
 @ON_OFF
 @BOTH_KINDS
 @pytest.mark.parametrize("term", [3, 5, 7], ids=["earlier", "same", "later"])
-def test_a_request_or_a_rejection_of_any_term_teaches(term, pre, on):
+def test_a_vote_request_or_rejection_of_any_term_advances_the_commit_index(term, pre, on):
     for m in (vote_for(term, (2, 3), pre=pre), voted(term, True, pre=pre)):
         node = host((1, 2, 2), term=5, commit_in_votes=on)
         node.step(telling(m, 2, 2))
@@ -59,13 +59,13 @@ def test_a_request_or_a_rejection_of_any_term_teaches(term, pre, on):
 
 
 @pytest.mark.parametrize("position", [(3, 3), (1, 3), (2, 4), (0, 3), (0, 0), (1, 1)], ids=str)
-def test_nothing_is_learned_without_that_very_entry_and_no_term_is_entered(position):
+def test_a_pre_vote_without_a_new_matching_commit_changes_neither_commit_nor_term(position):
     node = host((1, 2, 2), commit=1)
     node.step(telling(vote_for(7, (3, 9), pre=True), *position))
     assert (node.commit, node.term) == (1, 2)
 
 
-def test_a_pre_vote_that_teaches_brings_its_sender_s_term():
+def test_a_node_that_commits_from_a_pre_vote_adopts_the_term_of_the_sender():
     """Entry 2, of term 1, was committed in term 3. The leader of term 2 has another there, and must not hear "I have
     all up to 2" in its term.
     """
@@ -79,14 +79,14 @@ def test_a_pre_vote_that_teaches_brings_its_sender_s_term():
     assert not node.raw.status().foreign_log_suspected
 
 
-def test_a_request_that_a_live_leader_holds_up_teaches_nothing():
+def test_a_pre_vote_ignored_under_a_live_leader_does_not_advance_the_commit_index():
     node = host((1, 1))
     node.step(heartbeat(1, from_=3))
     assert node.step(telling(vote_for(4, (3, 3), pre=True), 1, 2)) == []
     assert (node.commit, node.term, node.leader) == (0, 1, 3)
 
 
-def test_a_leader_commits_only_by_counting_and_a_deposed_one_steps_down_to_learn():
+def test_a_leader_takes_a_commit_index_from_votes_only_after_stepping_down():
     node = leader((1, 1), check_quorum=False)
     node.step(telling(voted(2, True), 1, 2))
     assert (node.role, node.commit) == (Role.StateLeader, 0)
@@ -130,14 +130,14 @@ def commit_unheard(cluster, steps, holders, longer):
 
 
 @ON_OFF
-def test_a_leader_that_removed_itself_tells_the_other_voter(on):
+def test_commit_in_votes_lets_the_last_voter_win_after_the_leader_removed_itself(on):
     cluster = Cluster((1, 2), commit_in_votes=on)
     commit_unheard(cluster, "r1", holders=(2,), longer=())
     assert elects(cluster) == on
 
 
 @ON_OFF
-def test_a_voter_tells_a_learner_with_a_longer_log_of_its_promotion(on):
+def test_commit_in_votes_allows_an_election_when_a_learner_missed_its_promotion(on):
     cluster = Cluster((1, 2, 3), (4,), commit_in_votes=on)
     commit_unheard(cluster, "v4 r3", holders=(3, 4), longer=(4,))
     cluster[3].step(*[m for m in of_type(cluster[1].tick(), MSG_HEARTBEAT) if m.to == 3])

@@ -138,7 +138,7 @@ SWITCHES = [field.name for field in dataclasses.fields(Config) if field.type == 
         *[pytest.param({name: None}, name, "None is not True or False", id=f"{name}: None") for name in SWITCHES],
     ],
 )
-def test_what_cannot_be(options: dict[str, Any], field: str, text: str) -> None:
+def test_an_invalid_option_raises_config_error_naming_the_field(options: dict[str, Any], field: str, text: str) -> None:
     with pytest.raises(ConfigError) as raised:
         make(**options)
     assert raised.value.field == field
@@ -146,13 +146,13 @@ def test_what_cannot_be(options: dict[str, Any], field: str, text: str) -> None:
     assert str(raised.value) == f"Config.{field}: {raised.value.detail}"
 
 
-def test_every_number_and_every_switch_is_in_the_table() -> None:
+def test_the_validation_tests_cover_every_config_field() -> None:
     """A new knob is checked like the others."""
     others = {"max_inflight_bytes", "storage", "conf_state", "read_only_option", "random", "logger", "trace_logger"}
     assert {*COUNTS, *SWITCHES, *others} == {field.name for field in dataclasses.fields(Config)}
 
 
-def test_a_slip_of_the_pen_is_an_error() -> None:
+def test_a_misspelled_option_raises_type_error() -> None:
     with pytest.raises(TypeError, match="max_infligth_msgs"):
         make(max_infligth_msgs=3)
 
@@ -171,7 +171,7 @@ def test_a_slip_of_the_pen_is_an_error() -> None:
         pytest.param({"random": random.SystemRandom()}, id="another source of chance"),
     ],
 )
-def test_what_can_be(options: dict[str, Any]) -> None:
+def test_valid_boundary_options_are_accepted(options: dict[str, Any]) -> None:
     assert RawNode(make(**options)).basic_status().term == 0
 
 
@@ -241,14 +241,14 @@ REFERENCE: dict[str, object] = {
 }
 
 
-def test_the_reference_has_no_knob_on_and_no_limit() -> None:
+def test_reference_defaults_turn_all_flags_and_size_limits_off() -> None:
     config = Config.reference_defaults(id=1, storage=MemoryStorage())
     assert {name: getattr(config, name) for name in REFERENCE} == REFERENCE
     assert config.logger is logging.getLogger("pyraft")
     assert config.random is not Config.reference_defaults(id=1, storage=MemoryStorage()).random
 
 
-def test_what_is_given_to_the_reference_is_taken_over() -> None:
+def test_reference_defaults_keep_explicitly_given_options() -> None:
     storage, chance, logger = MemoryStorage(), random.Random(3), NullLogger()
     given: dict[str, Any] = {
         "id": 7,
@@ -279,14 +279,14 @@ def test_what_is_given_to_the_reference_is_taken_over() -> None:
     assert {name: getattr(config, name) for name in rest} == {name: REFERENCE[name] for name in rest}
 
 
-def test_a_config_does_not_change() -> None:
+def test_a_config_is_immutable() -> None:
     config = make()
     with pytest.raises(dataclasses.FrozenInstanceError):
         config.id = 2  # type: ignore[misc]
     assert dataclasses.replace(config, id=2).id == 2
 
 
-def test_a_null_logger_says_nothing(caplog, capfd) -> None:
+def test_a_null_logger_writes_no_output(caplog, capfd) -> None:
     caplog.set_level(logging.DEBUG)
     logger = NullLogger()
     for say in (logger.debug, logger.info, logger.warning, logger.error):
@@ -317,7 +317,9 @@ MIB = 1 << 20
         pytest.param(3 * MIB, MIB, 3 * MIB, id="given"),
     ],
 )
-def test_how_many_bytes_may_be_under_way(given: int | None, max_size: int, expected: int) -> None:
+def test_max_inflight_bytes_defaults_to_the_larger_of_32_mib_and_four_messages(
+    given: int | None, max_size: int, expected: int
+) -> None:
     config = make(max_inflight_bytes=given, max_size_per_msg=max_size, max_committed_size_per_ready=MIB)
     assert config.inflight_bytes() == expected
 
@@ -326,6 +328,6 @@ def test_how_many_bytes_may_be_under_way(given: int | None, max_size: int, expec
     ("given", "expected"),
     [pytest.param(None, 32 * MIB, id="not given"), pytest.param(0, NO_LIMIT, id="no limit")],
 )
-def test_a_leader_s_windows_are_those_of_its_config(given: int | None, expected: int) -> None:
+def test_a_leader_takes_its_inflight_byte_limits_from_its_config(given: int | None, expected: int) -> None:
     made = leader(max_inflight_bytes=given)
     assert [made.progress(id).inflights.max_bytes for id in (1, 2, 3)] == [expected] * 3

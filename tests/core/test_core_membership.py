@@ -88,13 +88,15 @@ def test_a_change_takes_effect_when_it_is_applied() -> None:
         ),
     ],
 )
-def test_what_is_appended(wanted: ConfChange | ConfChangeV2 | None, entry: Entry) -> None:
+def test_propose_conf_change_appends_an_entry_with_the_encoded_change(
+    wanted: ConfChange | ConfChangeV2 | None, entry: Entry
+) -> None:
     node = ready_leader(disable_conf_change_validation=True)
     node.raw.propose_conf_change(wanted)
     assert node.raw.ready().entries == [entry]
 
 
-def test_one_change_at_a_time() -> None:
+def test_a_second_conf_change_is_refused_while_the_first_is_pending() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("v4"))
     node.raw.propose_conf_change(change("v5"))
@@ -108,7 +110,7 @@ def test_one_change_at_a_time() -> None:
     assert len(node.refused) == 1
 
 
-def test_committed_is_not_enough() -> None:
+def test_a_conf_change_is_refused_while_the_last_is_committed_but_unapplied() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("v4"))
     node.settle()
@@ -121,7 +123,7 @@ def test_committed_is_not_enough() -> None:
     assert [refusal.index for refusal in node.refused] == [3]
 
 
-def test_a_new_leader_first_applies_what_it_found() -> None:
+def test_a_new_leader_refuses_conf_changes_until_inherited_entries_are_applied() -> None:
     """It may hold a change."""
     node = leader((1, 1), commit=1)
     node.raw.propose_conf_change(change("v4"))
@@ -133,7 +135,7 @@ def test_a_new_leader_first_applies_what_it_found() -> None:
     assert config(node) == "voters=(1 2 3 4)"
 
 
-def test_a_joint_configuration_is_to_be_left_first() -> None:
+def test_a_new_conf_change_is_refused_until_the_joint_config_is_left() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("v4", EXPLICIT))
     commit(node)
@@ -148,14 +150,14 @@ def test_a_joint_configuration_is_to_be_left_first() -> None:
 
 
 @pytest.mark.parametrize("transition", [AUTO, IMPLICIT, EXPLICIT], ids=str)
-def test_there_is_nothing_to_leave_outside_a_joint_configuration(transition: ConfChangeTransition) -> None:
+def test_leave_joint_is_refused_outside_a_joint_config(transition: ConfChangeTransition) -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("", transition))
     node.settle()
     assert node.refused == [RefusedConfChange(2, "the configuration is not joint; there is nothing to leave")]
 
 
-def test_a_refusal_alone_is_no_reason_for_a_ready() -> None:
+def test_a_refused_conf_change_alone_does_not_trigger_a_ready() -> None:
     """The entry in its place is."""
     told = RefusedConfChange(9, "for people")
     node = host()
@@ -196,7 +198,7 @@ def test_validation_may_be_switched_off() -> None:
     assert config(node) == "voters=(1 2 3 4 5)"
 
 
-def test_a_change_dropped_for_its_size_holds_nothing_up() -> None:
+def test_a_conf_change_dropped_for_size_does_not_block_the_next_change() -> None:
     """In the reference the next one is refused until the log has been applied up to where the first would have been."""
     node = ready_leader(max_uncommitted_entries_size=1)
     node.raw.propose(b"x")
@@ -212,7 +214,7 @@ def test_a_change_dropped_for_its_size_holds_nothing_up() -> None:
     assert config(node) == "voters=(1 2 3 4)"
 
 
-def test_a_change_dropped_for_its_size_leaves_the_one_that_is_pending_pending() -> None:
+def test_a_conf_change_dropped_for_size_keeps_pending_conf_index() -> None:
     node = ready_leader(max_uncommitted_entries_size=1, disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("v4"))
     before = node.raw.export_state()
@@ -249,7 +251,9 @@ def test_a_change_dropped_for_its_size_leaves_the_one_that_is_pending_pending() 
         pytest.param(ConfState((1, 3), (), (1, 2)), None, "voters=(1 3)", id="leave"),
     ],
 )
-def test_what_a_change_leads_to(start: ConfState, wanted: ConfChangeV2 | None, end: str) -> None:
+def test_apply_conf_change_installs_and_returns_the_expected_config(
+    start: ConfState, wanted: ConfChangeV2 | None, end: str
+) -> None:
     node = host(conf_state=start)
     result = node.raw.apply_conf_change(wanted)
     assert config(node) == end
@@ -292,7 +296,7 @@ def test_a_new_member_is_probed_at_the_end_of_the_log_and_counts_as_active() -> 
     assert str(node.progress(4)) == "StateProbe match=0 next=3 learner paused"
 
 
-def test_a_new_member_does_not_make_the_leader_step_down() -> None:
+def test_a_new_voter_counts_as_active_for_the_first_quorum_check_only() -> None:
     node = ready_leader(1)
     node.raw.propose_conf_change(change("v2"))
     node.settle()
@@ -303,7 +307,7 @@ def test_a_new_member_does_not_make_the_leader_step_down() -> None:
     assert node.role is FOLLOWER
 
 
-def test_a_member_keeps_what_is_known_of_it() -> None:
+def test_a_member_keeps_its_progress_when_demoted_and_promoted() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("l3"))
     commit(node)
@@ -313,7 +317,7 @@ def test_a_member_keeps_what_is_known_of_it() -> None:
     assert str(node.progress(3)) == "StateReplicate match=3 next=4"
 
 
-def test_one_that_was_removed_is_forgotten_when_the_joint_configuration_is_left() -> None:
+def test_a_removed_voter_loses_its_progress_when_the_joint_config_is_left() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("r3 v4", EXPLICIT))
     commit(node)
@@ -323,7 +327,7 @@ def test_one_that_was_removed_is_forgotten_when_the_joint_configuration_is_left(
     assert list(node.raw.status().progress) == [1, 2, 4]
 
 
-def test_a_smaller_quorum_commits_at_once_and_tells_of_it() -> None:
+def test_shrinking_the_quorum_advances_and_broadcasts_the_commit_index() -> None:
     node = ready_leader(1, 2, 3, 4)
     node.raw.propose_conf_change(change("r4"))
     node.raw.propose(b"x")
@@ -335,7 +339,7 @@ def test_a_smaller_quorum_commits_at_once_and_tells_of_it() -> None:
     assert [(m.to, m.commit) for m in of_type(sent, MSG_APP)][-2:] == [(2, 3), (3, 3)]
 
 
-def test_after_a_change_everybody_who_may_be_sent_to_is() -> None:
+def test_a_new_member_is_sent_an_append_as_soon_as_the_change_is_applied() -> None:
     """A new member need not wait for the next proposal."""
     node = ready_leader()
     node.raw.propose_conf_change(change("v4"))
@@ -346,7 +350,7 @@ def test_after_a_change_everybody_who_may_be_sent_to_is() -> None:
 # Auto-leave
 
 
-def test_the_leader_leaves_by_itself() -> None:
+def test_the_leader_auto_leaves_a_joint_config() -> None:
     cluster = Cluster((1, 2, 3))
     cluster.elect(1)
     cluster.join(4)
@@ -356,7 +360,7 @@ def test_the_leader_leaves_by_itself() -> None:
     assert cluster[1].applied[-1].data == b""
 
 
-def test_it_leaves_once() -> None:
+def test_auto_leave_is_proposed_only_once() -> None:
     """Applying further entries meanwhile does not propose it again."""
     node = ready_leader()
     node.raw.propose_conf_change(change("v4 r3"))
@@ -370,7 +374,7 @@ def test_it_leaves_once() -> None:
     assert node.last == 5
 
 
-def test_it_is_tried_again_after_a_transfer() -> None:
+def test_auto_leave_is_retried_after_an_aborted_leader_transfer() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("v4 r3"))
     node.settle()
@@ -387,7 +391,7 @@ def test_it_is_tried_again_after_a_transfer() -> None:
     assert node.storage.entries(4, 5, 100) == [Entry(ENTRY_CONF_CHANGE_V2, 1, 4)]
 
 
-def test_a_later_leader_leaves_in_its_place() -> None:
+def test_a_new_leader_completes_an_interrupted_auto_leave() -> None:
     cluster = Cluster((1, 2, 3), max_size_per_msg=0, max_committed_size_per_ready=2**20)  # an entry a message
     cluster.elect(1)
     cluster.join(4)
@@ -405,7 +409,7 @@ def test_a_later_leader_leaves_in_its_place() -> None:
     assert config(cluster[1]) == "voters=(1 2 4)"
 
 
-def test_a_follower_does_not_leave() -> None:
+def test_a_follower_does_not_append_an_auto_leave_entry() -> None:
     node = host(term=1)
     wanted = Entry(ENTRY_CONF_CHANGE_V2, 1, 1, encode_conf_change_v2(change("v4 r3")))
     node.step(append(1, (0, 0), [wanted], commit=1))
@@ -413,7 +417,7 @@ def test_a_follower_does_not_leave() -> None:
     assert node.last == 1
 
 
-def test_explicitly_joint_is_not_left_by_itself() -> None:
+def test_an_explicit_joint_config_is_not_left_automatically() -> None:
     cluster = Cluster((1, 2, 3))
     cluster.elect(1)
     cluster.change(1, change("l3", EXPLICIT))

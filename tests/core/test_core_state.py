@@ -66,7 +66,9 @@ moves = st.lists(
 @pytest.mark.slow
 @settings(max_examples=5 * settings().max_examples)
 @given(st.sampled_from(sorted(SETTINGS)), st.integers(0, 3), st.booleans(), moves)
-def test_a_node_built_from_an_export_goes_on_alike(setting: str, seed: int, led: bool, history: list[Move]) -> None:
+def test_a_node_rebuilt_from_exported_state_behaves_identically(
+    setting: str, seed: int, led: bool, history: list[Move]
+) -> None:
     """Every Ready, every refusal and every later export is the same."""
     beginning = [("lead", 0, 11)] if led else []
     assert said(setting, seed, beginning + history, rebuilt=True) == said(setting, seed, beginning + history)
@@ -107,7 +109,7 @@ REBUILT = pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itsel
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("setting", SETTINGS)
-def test_what_was_exported_does_not_change_and_nodes_built_from_it_go_on_alike(setting: str, seed: int) -> None:
+def test_exports_stay_unchanged_and_rebuilt_nodes_match_in_long_histories(setting: str, seed: int) -> None:
     """Through a long history, whatever is done afterwards to the node, or to one that was built from the export."""
     said = []
     for rebuilt in (False, True):
@@ -122,14 +124,16 @@ def test_what_was_exported_does_not_change_and_nodes_built_from_it_go_on_alike(s
 @pytest.mark.long
 @settings(max_examples=5 * settings().max_examples)
 @given(st.sampled_from(sorted(SETTINGS)), st.integers(0, 3), st.booleans(), moves)
-def test_nor_in_a_short_history(setting: str, seed: int, rebuilt: bool, history: list[Move]) -> None:
+def test_exported_states_stay_unchanged_in_short_histories(
+    setting: str, seed: int, rebuilt: bool, history: list[Move]
+) -> None:
     cluster = Witness(setting, seed, rebuilt)
     cluster.play([("lead", 0, 11), ("propose", 0, 1), *history, ("propose", 0, 2)])
     assert [state for state, data in cluster.exported if pickle.dumps(state) != data] == []
 
 
 @REBUILT
-def test_an_append_that_waits_is_exported_as_it_is(rebuilt: bool) -> None:
+def test_batching_does_not_mutate_a_queued_append_in_an_exported_state(rebuilt: bool) -> None:
     """With `batch_append` it takes on the next entry: the node's message, not the exported one."""
     node = leader(batch_append=True)
     follow(node, 2, 3)
@@ -143,7 +147,7 @@ def test_an_append_that_waits_is_exported_as_it_is(rebuilt: bool) -> None:
 
 
 @pytest.mark.long
-def test_those_histories_leave_no_field_untouched() -> None:
+def test_the_random_histories_vary_every_core_state_field() -> None:
     """A field that never changes would prove nothing."""
     first = plain_values(of_a_node_that_lost_its_log())
     untouched = set(first)
@@ -178,7 +182,7 @@ OTHER_VALUES: tuple[object, ...] = (Role.StateCandidate, True, 7, "other", b"oth
     [Unstable(3), ReadQueue(), PendingRead(1, b"", 2), ReadyBuilder(), Anomalies()],
     ids=lambda part: type(part).__name__,
 )
-def test_the_copy_of_a_part_has_every_field(part: Any) -> None:
+def test_clone_and_pickle_keep_every_field_of_each_state_component(part: Any) -> None:
     for field in dataclasses.fields(part):
         kind = type(getattr(part, field.name)).__mro__
         setattr(part, field.name, next((one for one in OTHER_VALUES if type(one) in kind), Snapshot(b"other")))
@@ -186,7 +190,7 @@ def test_the_copy_of_a_part_has_every_field(part: Any) -> None:
     assert through_pickle(part) == part
 
 
-def test_a_round_of_heartbeats_travels() -> None:
+def test_a_heartbeat_round_survives_pickling() -> None:
     assert through_pickle(HeartbeatRound(3, 4)) == HeartbeatRound(3, 4) != HeartbeatRound(3, 5)
 
 
@@ -225,7 +229,7 @@ def alone() -> RawNode:
     return node
 
 
-def test_a_state_does_not_change_with_its_node() -> None:
+def test_an_exported_state_is_unaffected_by_later_changes_to_the_node() -> None:
     cluster = long_history("safe", 2)
     states = [member.raw.export_state() for member in cluster.members]
     before = copy.deepcopy(states)
@@ -236,7 +240,7 @@ def test_a_state_does_not_change_with_its_node() -> None:
     )
 
 
-def test_two_nodes_built_from_one_state_are_apart() -> None:
+def test_two_nodes_built_from_one_state_are_independent() -> None:
     cluster = long_history("safe", 1)
     member = cluster.members[0]
     state = member.raw.export_state()
@@ -260,7 +264,7 @@ def test_a_state_can_be_taken_between_a_ready_and_its_advance() -> None:
     assert twin.basic_status().applied == 1
 
 
-def test_a_state_travels() -> None:
+def test_an_exported_state_survives_pickle_and_copy() -> None:
     state = long_history("leases", 5).members[0].raw.export_state()
     assert through_pickle(state) == state
     assert copy.deepcopy(state) == state
@@ -269,7 +273,7 @@ def test_a_state_travels() -> None:
     assert repr(state).startswith("CoreState(id=1, term=")
 
 
-def test_a_state_belongs_to_one_node() -> None:
+def test_from_state_refuses_a_config_with_a_different_node_id() -> None:
     state = alone().export_state()
     with pytest.raises(MisuseError, match=r"^the state is node 1's, the Config node 2's$"):
         RawNode.from_state(Config(id=2, storage=MemoryStorage(), logger=NullLogger()), state)
@@ -279,7 +283,7 @@ def test_a_state_belongs_to_one_node() -> None:
 
 
 @pytest.mark.long
-def test_the_order_of_sets_and_dicts_is_in_nothing_that_is_said() -> None:
+def test_node_output_does_not_depend_on_the_hash_seed() -> None:
     """Two processes that hash differently say the same in the same histories."""
     digests = {digest_with_hash_seed(seed) for seed in ("1", "4711")}
     assert len(digests) == 1

@@ -211,7 +211,7 @@ GROWING = (
 
 
 @pytest.mark.parametrize("life", [_lead_on, _follow_on], ids=["leader", "follower"])
-def test_an_old_node_remembers_no_more_than_a_young_one(life: Callable[[Host, int], None]) -> None:
+def test_in_memory_state_does_not_grow_with_the_number_of_replicated_entries(life: Callable[[Host, int], None]) -> None:
     node = CountingHost(SHORT)
     life(node, 5)
     young = node.raw.export_state()
@@ -225,7 +225,7 @@ def test_an_old_node_remembers_no_more_than_a_young_one(life: Callable[[Host, in
 
 
 @pytest.mark.parametrize("length", [SHORT, 1000, LONG])
-def test_finding_where_logs_part_takes_a_logarithm(length: int) -> None:
+def test_finding_a_log_conflict_takes_logarithmically_many_storage_calls(length: int) -> None:
     node = CountingHost(length)
     calls, entries_read = node.cost_of(lambda: node.step(append(9, (8, length), [Entry(ENTRY_NORMAL, 9, length + 1)])))
     assert entries_read == 0
@@ -237,7 +237,7 @@ def test_finding_where_logs_part_takes_a_logarithm(length: int) -> None:
     assert sum(calls.values()) <= log2(length) + 5
 
 
-def test_a_snapshot_is_asked_for_once() -> None:
+def test_sending_a_snapshot_reads_it_from_storage_once() -> None:
     costs = []
     for length in (SHORT, LONG):
         node = CountingHost(length)

@@ -67,7 +67,7 @@ def prepare(source: Path, function: str = "take_out_trashcan") -> str:
 
 
 @pytest.mark.checkout
-def test_the_trashcan_is_taken_out_once_and_a_second_time_changes_nothing(tmp_path: Path) -> None:
+def test_take_out_trashcan_removes_the_macros_and_is_idempotent(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nCPy_TRASHCAN_BEGIN(self, a_dealloc)\nclear(self);\nCPy_TRASHCAN_END(self)\n")
     made = prepare(source)
@@ -77,7 +77,7 @@ def test_the_trashcan_is_taken_out_once_and_a_second_time_changes_nothing(tmp_pa
 
 
 @pytest.mark.checkout
-def test_deallocators_of_another_form_stop_the_build(tmp_path: Path) -> None:
+def test_unrecognized_generated_deallocators_stop_the_build(tmp_path: Path) -> None:
     """Rather than let them pass with whatever the compiler has come to do."""
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nSOME_OTHER_CAN(self)\n")
@@ -97,7 +97,7 @@ FINAL = """#include "__native_internal_group.h"
 
 
 @pytest.mark.checkout
-def test_a_final_name_is_not_checked_at_each_use(tmp_path: Path) -> None:
+def test_take_out_checks_removes_only_the_null_checks_of_final_names(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text(FINAL)
     made = prepare(source, "take_out_checks")
@@ -110,7 +110,7 @@ def test_a_final_name_is_not_checked_at_each_use(tmp_path: Path) -> None:
 
 
 @pytest.mark.checkout
-def test_checks_of_another_form_stop_the_build(tmp_path: Path) -> None:
+def test_unrecognized_generated_final_name_checks_stop_the_build(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text(FINAL.replace("likely", "surely"))
     with pytest.raises(SystemExit, match="take_out_checks"):
@@ -141,7 +141,7 @@ def test_the_setter_of_a_property_gets_one_check_for_deletion(tmp_path: Path) ->
 
 @pytest.mark.checkout
 @pytest.mark.parametrize(("old", "new"), [("char retval", "int result"), ("*value", "*given")], ids=["body", "head"])
-def test_setters_of_another_form_stop_the_build(tmp_path: Path, old: str, new: str) -> None:
+def test_unrecognized_generated_setters_stop_the_build(tmp_path: Path, old: str, new: str) -> None:
     source = tmp_path / "group.c"
     source.write_text(SETTERS.replace(old, new))
     with pytest.raises(SystemExit, match=r"refuse_deletions.*Node_set_size"):

@@ -77,13 +77,13 @@ def normal(term: int, index: int, data: bytes = b"") -> Entry:
         pytest.param(b"\xc0\xaf", r'"\xc0\xaf"', id="an over-long slash"),
     ],
 )
-def test_quote(data: bytes, text: str) -> None:
+def test_quote_escapes_special_characters_and_invalid_utf8(data: bytes, text: str) -> None:
     assert quote(data) == text
 
 
 @given(st.binary())
 @example(rb"\x41")
-def test_a_quotation_stands_on_one_printable_line_and_can_be_read_back(data: bytes) -> None:
+def test_quoted_bytes_are_printable_and_can_be_parsed_back(data: bytes) -> None:
     quoted = quote(data)
     assert quoted.isprintable()
     # Python reads Go's escapes, but takes \xNN for a character: escaped bytes and other text are told apart again here.
@@ -107,11 +107,11 @@ def test_printable_text_is_quoted_as_it_is(text: str) -> None:
         pytest.param(HardState(3, 10, 17), "Term:3 Vote:10 Commit:17", id="a vote, in decimal"),
     ],
 )
-def test_hard_state(state: HardState, text: str) -> None:
+def test_describe_hard_state_shows_term_commit_and_any_vote(state: HardState, text: str) -> None:
     assert describe_hard_state(state) == text
 
 
-def test_soft_state() -> None:
+def test_describe_soft_state_shows_leader_and_role() -> None:
     assert describe_soft_state(SoftState(12, LEADER)) == "Lead:12 State:StateLeader"
 
 
@@ -124,11 +124,11 @@ def test_soft_state() -> None:
         pytest.param(CONF_STATE, CONF_STATE_TEXT, id="joint, in stored order"),
     ],
 )
-def test_conf_state(state: ConfState, text: str) -> None:
+def test_describe_conf_state_shows_all_member_lists_in_stored_order(state: ConfState, text: str) -> None:
     assert describe_conf_state(state) == text
 
 
-def test_snapshot() -> None:
+def test_describe_snapshot_shows_metadata_but_no_data() -> None:
     assert describe_snapshot(SNAPSHOT) == SNAPSHOT_TEXT
 
 
@@ -159,12 +159,12 @@ def v2(*steps: ConfChangeSingle) -> Entry:
         pytest.param(Entry(EntryType.EntryConfChangeV2, 1, 5), "1/5 EntryConfChangeV2", id="leave a joint one"),
     ],
 )
-def test_entry(entry: Entry, text: str) -> None:
+def test_describe_entry_shows_term_index_type_and_payload(entry: Entry, text: str) -> None:
     assert describe_entry(entry) == text
 
 
 @pytest.mark.parametrize("kind", [EntryType.EntryConfChange, EntryType.EntryConfChangeV2], ids=str)
-def test_a_change_that_is_none_shows_the_complaint(kind: EntryType) -> None:
+def test_an_undecodable_conf_change_is_described_as_malformed(kind: EntryType) -> None:
     text = describe_entry(Entry(kind, 1, 5, b"\xff"))
     assert text.startswith(f"1/5 {kind} ")
     assert "malformed" in text
@@ -201,7 +201,7 @@ def test_the_formatter_decides_how_data_looks(formatter: Callable[[bytes], str],
         assert text in describe_ready(ready, formatter)
 
 
-def test_the_formatter_is_not_asked_about_changes() -> None:
+def test_the_formatter_is_not_used_for_conf_change_entries() -> None:
     assert describe_entry(v1(ConfChange(ADD_NODE, 1)), size_of) == "1/5 EntryConfChange v1"
 
 
@@ -254,11 +254,11 @@ def test_the_formatter_is_not_asked_about_changes() -> None:
         ),
     ],
 )
-def test_message(message: Message, text: str) -> None:
+def test_describe_message_shows_the_header_and_the_optional_fields_in_use(message: Message, text: str) -> None:
     assert describe_message(message) == text
 
 
-def test_what_lies_inside_a_message_is_indented_however_deep() -> None:
+def test_nested_entries_and_responses_are_indented_by_depth() -> None:
     inner = Message(MessageType.MsgApp, 3, 2, entries=[normal(1, 1), normal(1, 2)], snapshot=SNAPSHOT)
     middle = Message(MessageType.MsgAppResp, 2, 1, responses=[inner, Message(MessageType.MsgHup)])
     outer = Message(
@@ -295,7 +295,7 @@ def test_what_lies_inside_a_message_is_indented_however_deep() -> None:
         ),
     ],
 )
-def test_an_empty_ready(ready: Ready) -> None:
+def test_a_ready_with_nothing_to_show_is_described_as_empty(ready: Ready) -> None:
     assert describe_ready(ready) == "<empty Ready>"
 
 
@@ -336,11 +336,11 @@ def test_an_empty_ready(ready: Ready) -> None:
         ),
     ],
 )
-def test_ready(ready: Ready, text: str) -> None:
+def test_describe_ready_shows_must_sync_and_each_non_empty_field(ready: Ready, text: str) -> None:
     assert describe_ready(ready) == text
 
 
-def test_the_parts_of_a_ready_come_in_the_order_of_the_reference() -> None:
+def test_describe_ready_lists_fields_in_the_same_order_as_etcd() -> None:
     ready = Ready(
         SoftState(1, LEADER),
         HardState(1, 1, 1),

@@ -40,7 +40,7 @@ def test_a_log_that_went_through_json_gives_the_same_readies(setting, seed):
 
 
 @pytest.mark.parametrize("member", EntryType)
-def test_entry_converts_the_number_of_a_type(member):
+def test_entry_converts_an_int_type_to_entry_type(member):
     assert Entry(int(member)).type is member
 
 
@@ -70,7 +70,7 @@ def log_with_assigned_types(*types):
         ((None, 1, 7, b"0"), 1, 1),
     ],
 )
-def test_a_start_commits_only_for_known_membership_changes(types, commit, warnings, caplog):
+def test_startup_infers_commits_only_from_recognized_conf_change_entry_types(types, commit, warnings, caplog):
     node = RawNode(Config(id=1, storage=log_with_assigned_types(*types)))
     assert node.basic_status().hard_state.commit == commit
     assert caplog.text.count("has an unknown type") == warnings
@@ -113,7 +113,7 @@ def test_save_refuses_a_wrong_field_type_before_it_writes_to_the_file(fields, ha
         assert log.initial_state()[0].is_empty()
 
 
-def test_save_accepts_text_without_a_file():
+def test_in_memory_sqlite_storage_accepts_str_entry_data():
     with SqliteStorage(":memory:") as log:
         log.save(Ready(entries=[Entry(term=1, index=1, data="text")]))
         assert log.entries(1, 2, NO_LIMIT)[0].data == "text"

@@ -60,7 +60,7 @@ def durable(node: Host) -> int:
 # When entries are applied
 
 
-def test_synchronously_a_ready_may_bring_entries_to_write_and_to_apply_alike() -> None:
+def test_a_sync_ready_may_hold_the_same_entries_to_persist_and_to_apply() -> None:
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1, 1]), 2))
     ready = node.raw.ready()
@@ -100,7 +100,9 @@ def apply_pages(node: Host) -> list[list[int]]:
         pytest.param(5 * SIZE, [[1, 2, 3, 4, 5]], id="all"),
     ],
 )
-def test_committed_entries_come_in_pages(limit: int, pages: list[list[int]], async_storage_writes: bool) -> None:
+def test_committed_entries_are_split_by_max_committed_size_per_ready(
+    limit: int, pages: list[list[int]], async_storage_writes: bool
+) -> None:
     node = host(term=1, max_committed_size_per_ready=limit, async_storage_writes=async_storage_writes)
     node.raw.step(append(1, (0, 0), log_of([1] * 5), 5))
     assert apply_pages(node) == pages
@@ -108,13 +110,13 @@ def test_committed_entries_come_in_pages(limit: int, pages: list[list[int]], asy
 
 
 @MODES
-def test_without_a_limit_of_their_own_that_of_messages_holds(async_storage_writes: bool) -> None:
+def test_max_committed_size_per_ready_defaults_to_max_size_per_msg(async_storage_writes: bool) -> None:
     node = host(term=1, max_size_per_msg=2 * SIZE, async_storage_writes=async_storage_writes)
     node.raw.step(append(1, (0, 0), log_of([1] * 3), 3))
     assert apply_pages(node) == [[1, 2], [3]]
 
 
-def test_asynchronously_no_more_is_handed_out_than_the_limit_allows() -> None:
+def test_async_outstanding_committed_entries_stay_within_the_size_limit() -> None:
     node = follower(max_committed_size_per_ready=2 * SIZE)
     node.raw.step(append(1, (0, 0), log_of([1] * 3), 1))
     node.begin()
@@ -128,7 +130,7 @@ def test_asynchronously_no_more_is_handed_out_than_the_limit_allows() -> None:
     assert [entry.index for entry in node.begin().committed_entries] == [3]
 
 
-def test_a_page_that_was_cut_holds_the_next_one_back() -> None:
+def test_a_full_batch_of_committed_entries_blocks_the_next_until_applied() -> None:
     """As in the reference: although the limit would leave room for it once a part is acknowledged."""
     node = follower(max_committed_size_per_ready=3 * SIZE)
     node.raw.step(append(1, (0, 0), log_of([1] * 4), 4))
@@ -141,7 +143,7 @@ def test_a_page_that_was_cut_holds_the_next_one_back() -> None:
 
 
 @MODES
-def test_applying_goes_on_where_a_restart_says(async_storage_writes: bool) -> None:
+def test_applying_resumes_after_config_applied_on_restart(async_storage_writes: bool) -> None:
     node = host((1,) * 5, commit=4, applied=2, async_storage_writes=async_storage_writes)
     node.settle()
     assert [entry.index for entry in node.applied] == [3, 4]
@@ -150,7 +152,7 @@ def test_applying_goes_on_where_a_restart_says(async_storage_writes: bool) -> No
 # The work of the append thread
 
 
-def test_a_write_carries_its_entries_the_hard_state_and_the_answers() -> None:
+def test_msg_storage_append_carries_entries_hard_state_and_responses() -> None:
     node = follower()
     node.raw.step(append(2, (0, 0), log_of([1, 2]), 1))
     ready = node.begin()
@@ -172,7 +174,7 @@ def test_a_write_of_entries_only_carries_no_hard_state() -> None:
     assert (work.term, work.vote, work.commit) == (0, 0, 0)
 
 
-def test_a_commit_alone_is_written_and_needs_no_answer() -> None:
+def test_a_commit_only_storage_append_carries_no_responses() -> None:
     node = follower()
     node.step(append(1, (0, 0), log_of([1])))
     node.raw.step(heartbeat(1, 1))
@@ -180,7 +182,7 @@ def test_a_commit_alone_is_written_and_needs_no_answer() -> None:
     assert (work.term, work.vote, work.commit, work.entries, work.responses) == (1, 0, 1, [], [])
 
 
-def test_an_answer_alone_goes_by_way_of_the_append_thread() -> None:
+def test_an_ack_without_new_entries_still_goes_through_the_append_thread() -> None:
     """What it promises may still be on its way to the disk."""
     node = follower()
     node.step(append(1, (0, 0), log_of([1])))
@@ -191,7 +193,7 @@ def test_an_answer_alone_goes_by_way_of_the_append_thread() -> None:
     assert work.responses == [acked(1, 1, from_=1, to=2)]
 
 
-def test_what_promises_nothing_leaves_at_once() -> None:
+def test_a_heartbeat_response_does_not_wait_for_the_disk() -> None:
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1])))
     node.raw.step(heartbeat(1))
@@ -225,7 +227,7 @@ def test_votes_wait_for_the_disk_granted_or_not(reject: bool, async_storage_writ
         assert ready.must_sync
 
 
-def test_a_write_of_a_snapshot_names_it_in_its_answer() -> None:
+def test_the_response_to_a_snapshot_write_carries_the_snapshot() -> None:
     node = follower()
     snapshot = Snapshot(b"state", SnapshotMetadata(ConfState((1, 2)), 9, 1))
     node.raw.step(snapshot_message(1, snapshot))
@@ -234,7 +236,7 @@ def test_a_write_of_a_snapshot_names_it_in_its_answer() -> None:
     assert work.responses[-1] == Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 1, snapshot=snapshot)
 
 
-def test_the_work_of_a_ready_comes_last_and_in_order() -> None:
+def test_a_ready_lists_storage_append_before_storage_apply() -> None:
     node = follower()
     node.step(append(1, (0, 0), log_of([1])))
     node.raw.step(append(1, (1, 1), log_of([1], 2), 1))
@@ -244,7 +246,7 @@ def test_the_work_of_a_ready_comes_last_and_in_order() -> None:
 # Its answers
 
 
-def test_an_answer_names_the_end_of_the_whole_log() -> None:
+def test_a_storage_append_response_carries_the_last_unstable_index_and_term() -> None:
     """Each write asks for one while anything is in memory, also where it brings no entries."""
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1, 1])))
@@ -268,7 +270,7 @@ def test_an_answer_names_the_end_of_the_whole_log() -> None:
     assert node.append_work[0].responses == []
 
 
-def test_an_answer_counts_while_its_term_lasts() -> None:
+def test_a_storage_append_response_of_an_old_term_marks_no_entries_stable() -> None:
     """The race called ABA: entry 1 of term 1 is written, replaced by one of term 2, and put back by a leader of term 3.
 
     Until the third write is done the disk may hold the second entry, although an answer names what is in the log.
@@ -292,7 +294,7 @@ def test_an_answer_counts_while_its_term_lasts() -> None:
     assert [entry.term for entry in node.applied] == [1, 3]
 
 
-def test_an_answer_that_was_void_is_made_up_for() -> None:
+def test_entries_written_across_a_term_change_become_stable_with_the_next_write() -> None:
     """The term changes while the entry is written; nothing is written again, yet the next answer tells of it."""
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1])))
@@ -306,7 +308,7 @@ def test_an_answer_that_was_void_is_made_up_for() -> None:
     assert durable(node) == 1
 
 
-def test_the_snapshot_of_a_void_answer_is_durable_all_the_same() -> None:
+def test_a_storage_response_of_an_old_term_still_marks_its_snapshot_stable() -> None:
     node = follower()
     snapshot = Snapshot(b"state", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))
     node.raw.step(snapshot_message(1, snapshot))
@@ -337,7 +339,7 @@ def test_the_snapshot_of_a_void_answer_is_durable_all_the_same() -> None:
         ),
     ],
 )
-def test_an_answer_about_work_that_was_never_given_is_counted(answer: Message) -> None:
+def test_an_unsolicited_storage_response_is_ignored_and_counted(answer: Message) -> None:
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1, 1]), 1))
     node.begin()
@@ -361,7 +363,7 @@ def test_an_answer_about_work_that_was_never_given_is_counted(answer: Message) -
         pytest.param(voted(1, from_=1), id="own vote in an election that is over"),
     ],
 )
-def test_an_answer_that_says_nothing_is_ignored(answer: Message) -> None:
+def test_an_empty_stale_or_mismatched_storage_response_is_ignored(answer: Message) -> None:
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1])))
     node.begin()
@@ -371,7 +373,7 @@ def test_an_answer_that_says_nothing_is_ignored(answer: Message) -> None:
     assert node.raw.export_state() == before
 
 
-def test_a_repeated_answer_changes_nothing() -> None:
+def test_a_duplicate_storage_response_changes_nothing() -> None:
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1, 1]), 2))
     node.begin()

@@ -66,7 +66,7 @@ def follow(node, log, machine):
         node.advance()
 
 
-def test_the_manual_s_restart_loses_nothing_after_any_write():
+def test_the_documented_restart_recovers_from_a_crash_after_any_write():
     names = {"RawNode": RawNode, "Config": Config}
     exec(code_of(PAGE, "restart.py"), names)
     for writes in count():
@@ -99,7 +99,7 @@ def test_members_from_before_the_snapshot_are_refused(conf_state, entries):
 
 
 @pytest.mark.parametrize("conf_state", [None, ConfState([2, 1])])
-def test_applied_0_means_the_snapshot(conf_state, caplog):
+def test_applied_defaults_to_the_snapshot_index(conf_state, caplog):
     assert start(conf_state).status().applied == 5
     assert not caplog.text
 
@@ -109,6 +109,6 @@ def test_applied_0_means_the_snapshot(conf_state, caplog):
     [(ConfState([2]), []), (ConfState([1]), [change(ConfChangeType.ConfChangeRemoveNode, 2, 6)])],
     ids=["a recovery tool's", "later ones"],
 )
-def test_other_members_that_may_be_right_get_a_warning(conf_state, entries, caplog):
+def test_a_plausible_conf_state_differing_from_the_snapshot_is_used_with_a_warning(conf_state, entries, caplog):
     assert start(conf_state, *entries).status().config.voters == conf_state.voters
     assert "restore the snapshot first" in caplog.text

@@ -84,7 +84,9 @@ def _pending_snapshot() -> Host:
         pytest.param(_unapplied_change(), CampaignRefusal.UNAPPLIED_CONF_CHANGE, id="unapplied change"),
     ],
 )
-def test_who_may_campaign(node: Host, refusal: CampaignRefusal | None) -> None:
+def test_campaign_starts_on_an_eligible_voter_and_otherwise_returns_the_reason(
+    node: Host, refusal: CampaignRefusal | None
+) -> None:
     before = node.raw.export_state()
     assert node.raw.campaign() is refusal
     if refusal is None:
@@ -93,7 +95,7 @@ def test_who_may_campaign(node: Host, refusal: CampaignRefusal | None) -> None:
         assert node.raw.export_state() == before
 
 
-def test_an_unapplied_change_is_found_in_any_page() -> None:
+def test_an_unapplied_conf_change_blocks_a_campaign_at_any_apply_batch_size() -> None:
     """Whatever lies between what is applied and what is committed is looked through, a page at a time."""
     for position, page in ((0, 1), (1, 1), (4, 1), (4, 40), (4, 1000)):
         node = host((1,), commit=1, max_committed_size_per_ready=page)
@@ -106,7 +108,7 @@ def test_an_unapplied_change_is_found_in_any_page() -> None:
         assert node.raw.campaign() is None
 
 
-def test_entries_that_are_gone_before_they_are_known_to_be_applied_hold_a_campaign_up() -> None:
+def test_entries_compacted_before_their_apply_response_block_a_campaign() -> None:
     """The apply thread may take a snapshot and compact the log before its answer arrives."""
     node = host((1, 1, 1), commit=3, async_storage_writes=True)
     node.begin()
@@ -117,7 +119,7 @@ def test_entries_that_are_gone_before_they_are_known_to_be_applied_hold_a_campai
     assert node.raw.campaign() is None
 
 
-def test_an_uncommitted_change_does_not_matter() -> None:
+def test_an_uncommitted_conf_change_does_not_block_a_campaign() -> None:
     node = _unapplied_change()
     node.settle()
     later = Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("r3")))
@@ -132,7 +134,7 @@ def test_an_uncommitted_change_does_not_matter() -> None:
         pytest.param(_unapplied_change(), id="unapplied change"),
     ],
 )
-def test_who_may_not_campaign_does_not_when_time_is_up(node: Host) -> None:
+def test_an_ineligible_node_does_not_campaign_on_election_timeout(node: Host) -> None:
     for _ in range(50):
         node.raw.tick()
         assert node.role is FOLLOWER
@@ -161,7 +163,7 @@ def test_the_time_out_is_drawn_anew_in_each_term() -> None:
 
 
 @pytest.mark.parametrize("m", [heartbeat(1), append(1)], ids=["heartbeat", "append"])
-def test_word_from_the_leader_puts_an_election_off(m: Message) -> None:
+def test_a_heartbeat_or_append_resets_the_election_timer(m: Message) -> None:
     node = host(term=1)
     for _ in range(10):
         node.tick(9)
@@ -192,7 +194,7 @@ def test_a_pre_candidate_whose_time_is_up_asks_again_in_the_same_term() -> None:
 
 
 @pytest.mark.parametrize(("pre_vote", "kind"), [(True, MSG_PRE_VOTE), (False, MSG_VOTE)], ids=["pre-vote", "vote"])
-def test_the_voters_of_both_halves_are_asked_and_nobody_else(pre_vote: bool, kind: object) -> None:
+def test_vote_requests_go_to_exactly_the_incoming_and_outgoing_voters(pre_vote: bool, kind: object) -> None:
     node = host((1, 2), conf_state=ConfState((1, 3, 2), (9,), (5, 4, 1)), pre_vote=pre_vote)
     node.raw.campaign()
     requests = node.settle()
@@ -262,7 +264,7 @@ def test_a_new_leader_begins_with_an_empty_entry() -> None:
         pytest.param(JOINT, (4,), (2, 3), FOLLOWER, id="incoming half refuses"),
     ],
 )
-def test_votes_are_counted(
+def test_a_candidate_wins_or_loses_only_once_the_quorum_is_decided(
     conf_state: ConfState, granting: tuple[int, ...], rejecting: tuple[int, ...], role: Role
 ) -> None:
     node = host(conf_state=conf_state, pre_vote=False)
@@ -282,14 +284,14 @@ def test_the_first_answer_of_a_voter_counts() -> None:
     assert node.role is CANDIDATE
 
 
-def test_a_lost_pre_vote_leaves_no_trace() -> None:
+def test_a_lost_pre_vote_leaves_term_and_vote_unchanged() -> None:
     node = host((1,), vote=3)
     node.raw.campaign()
     node.step(voted(1, True, pre=True), voted(1, True, from_=3, pre=True))
     assert (node.role, node.term, node.vote) == (FOLLOWER, 1, 3)
 
 
-def test_a_pre_vote_refused_at_a_higher_term_tells_of_it() -> None:
+def test_a_pre_candidate_adopts_the_higher_term_of_a_rejection() -> None:
     node = host((1,))
     node.raw.campaign()
     node.step(voted(7, True, pre=True))
@@ -305,7 +307,7 @@ def test_a_pre_vote_granted_for_a_higher_term_does_not_raise_the_term() -> None:
     assert node.term == 2
 
 
-def test_candidates_of_each_kind_ignore_the_other_kind_of_answer() -> None:
+def test_pre_candidates_ignore_votes_and_candidates_ignore_pre_votes() -> None:
     node = host((1,))
     node.raw.campaign()
     node.step(voted(1), voted(1, from_=3))
@@ -359,7 +361,9 @@ def _voter(vote: int = 0, leading: int = 0) -> Host:
         pytest.param(2, 3, True, 3, True, id="pre-vote for this term, voted for it"),
     ],
 )
-def test_the_vote_decision(vote: int, leading: int, pre: bool, term: int, grants_it: bool) -> None:
+def test_a_vote_is_granted_unless_the_term_has_another_vote_or_leader(
+    vote: int, leading: int, pre: bool, term: int, grants_it: bool
+) -> None:
     node = _voter(vote, leading)
     node.tick(5)
     answer = only(node.step(vote_for(term, (2, 3), pre=pre)))
@@ -389,7 +393,7 @@ def test_a_less_complete_log_gets_no_vote(last: tuple[int, int], complete: bool,
     assert answer.term == (4 if complete or not pre else 3)
 
 
-def test_before_its_first_term_a_node_refuses_a_pre_vote_by_silence() -> None:
+def test_a_node_at_term_0_sends_no_pre_vote_rejection() -> None:
     """A refusal carries the term of who refuses; the reference panics for want of one."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"founded", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1)))
@@ -454,7 +458,7 @@ def test_a_live_leader_makes_votes_be_ignored(role: Role, pre: bool) -> None:
     assert node.raw.export_state() == before
 
 
-def test_the_lease_ends_after_an_election_timeout_however_long_the_own_one_is() -> None:
+def test_the_lease_ends_after_election_tick_not_the_randomized_timeout() -> None:
     node = host(id=3, term=1, election_tick=20)
     node.step(heartbeat(1, to=3))
     assert node.raw.basic_status().randomized_election_timeout > 20
@@ -475,13 +479,13 @@ def test_without_a_lease_votes_are_answered(check_quorum: bool) -> None:
     assert not only(node.step(vote_for(2, (9, 9), from_=3))).reject
 
 
-def test_a_vote_at_the_present_term_is_no_matter_of_leases() -> None:
+def test_a_same_term_vote_request_is_rejected_not_ignored_during_a_lease() -> None:
     node = host(term=1)
     node.step(heartbeat(1))
     assert only(node.step(vote_for(1, (9, 9), from_=3))).reject
 
 
-def test_a_vote_that_the_leader_called_for_ignores_leases() -> None:
+def test_a_leader_transfer_vote_request_bypasses_the_lease() -> None:
     node = host(term=1)
     node.step(heartbeat(1))
     assert not only(node.step(vote_for(2, (9, 9), FORCED, from_=3))).reject
@@ -491,7 +495,7 @@ def test_a_vote_that_the_leader_called_for_ignores_leases() -> None:
 # Invitations
 
 
-def test_an_invited_follower_campaigns_at_once_and_without_pre_votes() -> None:
+def test_timeout_now_starts_an_election_without_pre_vote() -> None:
     node = host((1,))
     node.step(heartbeat(1))
     requests = node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
@@ -499,7 +503,7 @@ def test_an_invited_follower_campaigns_at_once_and_without_pre_votes() -> None:
     assert node.role is CANDIDATE
 
 
-def test_an_invitation_is_no_way_around_an_unapplied_change() -> None:
+def test_timeout_now_is_ignored_with_an_unapplied_conf_change() -> None:
     node = _unapplied_change()
     node.raw.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
     assert node.role is FOLLOWER
@@ -530,7 +534,7 @@ def follow(node: Host) -> None:
     [pytest.param(2, True, id="of a voter"), pytest.param(4, False, id="of a learner")],
 )
 @pytest.mark.parametrize("kind", ["acknowledgement", "refusal", "heartbeat answer"])
-def test_any_answer_counts_as_a_sign_of_life(kind: str, from_: int, leads: bool) -> None:
+def test_check_quorum_counts_any_response_of_a_voter_but_none_of_a_learner(kind: str, from_: int, leads: bool) -> None:
     node = leader(learners=(4,))
     for _ in range(3):
         node.tick(5)
@@ -546,7 +550,7 @@ def test_any_answer_counts_as_a_sign_of_life(kind: str, from_: int, leads: bool)
     assert (node.role is LEADER) is leads
 
 
-def test_check_quorum_asks_both_halves() -> None:
+def test_check_quorum_needs_both_majorities_of_a_joint_config() -> None:
     node = host(conf_state=JOINT)
     elect(node)
     for _ in range(3):
@@ -556,7 +560,7 @@ def test_check_quorum_asks_both_halves() -> None:
     assert node.role is not LEADER
 
 
-def test_without_check_quorum_a_leader_leads_on() -> None:
+def test_without_check_quorum_an_isolated_leader_stays_leader() -> None:
     node = leader(check_quorum=False)
     node.tick(100)
     assert node.role is LEADER
@@ -578,7 +582,7 @@ def test_a_node_that_was_cut_off_does_not_disturb_the_others() -> None:
     assert cluster[3].leader == 1
 
 
-def test_without_pre_vote_it_is_freed_by_the_leader_s_stepping_down() -> None:
+def test_without_pre_vote_a_partitioned_node_with_a_higher_term_rejoins() -> None:
     """Its term has run ahead; the answers to the leader's messages tell of it."""
     cluster = Cluster(pre_vote=False)
     cluster.elect(1)
@@ -592,7 +596,7 @@ def test_without_pre_vote_it_is_freed_by_the_leader_s_stepping_down() -> None:
     assert all(each.data() == [b"x"] for each in cluster.hosts.values())
 
 
-def test_duelling_candidates() -> None:
+def test_the_loser_of_two_simultaneous_candidates_follows_the_winner() -> None:
     cluster = Cluster(pre_vote=False)
     cluster.isolate(2)
     cluster[1].raw.campaign()
@@ -644,7 +648,7 @@ def test_the_own_vote_that_becomes_durable_late_does_not_count_in_another_term()
 # Transitions that cannot be
 
 
-def test_roles_are_not_changed_at_random() -> None:
+def test_illegal_role_transitions_raise_invariant_error() -> None:
     r = new_raft(config_of(1, storage_of(ConfState((1, 2, 3)))))
     with pytest.raises(InvariantError, match="without an election"):
         transitions.become_leader(r)
@@ -656,7 +660,7 @@ def test_roles_are_not_changed_at_random() -> None:
         transitions.become_pre_candidate(r)
 
 
-def test_who_is_not_in_the_configuration_cannot_lead() -> None:
+def test_a_non_member_cannot_become_leader() -> None:
     r = new_raft(config_of(4, storage_of(ConfState((1, 2, 3)))))
     transitions.become_candidate(r)
     with pytest.raises(InvariantError, match="outside its configuration"):

@@ -138,7 +138,7 @@ def test_a_leader_is_elected_at_each_step_of_some_changes(pair):
 
 @pytest.mark.long
 @pytest.mark.parametrize("pair", STALLED, ids=str)
-def test_without_the_commit_index_in_votes_none_may_be(pair):
+def test_without_commit_in_votes_elections_can_stall_during_a_conf_change(pair):
     assert any(Change(*pair, commit_in_votes=False).stalls())
 
 

@@ -74,7 +74,7 @@ EXAMPLES: list[tuple[RaftError, str]] = [
 
 
 @pytest.mark.parametrize(("error", "text"), EXAMPLES, ids=[f"{type(e).__name__}: {e}"[:60] for e, _ in EXAMPLES])
-def test_each_says_what_happened_also_after_a_journey(error: RaftError, text: str) -> None:
+def test_every_error_keeps_its_message_and_fields_through_pickle_and_copy(error: RaftError, text: str) -> None:
     assert str(error) == text
     for copied in (pickle.loads(pickle.dumps(error)), copy.copy(error), copy.deepcopy(error)):
         assert type(copied) is type(error)
@@ -86,7 +86,7 @@ def fields(error: RaftError) -> dict[str, object]:
     return {name: repr(value) for name, value in vars(error).items()}
 
 
-def test_the_examples_are_all_there_are() -> None:
+def test_every_error_class_is_exported_and_has_a_test_example() -> None:
     kinds = {kind for _, kind in inspect.getmembers(errors, inspect.isclass) if issubclass(kind, Exception)}
     assert {type(error) for error, _ in EXAMPLES} | {RaftError} == kinds
     assert {kind.__name__ for kind in kinds} <= set(errors.__all__)
@@ -109,19 +109,21 @@ def test_the_examples_are_all_there_are() -> None:
         pytest.param(SnapshotUnavailableError, (StorageError,), id="SnapshotUnavailableError"),
     ],
 )
-def test_who_catches_what(error: type[RaftError], bases: tuple[type[Exception], ...]) -> None:
+def test_error_classes_inherit_from_their_expected_bases(
+    error: type[RaftError], bases: tuple[type[Exception], ...]
+) -> None:
     assert issubclass(error, (RaftError, *bases))
     for base in bases:
         assert issubclass(error, base)
 
 
 @pytest.mark.parametrize("kind", [MisuseError, NodeFailedError, InvariantError, ProposalDroppedError, ReadDroppedError])
-def test_a_transport_that_drops_bad_messages_does_not_hide(kind: type[RaftError]) -> None:
+def test_catching_step_error_or_value_error_does_not_hide_local_failures(kind: type[RaftError]) -> None:
     assert issubclass(kind, RaftError)
     assert not issubclass(kind, (StepError, ValueError))
 
 
-def test_numbers_are_attributes() -> None:
+def test_errors_expose_their_details_as_attributes() -> None:
     assert (ConfigError("id", "x").field, ConfigError("id", "x").detail) == ("id", "x")
     assert LocalMessageError(MESSAGE).message is MESSAGE
     assert PeerNotFoundError(MESSAGE).message is MESSAGE
@@ -134,7 +136,7 @@ def test_numbers_are_attributes() -> None:
 
 
 @pytest.mark.parametrize("reasons", [DropReason, ReadDropReason, CampaignRefusal, TransferRefusal])
-def test_each_reason_is_a_text_of_its_own(
+def test_each_drop_or_refusal_reason_has_a_distinct_text(
     reasons: type[DropReason | ReadDropReason | CampaignRefusal | TransferRefusal],
 ) -> None:
     texts = [reason.value for reason in reasons]
@@ -142,7 +144,7 @@ def test_each_reason_is_a_text_of_its_own(
     assert len(reasons.__members__) == len(texts), "two names with one text would be one reason"
 
 
-def test_an_application_may_have_errors_of_its_own() -> None:
+def test_an_application_can_subclass_storage_error() -> None:
     class DiskError(StorageError):
         def __init__(self, path: str) -> None:
             super().__init__(f"cannot read {path}")

@@ -54,7 +54,7 @@ from raftpb.message import ConfState, Entry, Message
 
 
 @pytest.mark.parametrize("hint", [5, 6, 99])
-def test_a_hint_beyond_what_is_refused_is_taken_for_that(hint: int) -> None:
+def test_a_reject_hint_is_capped_at_the_rejected_index(hint: int) -> None:
     """Raft before 3.5 hints at the end of the follower's log, wherever the refused entry lies."""
     node = in_role(LEADER)
     node.step(beat_back(TERM))
@@ -90,7 +90,9 @@ def test_a_follower_that_hints_at_the_end_of_its_log_is_caught_up() -> None:
         if pre_vote or role is not PRE_CANDIDATE
     ],
 )
-def test_a_deposed_leader(role: Role, m: Message, pre_vote: bool, check_quorum: bool, answers: bool) -> None:
+def test_a_stale_leader_gets_a_response_only_with_pre_vote_or_check_quorum(
+    role: Role, m: Message, pre_vote: bool, check_quorum: bool, answers: bool
+) -> None:
     node = in_role(role, pre_vote=pre_vote, check_quorum=check_quorum)
     sent = node.step(m)
     assert sent == ([Message(MSG_APP_RESP, 2, 1, TERM)] if answers else [])
@@ -98,7 +100,7 @@ def test_a_deposed_leader(role: Role, m: Message, pre_vote: bool, check_quorum: 
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_pre_candidate_of_an_old_term_is_told(role: Role) -> None:
+def test_a_stale_pre_vote_is_rejected_with_the_current_term(role: Role) -> None:
     node = in_role(role)
     assert node.step(vote_for(TERM - 1, (9, 9), pre=True)) == [
         Message(MSG_PRE_VOTE_RESP, 2, 1, TERM, commit=3, reject=True, reject_hint=2),
@@ -122,7 +124,7 @@ def test_a_pre_candidate_of_an_old_term_is_told(role: Role) -> None:
         ),
     ],
 )
-def test_other_news_of_an_old_term_is_ignored(m: Message, role: Role) -> None:
+def test_stale_messages_except_appends_heartbeats_and_pre_votes_are_ignored(m: Message, role: Role) -> None:
     node = in_role(role)
     before = node.raw.export_state()
     node.raw.step(m)
@@ -138,14 +140,14 @@ def test_other_news_of_an_old_term_is_ignored(m: Message, role: Role) -> None:
         pytest.param(0, 9, 5, id="no entry"),
     ],
 )
-def test_an_append_commits_no_more_than_it_vouches_for(entries: int, commit: int, expected: int) -> None:
+def test_an_append_commits_at_most_up_to_its_last_entry(entries: int, commit: int, expected: int) -> None:
     node = in_role(FOLLOWER)
     node.step(append(TERM, (3, 5), log_of([TERM] * entries, 6), commit=commit))
     assert node.commit == expected
     assert node.raw.status().log_loss_suspected == ""
 
 
-def test_an_append_vouches_for_no_entry_beyond_its_own() -> None:
+def test_an_append_neither_acks_nor_commits_the_log_tail_beyond_its_entries() -> None:
     """The tail after the entries may be the remains of another leader."""
     node = in_role(FOLLOWER)
     answer = only(node.step(append(TERM, (2, 3), log_of([3], 4), commit=5)))
@@ -154,7 +156,7 @@ def test_an_append_vouches_for_no_entry_beyond_its_own() -> None:
 
 
 @pytest.mark.parametrize("role", ROLES[:3])
-def test_a_commit_index_beyond_the_log_moves_nothing(role: Role) -> None:
+def test_a_heartbeat_commit_beyond_the_log_is_ignored_and_flags_log_loss(role: Role) -> None:
     """The tail that is here may be an old and different one, for instance of a restored backup."""
     node = in_role(role)
     answer = only(node.step(heartbeat(TERM, commit=6)))
@@ -165,7 +167,7 @@ def test_a_commit_index_beyond_the_log_moves_nothing(role: Role) -> None:
 
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("pre", [False, True], ids=["vote", "pre-vote"])
-def test_a_candidate_commits_nothing_here(role: Role, pre: bool) -> None:
+def test_a_commit_index_beyond_the_log_in_a_vote_request_is_ignored(role: Role, pre: bool) -> None:
     """A commit index in its request is nobody's word, and no reason for suspicion either."""
     node = in_role(role, check_quorum=False)
     m = vote_for(TERM + 1, (9, 9), pre=pre)
@@ -179,7 +181,7 @@ def test_a_candidate_commits_nothing_here(role: Role, pre: bool) -> None:
     [append(TERM, from_=3), heartbeat(TERM, from_=3), snapshot_message(TERM, snapshot(3, 2), from_=3)],
     ids=["append", "heartbeat", "snapshot"],
 )
-def test_two_leaders_in_one_term_are_counted(m: Message) -> None:
+def test_a_second_leader_in_one_term_is_counted_as_an_anomaly(m: Message) -> None:
     node = in_role(LEADER)
     assert node.step(m) == []
     assert node.role is LEADER
@@ -200,7 +202,7 @@ def test_two_leaders_in_one_term_are_counted(m: Message) -> None:
         pytest.param(voted(TERM + 1, pre=True), PRE_CANDIDATE, id="pre-vote"),
     ],
 )
-def test_answers_that_nobody_waits_for(m: Message, waiting: Role | None) -> None:
+def test_unsolicited_vote_responses_are_ignored(m: Message, waiting: Role | None) -> None:
     for role in (FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER):
         node = in_role(role)
         before = node.raw.export_state()
@@ -218,7 +220,7 @@ def test_a_vote_counts_once() -> None:
 
 
 @pytest.mark.parametrize("members", [ConfState((2, 3)), ConfState()], ids=["others", "nobody"])
-def test_a_snapshot_of_others_is_answered_with_the_commit_index_and_counted(members: ConfState) -> None:
+def test_a_snapshot_excluding_the_receiver_is_counted_and_acked_at_the_commit_index(members: ConfState) -> None:
     node = in_role(FOLLOWER)
     answer = only(node.step(snapshot_message(TERM, snapshot(conf_state=members))))
     assert answer == acked(3, TERM, from_=1, to=2)
@@ -268,7 +270,7 @@ def test_an_append_that_contradicts_what_is_committed_is_not_acknowledged(m: Mes
         pytest.param(append(TERM, (1, 2), log_of([2, 4], 3)), id="parts after the commit index"),
     ],
 )
-def test_an_old_append_of_this_history_is_acknowledged(m: Message) -> None:
+def test_an_old_append_matching_the_committed_log_is_acknowledged(m: Message) -> None:
     node = in_role(FOLLOWER)
     assert not only(node.step(m)).reject
     assert node.raw.status().foreign_log_suspected == ""
@@ -286,7 +288,7 @@ def test_a_snapshot_that_contradicts_what_is_committed_is_refused(position: tupl
 
 
 @pytest.mark.parametrize("position", [(1, 2), (2, 3), (2, 9), (4, 9)])
-def test_a_snapshot_of_this_history_is_taken(position: tuple[int, int]) -> None:
+def test_a_snapshot_consistent_with_the_committed_log_is_accepted(position: tuple[int, int]) -> None:
     node = in_role(FOLLOWER)
     term, index = position
     node.step(snapshot_message(TERM, snapshot(index, term)))
@@ -324,7 +326,7 @@ def _with_pending_snapshot() -> Host:
         pytest.param(lambda: in_role(PRE_CANDIDATE), id="pre-candidate"),
     ],
 )
-def test_an_invitation_that_cannot_be_followed_is_counted(make: Callable[[], Host]) -> None:
+def test_timeout_now_on_an_ineligible_node_is_ignored_and_counted(make: Callable[[], Host]) -> None:
     node = make()
     role = node.role
     node.raw.step(INVITATION)
@@ -343,7 +345,7 @@ def test_an_invitation_that_cannot_be_followed_is_counted(make: Callable[[], Hos
         pytest.param(PRE_CANDIDATE, 2, id="at a pre-candidate"),
     ],
 )
-def test_a_transfer_that_cannot_be_started_is_counted(role: Role, target: int) -> None:
+def test_an_impossible_leader_transfer_is_dropped_and_counted(role: Role, target: int) -> None:
     """Passed on once, it is not passed on again."""
     node = in_role(role)
     assert node.step(Message(MSG_TRANSFER_LEADER, 1, target, TERM)) == []
@@ -365,7 +367,7 @@ def _read_answer(context: bytes = b"r", index: int = 3, from_: int = 2, count: i
         pytest.param(_read_answer(count=2), id="two contexts"),
     ],
 )
-def test_an_answer_to_no_read_of_this_node_is_counted(m: Message) -> None:
+def test_an_invalid_read_index_response_is_ignored_and_counted(m: Message) -> None:
     node = in_role(FOLLOWER)
     node.raw.read_index(b"r")
     node.step(m)
@@ -376,7 +378,7 @@ def test_an_answer_to_no_read_of_this_node_is_counted(m: Message) -> None:
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_proposal_that_was_passed_on_and_dropped(role: Role) -> None:
+def test_a_dropped_forwarded_proposal_raises_with_its_reason_and_changes_nothing(role: Role) -> None:
     if role is LEADER:
         node = in_role(LEADER)
         node.raw.transfer_leader(2)
@@ -398,7 +400,7 @@ def test_a_proposal_that_was_passed_on_and_dropped(role: Role) -> None:
 # Bounds.
 
 
-def test_strangers_and_repetitions_fill_no_memory() -> None:
+def test_messages_from_many_unknown_senders_use_bounded_memory() -> None:
     node = in_role(LEADER, max_pending_reads=10)
     for sender in range(100, 600):
         node.step(vote_for(TERM, (3, 5), from_=sender))
@@ -413,7 +415,7 @@ def test_strangers_and_repetitions_fill_no_memory() -> None:
     assert not state.msgs
 
 
-def test_reads_that_are_never_answered_fill_no_memory() -> None:
+def test_unanswered_forwarded_reads_are_capped_at_max_pending_reads() -> None:
     node = in_role(FOLLOWER, max_pending_reads=10)
     for number in range(50):
         node.raw.read_index(b"%d" % number)

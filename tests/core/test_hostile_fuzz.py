@@ -289,7 +289,7 @@ def test_no_message_makes_a_node_fail(role: Role, async_storage_writes: bool, ra
 @pytest.mark.histories
 @MODES
 @pytest.mark.parametrize("role", ROLES)
-def test_nor_do_many(role: Role, async_storage_writes: bool) -> None:
+def test_a_node_survives_long_sequences_of_random_messages(role: Role, async_storage_writes: bool) -> None:
     for seed in range(150):
         try:
             bombard(in_role(role, async_storage_writes=async_storage_writes), Random(seed), 20)
@@ -298,7 +298,7 @@ def test_nor_do_many(role: Role, async_storage_writes: bool) -> None:
             raise
 
 
-def test_no_bytes_make_a_node_fail() -> None:
+def test_a_node_survives_corrupted_encoded_messages() -> None:
     random = Random(1)
     for _ in range(200):
         node = in_role(random.choice(list(Role)))
@@ -317,7 +317,7 @@ def test_no_bytes_make_a_node_fail() -> None:
 
 
 @given(data=st.binary(max_size=60))
-def test_no_noise_makes_a_node_fail(data: bytes) -> None:
+def test_a_node_survives_messages_decoded_from_random_bytes(data: bytes) -> None:
     node = in_role(FOLLOWER)
     try:
         m = decode_message(data)

@@ -190,7 +190,9 @@ REFUSED = [
 
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize(("m", "reason"), REFUSED)
-def test_is_refused(m: Message, reason: InvalidReason | None, role: Role) -> None:
+def test_an_invalid_message_is_refused_with_its_reason_in_every_role(
+    m: Message, reason: InvalidReason | None, role: Role
+) -> None:
     """`reason` None: from a node that is no member, and may just have been removed."""
     error = refuses(in_role(role), m)
     if reason is None:
@@ -218,7 +220,7 @@ LOCAL_TYPES = (
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("kind", LOCAL_TYPES, ids=str)
 @pytest.mark.parametrize("from_", [0, 1, 2, -1, -2])
-def test_what_stays_inside_a_node_never_comes_from_outside(kind: MessageType, from_: int, role: Role) -> None:
+def test_step_refuses_local_message_types(kind: MessageType, from_: int, role: Role) -> None:
     m = Message(kind, 1, from_, TERM, 3, 5)
     error = refuses(in_role(role), m)
     assert isinstance(error, LocalMessageError)
@@ -234,19 +236,19 @@ def test_what_stays_inside_a_node_never_comes_from_outside(kind: MessageType, fr
         pytest.param(acked(6, TERM, from_=1), id="to itself"),
     ],
 )
-def test_no_peer_can_vouch_for_this_node_s_disk(m: Message, async_storage_writes: bool) -> None:
+def test_step_refuses_storage_responses_and_self_addressed_acks(m: Message, async_storage_writes: bool) -> None:
     node = in_role(LEADER, async_storage_writes=async_storage_writes)
     node.raw.propose(b"not durable")
     refuses(node, m)
 
 
-def test_a_type_that_is_none_is_malformed() -> None:
+def test_a_plain_int_as_message_type_is_refused() -> None:
     """The compiled build refuses to make such a message."""
     with pytest.raises((InvalidMessageError, TypeError), match=r"not a MessageType|MessageType object expected"):
         in_role(FOLLOWER).raw.step(Message(3, 1, 2, TERM))  # type: ignore[arg-type]
 
 
-def test_a_sender_beyond_all_ids_is_malformed() -> None:
+def test_a_sender_id_beyond_int64_is_refused() -> None:
     """The compiled build refuses to make such a message, and so does the codec."""
     with pytest.raises((InvalidMessageError, TypeError, OverflowError), match=r"an id of 2\^63|i64"):
         in_role(FOLLOWER).raw.step(heartbeat(TERM, from_=2**63))
@@ -259,13 +261,13 @@ def test_a_sender_beyond_all_ids_is_malformed() -> None:
         pytest.param(rejected(7, TERM, (3, 5)), id="refuses what was never sent"),
     ],
 )
-def test_acknowledging_more_than_there_is(m: Message) -> None:
+def test_an_append_response_beyond_the_last_index_is_refused(m: Message) -> None:
     error = refuses(in_role(LEADER), m)
     assert isinstance(error, InvalidMessageError)
     assert error.reason is InvalidReason.BAD_ACK
 
 
-def test_an_acknowledgement_of_another_term_is_not_compared_with_this_log() -> None:
+def test_an_ack_of_another_term_is_not_checked_against_the_last_index() -> None:
     node = in_role(LEADER)
     before = node.raw.export_state()
     node.raw.step(acked(7, TERM - 1))
@@ -275,7 +277,7 @@ def test_an_acknowledgement_of_another_term_is_not_compared_with_this_log() -> N
 
 
 @pytest.mark.parametrize("position", [2, 2**64 - 1])
-def test_confirming_a_read_that_was_never_asked_for(position: int) -> None:
+def test_a_heartbeat_response_confirming_an_unrequested_read_is_refused(position: int) -> None:
     node = in_role(LEADER)
     follow(node, 2)
     node.raw.read_index(b"one")
@@ -285,7 +287,7 @@ def test_confirming_a_read_that_was_never_asked_for(position: int) -> None:
     node.raw.step(beat_back(TERM, (1).to_bytes(8, "little")))
 
 
-def test_a_confirmation_of_another_term_is_ignored() -> None:
+def test_a_read_confirmation_of_an_old_term_is_ignored() -> None:
     node = in_role(LEADER)
     before = node.raw.export_state()
     node.raw.step(beat_back(TERM - 1, (99).to_bytes(8, "little")))
@@ -303,7 +305,7 @@ def test_a_confirmation_of_another_term_is_ignored() -> None:
         pytest.param(b"\x72\x02" * 200, id="too deep or cut short"),
     ],
 )
-def test_bytes_that_are_no_message(data: bytes) -> None:
+def test_undecodable_bytes_are_refused_as_malformed(data: bytes) -> None:
     with pytest.raises(InvalidMessageError) as caught:
         decode_message(data)
     assert caught.value.reason is InvalidReason.MALFORMED
@@ -320,27 +322,27 @@ def test_bytes_that_are_no_message(data: bytes) -> None:
         pytest.param(snapshot_message(TERM + 1, snapshot(), from_=9), id="snapshot"),
     ],
 )
-def test_a_leader_need_not_be_known(m: Message) -> None:
+def test_a_follower_accepts_a_leader_outside_its_config(m: Message) -> None:
     """A node that joins, or lags, hears of the members from the leader itself."""
     node = in_role(FOLLOWER)
     assert only(node.step(m)).to == 9
     assert (node.term, node.leader) == (TERM + 1, 9)
 
 
-def test_a_candidate_need_not_be_known() -> None:
+def test_a_follower_votes_for_a_candidate_outside_its_config() -> None:
     node = in_role(FOLLOWER, check_quorum=False)
     answer = only(node.step(vote_for(TERM + 1, (3, 5), from_=9)))
     assert (answer.type, answer.to, answer.reject) == (MSG_VOTE_RESP, 9, False)
 
 
-def test_a_proposal_that_this_node_passed_on_may_come_back() -> None:
+def test_a_leader_accepts_its_own_proposal_forwarded_back() -> None:
     """A stale idea of who leads can send it round in a circle."""
     node = in_role(LEADER)
     node.raw.step(proposal(Entry(data=b"x"), from_=1))
     assert node.last == 7
 
 
-def test_a_read_that_this_node_passed_on_may_come_back_once() -> None:
+def test_a_leader_accepts_its_own_read_forwarded_back_only_once() -> None:
     """What comes after is a copy, or from an earlier life of this node, and would answer nobody, or somebody twice."""
     node = in_role(FOLLOWER)
     node.raw.read_index(b"r")
@@ -353,7 +355,7 @@ def test_a_read_that_this_node_passed_on_may_come_back_once() -> None:
     assert node.raw.status().anomalies.dropped_reads == 1
 
 
-def test_a_read_that_came_back_to_a_candidate_is_given_up() -> None:
+def test_a_candidate_aborts_its_own_read_forwarded_back() -> None:
     node = in_role(FOLLOWER, pre_vote=False)
     node.raw.read_index(b"r")
     node.settle()
@@ -382,7 +384,7 @@ OF_ANY_TERM: dict[str, Callable[[int], Message]] = {
 
 @pytest.mark.parametrize("make", OF_ANY_TERM.values(), ids=OF_ANY_TERM)
 @pytest.mark.parametrize("role", ROLES)
-def test_a_term_out_of_reach_is_refused(role: Role, make: Callable[[int], Message]) -> None:
+def test_a_term_jump_above_the_limit_is_refused(role: Role, make: Callable[[int], Message]) -> None:
     """Taken, it would use up the terms: nobody could be elected any more."""
     node = in_role(role)
     for term in (TERM + 2**32 + 1, LAST_POSITION):
@@ -395,7 +397,7 @@ def test_a_term_out_of_reach_is_refused(role: Role, make: Callable[[int], Messag
     assert (node.role, node.term) == (role, TERM)
 
 
-def test_a_term_within_reach_is_taken() -> None:
+def test_a_term_jump_at_the_limit_is_accepted() -> None:
     node = in_role(FOLLOWER)
     node.step(heartbeat(TERM + 2**32))
     assert node.term == TERM + 2**32
@@ -403,7 +405,7 @@ def test_a_term_within_reach_is_taken() -> None:
 
 
 @pytest.mark.parametrize("make", [heartbeat, append, lambda term: snapshot_message(term, snapshot())])
-def test_a_newcomer_of_term_0_joins(make: Callable[[int], Message]) -> None:
+def test_a_node_at_term_0_accepts_terms_only_up_to_the_jump_limit(make: Callable[[int], Message]) -> None:
     """Whatever term a sane group has come to; one of a later term is none for a newcomer either."""
     newcomer = host(voters=())
     assert newcomer.term == 0
@@ -415,14 +417,14 @@ def test_a_newcomer_of_term_0_joins(make: Callable[[int], Message]) -> None:
 
 
 @pytest.mark.parametrize("context", [b"x", b"7 bytes", b"nine byte", bytes(256)], ids=len)
-def test_a_follower_gives_any_context_back(context: bytes) -> None:
+def test_a_follower_echoes_any_heartbeat_context(context: bytes) -> None:
     """A leader of raft up to 3.6 puts a reader's own context into its heartbeats."""
     node = in_role(FOLLOWER)
     assert only(node.step(heartbeat(TERM, context=context))) == beat_back(TERM, context, from_=1, to=2)
 
 
 @pytest.mark.parametrize("context", [b"x", b"seven..", b"nine byte", bytes(256)], ids=len)
-def test_a_leader_is_given_back_what_it_sent(context: bytes) -> None:
+def test_a_leader_refuses_a_heartbeat_response_context_of_the_wrong_length(context: bytes) -> None:
     error = refuses(in_role(LEADER), beat_back(TERM, context))
     assert isinstance(error, InvalidMessageError)
     assert error.reason is InvalidReason.BAD_CONTEXT

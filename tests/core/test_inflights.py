@@ -28,7 +28,7 @@ def filled(capacity: int, *indexes: int) -> Inflights:
         pytest.param(9, [], id="beyond all"),
     ],
 )
-def test_free_le_forgets_what_the_index_covers(acked: int, left: list[int]) -> None:
+def test_free_le_frees_messages_up_to_the_index(acked: int, left: list[int]) -> None:
     window = filled(4, 1, 2, 3, 4)
     window.free_le(acked)
     assert window.entries() == [(index, index * 10) for index in left]
@@ -36,7 +36,7 @@ def test_free_le_forgets_what_the_index_covers(acked: int, left: list[int]) -> N
     assert window.size_bytes() == 10 * sum(left)
 
 
-def test_free_le_takes_messages_whole() -> None:
+def test_free_le_keeps_a_partly_acknowledged_message() -> None:
     window = filled(4, 5, 10)
     window.free_le(9)
     assert window.entries() == [(10, 100)]
@@ -53,7 +53,9 @@ def test_free_le_takes_messages_whole() -> None:
         pytest.param(9, 10, [0, 0, 0], False, id="messages without data cost no bytes"),
     ],
 )
-def test_is_full(capacity: int, max_bytes: int, sizes: list[int], full: bool) -> None:
+def test_window_is_full_at_the_message_or_byte_limit(
+    capacity: int, max_bytes: int, sizes: list[int], full: bool
+) -> None:
     window = Inflights(capacity, max_bytes)
     for index, size in enumerate(sizes, start=1):
         window.add(index, size)
@@ -67,7 +69,7 @@ def test_nothing_is_added_to_a_full_window() -> None:
     assert window == filled(2, 1, 2)
 
 
-def test_a_window_of_any_capacity_starts_small() -> None:
+def test_window_of_unlimited_capacity_can_be_created_and_used() -> None:
     window = Inflights(NO_LIMIT)
     window.add(1, 1)
     assert window.entries() == [(1, 1)]
@@ -81,7 +83,7 @@ def test_order_survives_growing_while_the_ring_is_wrapped() -> None:
     assert window.entries() == [(index, index * 10) for index in (3, 4, 5, 6, 7, 8, 9)]
 
 
-def test_reset_forgets_everything() -> None:
+def test_reset_empties_the_window() -> None:
     window = filled(2, 1, 2)
     window.reset()
     assert window.entries() == []
@@ -90,7 +92,7 @@ def test_reset_forgets_everything() -> None:
     assert window.entries() == [(7, 1)]
 
 
-def test_a_clone_is_equal_and_apart() -> None:
+def test_clone_is_equal_and_independent() -> None:
     window = filled(3, 1, 2)
     twin = window.clone()
     assert twin == window
@@ -113,7 +115,7 @@ def test_equality_is_about_contents_and_limits() -> None:
         hash(wrapped)
 
 
-def test_it_prints_and_travels() -> None:
+def test_window_has_a_full_repr_and_survives_pickle_and_deepcopy() -> None:
     window = Inflights(4, 100, [(2, 20), (3, 30)])
     assert repr(window) == "Inflights(4, 100, [(2, 20), (3, 30)])"
     assert pickle.loads(pickle.dumps(window)) == window
@@ -175,7 +177,7 @@ class InflightsMachine(RuleBasedStateMachine):
 TestInflightsMachine = InflightsMachine.TestCase
 
 
-def test_what_is_not_in_the_window_cannot_be_extended() -> None:
+def test_extend_newest_needs_a_message_in_the_window() -> None:
     window = Inflights(4)
     assert (window.newest_index(), window.newest_bytes()) == (0, 0)
     with pytest.raises(InvariantError, match="is not in the window"):

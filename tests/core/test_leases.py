@@ -66,7 +66,7 @@ def test_a_lease_runs_from_the_sending_of_the_heartbeat_that_was_answered() -> N
     assert _read(node) == []
 
 
-def test_answers_renew_the_lease() -> None:
+def test_heartbeat_responses_renew_the_lease() -> None:
     node = _lessor()
     for _ in range(30):
         node.step(beat_back(node.term, _beat(node)))
@@ -84,13 +84,13 @@ def test_without_a_lease_a_read_asks_a_quorum() -> None:
     assert node.read_states == [ReadState(node.commit, b"asked")]
 
 
-def test_the_reference_reads_at_once_as_long_as_check_quorum_has_not_failed() -> None:
+def test_unbounded_lease_serves_reads_before_any_heartbeat_response() -> None:
     node = _lessor(bounded_lease=False)
     assert [state.context for state in _read(node)] == [b"read"]
 
 
 @pytest.mark.parametrize("transfers", [False, True], ids=["left alone", "with transfers that fail"])
-def test_a_leader_that_was_cut_off_answers_nothing_after_another_was_elected(transfers: bool) -> None:
+def test_isolated_leader_serves_no_read_after_a_new_leader_is_elected(transfers: bool) -> None:
     """Check-quorum looks but once in an election timeout, and each transfer begins another; the lease just ends."""
     cluster = Cluster(read_only_option=LEASES, lease_survives_restart=False)
     old = cluster[1]
@@ -109,7 +109,7 @@ def test_a_leader_that_was_cut_off_answers_nothing_after_another_was_elected(tra
     assert any(cluster[other].role is LEADER for other in (2, 3))
 
 
-def test_a_heartbeat_that_renews_the_lease_takes_no_read_s_place() -> None:
+def test_lease_heartbeat_does_not_count_against_max_pending_reads() -> None:
     """Found by the simulator: with `max_pending_reads=1`, every read between a heartbeat and its answer was dropped."""
     node = _lessor(max_pending_reads=1)
     node.raw.tick()
@@ -195,7 +195,7 @@ SNAPSHOT = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))
         pytest.param(snapshot_message(1, SNAPSHOT), id="snapshot"),
     ],
 )
-def test_a_message_of_the_leader_begins_a_promise(message: Message) -> None:
+def test_follower_withholds_votes_for_an_election_timeout_after_a_leader_message(message: Message) -> None:
     node = _follower()
     assert node.raw.export_state().promise.ticks_left == 0
     node.step(message)
@@ -207,7 +207,7 @@ def test_a_message_of_the_leader_begins_a_promise(message: Message) -> None:
     assert _votes(node)
 
 
-def test_a_message_of_an_earlier_term_begins_none() -> None:
+def test_heartbeat_of_an_earlier_term_starts_no_lease_promise() -> None:
     node = _follower()
     _later_term(node)
     node.step(heartbeat(1))
@@ -215,7 +215,7 @@ def test_a_message_of_an_earlier_term_begins_none() -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
-def test_a_candidate_that_hears_from_the_leader_promises(pre_vote: bool) -> None:
+def test_candidate_steps_down_and_withholds_votes_after_a_heartbeat(pre_vote: bool) -> None:
     """Following again is not enough: the next message of a later term makes it forget whom it follows."""
     node = _follower(pre_vote=pre_vote)
     node.time_out()
@@ -225,7 +225,7 @@ def test_a_candidate_that_hears_from_the_leader_promises(pre_vote: bool) -> None
     assert not _votes(node)
 
 
-def test_a_promise_is_renewed() -> None:
+def test_each_heartbeat_renews_the_followers_promise_not_to_vote() -> None:
     node = _follower()
     for _ in range(5):
         node.step(heartbeat(1))
@@ -236,7 +236,7 @@ def test_a_promise_is_renewed() -> None:
 
 
 @pytest.mark.parametrize("kind", ["learner", "removed"])
-def test_a_promise_does_not_end_with_membership(kind: str) -> None:
+def test_demoted_or_removed_follower_keeps_its_promise_not_to_vote(kind: str) -> None:
     node = _follower()
     node.step(heartbeat(1))
     node.raw.apply_conf_change(change("l1" if kind == "learner" else "r1"))
@@ -244,7 +244,7 @@ def test_a_promise_does_not_end_with_membership(kind: str) -> None:
     assert not _votes(node)
 
 
-def test_a_transfer_that_the_leader_orders_passes() -> None:
+def test_leader_transfer_overrides_the_lease_promise() -> None:
     node = _follower()
     node.step(heartbeat(1))
     node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
@@ -254,7 +254,7 @@ def test_a_transfer_that_the_leader_orders_passes() -> None:
     assert len(of_type(node.step(vote_for(2, (9, 99), b"CampaignTransfer", from_=3)), MSG_VOTE_RESP)) == 1
 
 
-def test_a_pre_candidate_of_an_earlier_term_is_answered_during_a_promise() -> None:
+def test_stale_pre_vote_is_rejected_with_the_current_term_during_a_lease_promise() -> None:
     """Nothing is granted by that, and it learns of the term."""
     node = _follower()
     node.step(heartbeat(1))
@@ -263,7 +263,7 @@ def test_a_pre_candidate_of_an_earlier_term_is_answered_during_a_promise() -> No
     assert (answer.reject, answer.term) == (True, node.term)
 
 
-def test_campaign_is_refused_while_the_promise_runs_and_says_why() -> None:
+def test_campaign_returns_lease_promised_until_the_promise_expires() -> None:
     node = _follower()
     assert node.raw.campaign() is None
     node = _follower()
@@ -275,7 +275,7 @@ def test_campaign_is_refused_while_the_promise_runs_and_says_why() -> None:
 
 
 @pytest.mark.parametrize("keeps", [False, True])
-def test_a_group_changes_to_leases_node_by_node(keeps: bool) -> None:
+def test_promise_lease_option_withholds_votes_even_without_lease_based_reads(keeps: bool) -> None:
     """A node whose own reads ask a quorum keeps promises if it is told to; it may forget its leader, and still does."""
     node = host((1, 1), promise_lease=keeps, lease_survives_restart=keeps)
     assert node.raw.campaign() is (CampaignRefusal.LEASE_MAY_RUN if keeps else None)
@@ -285,7 +285,7 @@ def test_a_group_changes_to_leases_node_by_node(keeps: bool) -> None:
     assert _votes(node) is not keeps
 
 
-def test_without_lease_based_reads_nothing_is_promised() -> None:
+def test_follower_makes_no_lease_promise_without_lease_based_reads() -> None:
     node = host((1, 1))
     node.step(heartbeat(1))
     assert node.raw.export_state().promise.ticks_left == 0
@@ -300,14 +300,14 @@ def test_forget_leader_is_refused_where_reads_are_answered_by_lease() -> None:
 # The two parts by themselves
 
 
-def test_a_promise_runs_for_its_length() -> None:
+def test_lease_promise_begins_with_its_full_duration_and_the_leader_id() -> None:
     promise = LeasePromise(3, False)
     assert not promise.is_running()
     promise.begin(2)
     assert (promise.ticks_left, promise.leader, promise.is_running()) == (3, 2, True)
 
 
-def test_a_node_that_starts_has_promised_to_nobody_it_knows() -> None:
+def test_lease_promise_at_startup_has_its_full_duration_and_no_leader() -> None:
     promise = LeasePromise(3, True)
     assert (promise.ticks_left, promise.leader) == (3, 0)
 
@@ -323,7 +323,7 @@ def test_a_lease_runs_from_the_oldest_tick_of_the_round_that_was_confirmed() -> 
     assert [lease.is_running(now) for now in (108, 110, 111)] == [True, True, False]
 
 
-def test_one_round_a_tick_and_none_that_could_renew_nothing_are_kept() -> None:
+def test_lease_needs_one_heartbeat_round_per_tick_and_drops_expired_rounds() -> None:
     lease = LeaderLease(4, True, True, True)
     for now in range(100):
         assert lease.needs_round(now)

@@ -85,7 +85,7 @@ def acknowledge(log: RaftLog, index: int) -> None:
 # -- where it begins
 
 
-def test_it_begins_where_the_storage_does() -> None:
+def test_new_log_takes_its_indexes_from_the_storage() -> None:
     log = log_of(stored(1, 1, 2, below=4, compacted=5))
     assert (log.first_index(), log.last_index(), log.last_term()) == (6, 7, 2)
     assert (log.committed, log.applying, log.applied) == (5, 5, 5)
@@ -99,7 +99,7 @@ def test_an_empty_log_ends_at_zero() -> None:
     assert log.slice(1, 1, NO_LIMIT) == []
 
 
-def test_what_the_storage_holds_beyond_the_end_is_none_of_the_log() -> None:
+def test_log_ignores_stored_entries_beyond_its_last_index() -> None:
     """Entries that somebody else put there, or that were replaced and not deleted yet."""
     storage = stored(1, 1)
     log = log_of(storage)
@@ -126,7 +126,9 @@ def test_a_storage_that_has_lost_its_last_term_is_an_error() -> None:
     ],
 )
 @pytest.mark.parametrize("in_memory", [True, False], ids=["in memory", "on disk"])
-def test_is_up_to_date(term: int, index: int, up_to_date: bool, in_memory: bool) -> None:
+def test_is_up_to_date_compares_last_term_then_last_index(
+    term: int, index: int, up_to_date: bool, in_memory: bool
+) -> None:
     log = log_of(stored(1, 1, 1), 2, 2) if in_memory else log_of(stored(1, 1, 1, 2, 2))
     assert log.is_up_to_date(term, index) is up_to_date
 
@@ -152,7 +154,7 @@ def test_is_up_to_date(term: int, index: int, up_to_date: bool, in_memory: bool)
     ],
 )
 @pytest.mark.parametrize("in_memory", [0, 2, 3], ids=["on disk", "half in memory", "mostly in memory"])
-def test_maybe_append(
+def test_maybe_append_needs_a_matching_previous_entry_and_replaces_conflicts(
     prev_term: int, prev_index: int, terms: tuple[int, ...], ends: list[int] | None, in_memory: int
 ) -> None:
     here = [1, 1, 2, 2, 3]
@@ -163,7 +165,7 @@ def test_maybe_append(
     assert [log.term_or_unknown(index) for index in range(1, log.last_index() + 1)] == expected
 
 
-def test_what_is_here_already_is_not_written_again() -> None:
+def test_maybe_append_does_not_rewrite_existing_entries() -> None:
     log = log_of(stored(1, 1, 1))
     log.maybe_append(1, 1, run(2, 1, 1, 2))
     assert log.unstable.next_entries() == run(4, 2)
@@ -206,7 +208,9 @@ def test_the_commit_index_stays_within_the_log_and_never_falls() -> None:
         pytest.param(0, 9, (0, 0), id="nothing to look at"),
     ],
 )
-def test_find_conflict_by_term(index: int, term: int, found: tuple[int, int]) -> None:
+def test_find_conflict_by_term_skips_back_over_entries_of_higher_terms(
+    index: int, term: int, found: tuple[int, int]
+) -> None:
     log = log_of(stored(2, 3, 3, below=3), 5, 5)
     assert log.find_conflict_by_term(index, term) == found
 
@@ -220,11 +224,13 @@ def test_find_conflict_by_term(index: int, term: int, found: tuple[int, int]) ->
         pytest.param(3, 1, (2, 1), id="something agrees"),
     ],
 )
-def test_find_conflict_by_term_in_a_log_that_has_its_beginning(index: int, term: int, found: tuple[int, int]) -> None:
+def test_find_conflict_by_term_searches_an_uncompacted_log_down_to_index_zero(
+    index: int, term: int, found: tuple[int, int]
+) -> None:
     assert log_of(stored(1, 1), 2).find_conflict_by_term(index, term) == found
 
 
-def test_the_search_for_the_place_where_logs_part_does_not_walk() -> None:
+def test_find_conflict_by_term_does_not_scan_the_log_linearly() -> None:
     storage = CountingStorage(stored(*range(1, 2001)))
     log = RaftLog(reader_of(storage), NO_LIMIT)
     storage.calls.clear()
@@ -242,7 +248,7 @@ class CompactingStorage(CountingStorage):
         return first
 
 
-def test_a_term_that_vanishes_during_the_search_counts_as_unknown() -> None:
+def test_term_compacted_during_the_conflict_search_counts_as_unknown() -> None:
     log = RaftLog(reader_of(CompactingStorage(stored(1, 1, 1, 4, 4))), NO_LIMIT)
     assert log.find_conflict_by_term(5, 0) == (2, 0)
 
@@ -267,13 +273,15 @@ def test_a_term_that_vanishes_during_the_search_counts_as_unknown() -> None:
         pytest.param(9, 11, 0, [9], id="at least one from memory"),
     ],
 )
-def test_slice(lo: int, hi: int, limit: int, expected: list[int] | None) -> None:
+def test_slice_returns_the_range_within_the_size_limit_or_none_if_compacted(
+    lo: int, hi: int, limit: int, expected: list[int] | None
+) -> None:
     log = log_of(stored(1, 1, 1, 1, below=4, compacted=6), 1, 1)
     found = log.slice(lo, hi, limit)
     assert (None if found is None else [entry.index for entry in found]) == expected
 
 
-def test_entries_under_a_snapshot_that_waits_are_gone() -> None:
+def test_entries_covered_by_a_pending_snapshot_are_unavailable() -> None:
     log = log_of(stored(1, 1, 1), committed=1)
     log.restore(snapshot(3, 2))
     log.append(run(4, 2))
@@ -293,7 +301,7 @@ def test_the_snapshot_to_send_is_the_newest() -> None:
     assert log.snapshot() is received
 
 
-def test_reading_examines_no_more_than_it_returns() -> None:
+def test_limited_slice_stops_examining_entries_at_the_size_limit() -> None:
     entries = CountingList(run(1, *[1] * 1000))
     assert len(limited_slice(entries, 10, 1000, 13)) == 3
     assert entries.looked_at <= 5  # the one that is too much, and once more the first: sizes are estimated before
@@ -336,7 +344,7 @@ def test_the_steady_state_asks_the_storage_nothing() -> None:
     assert not storage.calls
 
 
-def test_a_lone_term_below_memory_is_asked_for_once() -> None:
+def test_last_term_is_read_from_storage_only_once() -> None:
     storage = CountingStorage(stored(1, 2, 3))
     log = RaftLog(reader_of(storage), NO_LIMIT)
     storage.calls.clear()
@@ -344,7 +352,7 @@ def test_a_lone_term_below_memory_is_asked_for_once() -> None:
     assert storage.calls == {"term": 1}
 
 
-def test_more_durable_entries_than_are_kept_are_read_back() -> None:
+def test_durable_entries_over_the_cache_limit_are_read_back_from_storage() -> None:
     storage = CountingStorage(MemoryStorage())
     log = RaftLog(reader_of(storage), NO_LIMIT)
     entries = run(1, 1, 1, 1, data=bytes(KEPT_BYTES // 2))
@@ -362,7 +370,7 @@ def test_more_durable_entries_than_are_kept_are_read_back() -> None:
 # -- applying
 
 
-def test_entries_are_handed_out_within_what_the_limit_leaves() -> None:
+def test_next_committed_stays_within_the_remaining_apply_size_limit() -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, 1, committed=4, limit=10)
     first = log.next_committed(True)
     assert first == run(1, 1, 1)
@@ -381,7 +389,7 @@ def test_entries_are_handed_out_within_what_the_limit_leaves() -> None:
     assert (log.applying_size, log.applied, log.applying) == (0, 3, 3)
 
 
-def test_a_hand_out_that_reaches_the_limit_pauses() -> None:
+def test_applying_pauses_at_the_size_limit_until_acknowledged() -> None:
     log = log_of(MemoryStorage(), 1, 1, committed=2, limit=8)
     log.accept_applying(2, 8, True)
     assert log.applying_paused
@@ -394,7 +402,7 @@ def test_a_hand_out_that_reaches_the_limit_pauses() -> None:
 
 
 @pytest.mark.parametrize(("durable", "left"), [(0, 2), (1, 2), (2, 0)], ids=["not written", "half of it", "durable"])
-def test_what_is_handed_out_for_applying_leaves_memory_once_it_is_durable(durable: int, left: int) -> None:
+def test_entries_handed_out_for_applying_leave_memory_once_durable(durable: int, left: int) -> None:
     log = RaftLog(MemoryStorage(), NO_LIMIT)
     log.append(run(1, 1, 1))
     log.commit_to(2)

@@ -20,14 +20,14 @@ from pyraft.core.unstable import KEPT_BYTES
 from raftpb.message import NO_ENTRIES, Entry, Snapshot
 
 
-def test_a_hand_out_of_all_there_is_does_not_pause() -> None:
+def test_applying_does_not_pause_when_all_committed_entries_fit_the_limit() -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, committed=2, limit=9)
     log.accept_applying(2, 8, True)
     log.commit_to(3)
     assert log.next_committed(True) == run(3, 1), "at least one, though only a byte is left"
 
 
-def test_what_is_still_out_pauses_after_an_acknowledgement() -> None:
+def test_applying_stays_paused_while_unacknowledged_batches_fill_the_limit() -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, committed=3, limit=4)
     log.accept_applying(1, 4, True)
     log.accept_applying(2, 4, True)
@@ -38,7 +38,7 @@ def test_what_is_still_out_pauses_after_an_acknowledgement() -> None:
 
 
 @pytest.mark.parametrize("handed_first", [True, False], ids=["handed out first", "durable first"])
-def test_what_is_durable_and_handed_out_is_not_kept(handed_first: bool) -> None:
+def test_entries_leave_memory_once_durable_and_accepted_for_applying(handed_first: bool) -> None:
     log = log_of(MemoryStorage(), 1, 1, committed=2)
     log.unstable.accept_in_progress()
     if handed_first:
@@ -51,14 +51,14 @@ def test_what_is_durable_and_handed_out_is_not_kept(handed_first: bool) -> None:
     assert log.term_or_unknown(2) == 1
 
 
-def test_the_same_may_be_applied_again() -> None:
+def test_applied_to_accepts_the_same_index_twice() -> None:
     log = log_of(MemoryStorage(), 1, 1, committed=2)
     log.applied_to(2)
     log.applied_to(2)
     assert log.applied == 2
 
 
-def test_what_was_not_handed_out_can_be_applied() -> None:
+def test_applied_to_may_skip_entries_that_were_never_handed_out() -> None:
     """After a snapshot the application is further than it was told."""
     log = log_of(MemoryStorage(), 1, 1, 1, committed=3)
     log.applied_to(2)
@@ -84,7 +84,9 @@ def test_the_applied_index_moves_forward_up_to_the_commit_index(index: int) -> N
         pytest.param(False, 4, 3, id="more is durable than committed"),
     ],
 )
-def test_max_appliable_index(allow_unstable: bool, durable: int, expected: int) -> None:
+def test_max_appliable_index_is_commit_capped_at_durable_unless_unstable_is_allowed(
+    allow_unstable: bool, durable: int, expected: int
+) -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, 1, committed=3)
     log.unstable.accept_in_progress()
     log.stable_to(1, durable)
@@ -92,7 +94,7 @@ def test_max_appliable_index(allow_unstable: bool, durable: int, expected: int) 
     assert log.has_next_committed(allow_unstable) is (expected > 0)
 
 
-def test_a_snapshot_that_waits_comes_before_what_follows_it() -> None:
+def test_pending_snapshot_blocks_applying_later_entries() -> None:
     log = log_of(MemoryStorage(), 1, committed=1)
     log.restore(snapshot(5, 2))
     log.append(run(6, 2))
@@ -111,7 +113,7 @@ def test_an_entry_that_was_compacted_too_early_is_an_error() -> None:
         log.next_committed(True)
 
 
-def test_compaction_is_told_by_an_error_of_its_own() -> None:
+def test_slice_returns_none_when_storage_raises_compacted_error() -> None:
     """The adapter reads it as None, whatever the Storage."""
     storage = CountingStorage(stored(1, 1, 1))
     log = RaftLog(reader_of(storage), NO_LIMIT)

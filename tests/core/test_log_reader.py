@@ -71,7 +71,9 @@ ASKED: dict[str, Callable[[LogReader], object]] = {
         pytest.param("snapshot", SnapshotUnavailableError(), None, id="the snapshot is being made"),
     ],
 )
-def test_answers(question: str, answer: object, expected: object) -> None:
+def test_adapter_passes_valid_results_and_maps_expected_errors_to_sentinels(
+    question: str, answer: object, expected: object
+) -> None:
     assert ASKED[question](adapter(answer)) == expected
 
 
@@ -103,7 +105,7 @@ def test_answers(question: str, answer: object, expected: object) -> None:
         ),
     ],
 )
-def test_answers_that_cannot_be_are_an_error(question: str, answer: object, text: str) -> None:
+def test_invalid_storage_result_raises_storage_error(question: str, answer: object, text: str) -> None:
     """In both builds with the same text."""
     with pytest.raises(StorageError, match=text):
         ASKED[question](adapter(answer))
@@ -111,7 +113,7 @@ def test_answers_that_cannot_be_are_an_error(question: str, answer: object, text
 
 @pytest.mark.parametrize("question", ASKED)
 @pytest.mark.parametrize("error", [OSError("disk"), StorageError("own"), KeyError("bug")], ids=repr)
-def test_any_other_error_passes_through(question: str, error: Exception) -> None:
+def test_unexpected_storage_exception_propagates_unchanged(question: str, error: Exception) -> None:
     with pytest.raises(type(error)) as raised:
         ASKED[question](adapter(error))
     assert raised.value is error
@@ -142,12 +144,12 @@ def test_entries_that_are_missing_are_an_error_of_the_storage() -> None:
 
 
 @pytest.mark.parametrize("question", ASKED)
-def test_a_source_by_itself_knows_nothing(question: str) -> None:
+def test_base_log_reader_methods_raise_not_implemented_error(question: str) -> None:
     with pytest.raises(NotImplementedError):
         ASKED[question](LogReader())
 
 
-def test_memory_is_read_without_an_adapter() -> None:
+def test_memory_storage_is_read_without_an_adapter() -> None:
     memory = MemoryStorage()
     assert reader_of(memory) is memory
     assert isinstance(reader_of(Scripted(0)), StorageAdapter)  # type: ignore[arg-type]

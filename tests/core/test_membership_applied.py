@@ -45,7 +45,7 @@ def test_a_leader_that_is_no_voter_any_more_steps_down(text: str) -> None:
     assert (node.role, node.leader, node.term) == (FOLLOWER, 0, 1)
 
 
-def test_a_leader_in_the_outgoing_half_leads_until_it_is_left() -> None:
+def test_outgoing_leader_leads_until_the_joint_configuration_is_left() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("r1 v4"))
     commit(node)
@@ -54,7 +54,7 @@ def test_a_leader_in_the_outgoing_half_leads_until_it_is_left() -> None:
     assert (node.role, config(node)) == (FOLLOWER, "voters=(2 3 4)")
 
 
-def test_unless_it_may_stay() -> None:
+def test_removed_leader_leads_but_drops_proposals_without_step_down_on_removal() -> None:
     """As in the reference: it leads on, counts itself no more, and takes no proposals."""
     node = ready_leader(step_down_on_removal=False)
     node.raw.propose(b"x")
@@ -72,7 +72,7 @@ def test_unless_it_may_stay() -> None:
     assert node.commit == 4
 
 
-def test_a_removed_leader_commits_what_the_others_had_before_it_went() -> None:
+def test_removed_leader_commits_entries_acknowledged_before_its_removal() -> None:
     """Their acknowledgements may come again only for an index that is committed already."""
     node = ready_leader(1, 2, 3, 4, step_down_on_removal=False)
     node.raw.propose_conf_change(change("r1"))
@@ -147,7 +147,7 @@ def test_a_change_that_could_not_be_applied_is_refused_by_the_leader(
     assert cluster[2].data() == [b"x"]
 
 
-def test_unchecked_an_impossible_change_is_committed_and_each_node_goes_on() -> None:
+def test_nodes_skip_an_invalid_change_committed_with_validation_disabled() -> None:
     """As from a leader of an older version: `apply_conf_change` refuses it, the configuration stays, the node lives."""
     cluster = Cluster((1,), (2,), disable_conf_change_validation=True)
     cluster.elect(1)
@@ -261,7 +261,7 @@ def _to_another(cluster: Cluster) -> None:
         pytest.param(_to_another, id="a transfer to another"),
     ],
 )
-def test_a_joint_configuration_is_left_once_a_transfer_came_to_nothing(
+def test_retry_auto_leave_leaves_the_joint_configuration_after_a_failed_transfer(
     retry: bool, end: Callable[[Cluster], object]
 ) -> None:
     """Nobody writes anything, so nothing else is applied that would bring the next attempt."""
@@ -272,7 +272,7 @@ def test_a_joint_configuration_is_left_once_a_transfer_came_to_nothing(
     assert cluster[1].raw.status().config.is_joint() is not retry
 
 
-def test_the_leader_after_a_transfer_that_came_to_nothing_leaves_it() -> None:
+def test_next_leader_leaves_the_joint_configuration_after_a_crash_in_a_transfer() -> None:
     """The first one crashes before it has given the transfer up; the next has applied the change already."""
     cluster = _joint_during_a_transfer()
     assert cluster[2].raw.status().config.is_joint()
@@ -282,7 +282,7 @@ def test_the_leader_after_a_transfer_that_came_to_nothing_leaves_it() -> None:
     assert config(cluster[2]) == "voters=(1 2) learners=(4)"
 
 
-def test_the_target_leaves_it_when_the_transfer_succeeds() -> None:
+def test_transfer_target_leaves_the_joint_configuration_once_elected() -> None:
     cluster = _joint_during_a_transfer()
     cluster.loses = lambda m: False
     cluster[1].raw.transfer_leader(1)
@@ -292,14 +292,14 @@ def test_the_target_leaves_it_when_the_transfer_succeeds() -> None:
     assert config(cluster[2]) == "voters=(1 2) learners=(4)"
 
 
-def test_it_is_not_tried_while_the_transfer_goes_on() -> None:
+def test_auto_leave_is_not_proposed_during_a_leader_transfer() -> None:
     cluster = _joint_during_a_transfer()
     last = cluster[1].last
     cluster.tick(5)
     assert cluster[1].last == last
 
 
-def test_it_is_left_once_although_each_tick_would_try() -> None:
+def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
     """The attempt is under way for many ticks: nobody answers."""
     cluster = _joint_during_a_transfer(check_quorum=False)
     cluster.isolate(1)
@@ -312,7 +312,7 @@ def test_it_is_left_once_although_each_tick_would_try() -> None:
     assert cluster[1].refused == []
 
 
-def test_a_leave_that_was_dropped_for_its_size_does_not_hold_up_the_leader_s_own() -> None:
+def test_manual_leave_dropped_for_its_size_does_not_block_auto_leave() -> None:
     """Its context makes it too large while something waits. The leader's own has no payload and always fits."""
     cluster = _joint_during_a_transfer(max_uncommitted_entries_size=1)
     cluster[1].raw.transfer_leader(1)
@@ -348,7 +348,7 @@ BOTH_MODES = pytest.mark.parametrize("asynchronous", [False, True], ids=["synchr
 
 @BOTH_MODES
 @pytest.mark.parametrize("called", [True, False], ids=["called", "forgotten"])
-def test_a_change_that_is_applied_without_the_call_is_told(asynchronous: bool, called: bool) -> None:
+def test_missing_apply_conf_change_call_logs_a_warning(asynchronous: bool, called: bool) -> None:
     logger = _Warnings()
     node = ready_leader(logger=logger, async_storage_writes=asynchronous)
     if not called:
@@ -366,7 +366,7 @@ def test_a_change_that_is_applied_without_the_call_is_told(asynchronous: bool, c
 
 
 @BOTH_MODES
-def test_an_impossible_change_that_is_handed_over_was_not_forgotten(asynchronous: bool) -> None:
+def test_rejected_apply_conf_change_call_logs_no_missing_call_warning(asynchronous: bool) -> None:
     logger = _Warnings()
     node = ready_leader(logger=logger, async_storage_writes=asynchronous, disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("r1 r2 r3"))
@@ -376,7 +376,7 @@ def test_an_impossible_change_that_is_handed_over_was_not_forgotten(asynchronous
 
 
 @BOTH_MODES
-def test_a_surplus_call_does_not_stand_for_a_forgotten_one(asynchronous: bool) -> None:
+def test_extra_apply_conf_change_call_does_not_hide_a_later_missing_call(asynchronous: bool) -> None:
     logger = _Warnings()
     node = ready_leader(logger=logger, async_storage_writes=asynchronous)
     node.raw.propose_conf_change(change("l4"))
@@ -388,7 +388,7 @@ def test_a_surplus_call_does_not_stand_for_a_forgotten_one(asynchronous: bool) -
     assert ["entry 3" in text for text in logger.texts] == [True]
 
 
-def test_changes_may_be_applied_before_earlier_ones_are_answered() -> None:
+def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> None:
     """Two batches of one change each are with the apply thread, which answers late and then twice."""
     logger = _Warnings()
     node = ready_leader(
@@ -416,7 +416,7 @@ def test_changes_may_be_applied_before_earlier_ones_are_answered() -> None:
 
 @BOTH_MODES
 @pytest.mark.parametrize("durable", [False, True], ids=["waits", "durable"])
-def test_a_change_that_a_snapshot_overtook_may_be_left_out(asynchronous: bool, durable: bool) -> None:
+def test_skipping_a_conf_change_covered_by_a_snapshot_logs_no_warning(asynchronous: bool, durable: bool) -> None:
     """It is part of the snapshot: nothing is lost, and an application that knows of the snapshot skips the entry."""
     logger = _Warnings()
     node = host((1,), commit=1, logger=logger, async_storage_writes=asynchronous)

@@ -47,20 +47,20 @@ def contents(storage: MemoryStorage) -> tuple[object, ...]:
     return (first, last, terms, storage.snapshot(), storage.initial_state())
 
 
-def test_a_new_one_is_empty() -> None:
+def test_new_storage_is_empty() -> None:
     storage = MemoryStorage()
     assert storage.initial_state() == (HardState(), ConfState())
     assert (storage.first_index(), storage.last_index(), storage.term(0)) == (1, 0, 0)
     assert storage.snapshot() == Snapshot()
 
 
-def test_it_remembers_the_hard_state() -> None:
+def test_initial_state_returns_the_stored_hard_state() -> None:
     storage = MemoryStorage()
     storage.set_hard_state(HardState(3, 2, 1))
     assert storage.initial_state() == (HardState(3, 2, 1), ConfState())
 
 
-def test_the_example_is_what_it_says() -> None:
+def test_compaction_keeps_the_snapshot_and_the_later_entries() -> None:
     assert contents(example()) == (
         6,
         9,
@@ -145,7 +145,7 @@ REFUSED: dict[str, tuple[Callable[[MemoryStorage], object], type[Exception], str
 
 
 @pytest.mark.parametrize(("call", "error", "text"), REFUSED.values(), ids=REFUSED)
-def test_what_cannot_be_done_changes_nothing(
+def test_invalid_call_raises_and_leaves_the_storage_unchanged(
     call: Callable[[MemoryStorage], object], error: type[Exception], text: str
 ) -> None:
     storage = example()
@@ -162,7 +162,7 @@ def compacted_without_snapshot() -> MemoryStorage:
     return storage
 
 
-def test_a_snapshot_needs_a_term_that_is_still_known() -> None:
+def test_create_snapshot_below_the_compacted_index_raises_compacted_error() -> None:
     storage = compacted_without_snapshot()
     with pytest.raises(CompactedError, match=r"^the term of entry 1 is gone: the log is compacted up to 2$"):
         storage.create_snapshot(1, MEMBERS, b"")
@@ -170,7 +170,7 @@ def test_a_snapshot_needs_a_term_that_is_still_known() -> None:
 
 
 @pytest.mark.parametrize("index", [0, 1])
-def test_a_snapshot_does_not_bring_back_what_was_compacted(index: int) -> None:
+def test_apply_snapshot_below_the_compacted_index_is_rejected(index: int) -> None:
     storage = compacted_without_snapshot()
     before = contents(storage)
     with pytest.raises(SnapshotOutOfDateError, match=rf"compacted up to 2 and ends at 3; a snapshot at {index} would"):
@@ -178,7 +178,7 @@ def test_a_snapshot_does_not_bring_back_what_was_compacted(index: int) -> None:
     assert contents(storage) == before
 
 
-def test_a_snapshot_of_nothing_does_not_wipe_a_log() -> None:
+def test_empty_snapshot_is_rejected_when_the_log_has_entries() -> None:
     storage = MemoryStorage()
     storage.append(run(1, 1))
     with pytest.raises(SnapshotOutOfDateError, match="ends at 1; a snapshot at 0 would"):
@@ -189,7 +189,7 @@ def test_a_snapshot_of_nothing_does_not_wipe_a_log() -> None:
 # -- what it does
 
 
-def test_a_snapshot_of_nothing_configures_an_empty_log() -> None:
+def test_snapshot_at_index_zero_sets_the_conf_state_of_an_empty_log() -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS)))
     assert storage.initial_state() == (HardState(), MEMBERS)
@@ -209,7 +209,7 @@ def test_a_snapshot_of_nothing_configures_an_empty_log() -> None:
         pytest.param(run(5, 1), [1, 2, 2, 2, 3], id="the last compacted entry"),
     ],
 )
-def test_append(given: list[Entry], terms: list[int]) -> None:
+def test_append_replaces_the_overlapping_tail_and_skips_compacted_entries(given: list[Entry], terms: list[int]) -> None:
     storage = example()
     storage.append(given)
     assert [storage.term(index) for index in range(5, storage.last_index() + 1)] == terms
@@ -231,7 +231,7 @@ def test_entries_are_cut_before_the_first_that_does_not_fit(limit: int, count: i
     assert example().entries(6, 9, limit) == run(6, 2, 2, 2)[:count]
 
 
-def test_a_list_handed_out_is_the_callers() -> None:
+def test_mutating_a_passed_or_returned_list_does_not_change_the_storage() -> None:
     storage = example()
     before = contents(storage)
     storage.entries(6, 10, NO_LIMIT).clear()
@@ -244,7 +244,7 @@ def test_a_list_handed_out_is_the_callers() -> None:
     assert before[1] == 9
 
 
-def test_the_core_reads_without_errors() -> None:
+def test_log_reader_methods_return_unknown_or_none_for_missing_entries() -> None:
     storage = example()
     assert [storage.term_or_unknown(index) for index in (4, 5, 6, 9, 10)] == [UNKNOWN, 1, 2, 3, UNKNOWN]
     assert storage.entries_or_none(5, 7, NO_LIMIT) is None

@@ -164,14 +164,14 @@ def unchanged(made: Host, call: Call, error: type[Exception], text: str | None =
 
 
 @pytest.mark.parametrize("what", [None, 1, "node 1", MemoryStorage()], ids=["None", "int", "text", "Storage"])
-def test_a_node_is_made_of_a_config(what: Any) -> None:
+def test_raw_node_rejects_a_config_of_the_wrong_type(what: Any) -> None:
     for make in (RawNode, lambda config: RawNode.from_state(config, follower().raw.export_state())):
         with pytest.raises(TypeError):
             make(what)
 
 
 @pytest.mark.parametrize("what", [None, 1, "state", HardState()], ids=["None", "int", "text", "HardState"])
-def test_a_node_is_rebuilt_from_what_was_exported(what: Any) -> None:
+def test_from_state_rejects_a_state_of_the_wrong_type(what: Any) -> None:
     with pytest.raises(TypeError, match=told(r"^from_state\(\) takes a CoreState, not ")):
         RawNode.from_state(config_of(1, MemoryStorage()), what)
 
@@ -189,7 +189,7 @@ def test_a_node_is_rebuilt_from_what_was_exported(what: Any) -> None:
         pytest.param(True, TypeError, id="bool", marks=BOOL_IS_INT),
     ],
 )
-def test_tick(count: Any, error: type[Exception]) -> None:
+def test_tick_rejects_a_negative_or_non_integer_count(count: Any, error: type[Exception]) -> None:
     unchanged(follower(), lambda made: made.raw.tick(count), error, told(rf"^count is {count!r}"))
 
 
@@ -204,7 +204,7 @@ def test_a_long_pause_brings_no_more_than_one_election(count: int) -> None:
         assert made.term <= expected + 1
 
 
-def test_no_time_at_all() -> None:
+def test_tick_of_zero_changes_nothing() -> None:
     made = follower()
     before = made.raw.export_state()
     made.raw.tick(0)
@@ -225,7 +225,7 @@ def test_propose_takes_bytes(data: Any) -> None:
 
 
 @pytest.mark.parametrize("wrap", [bytes, memoryview, lambda mine: mine], ids=["bytes", "memoryview", "bytearray"])
-def test_what_is_proposed_is_copied_unless_it_cannot_change(wrap: Callable[[Any], Any]) -> None:
+def test_mutating_a_proposed_buffer_does_not_change_the_entry(wrap: Callable[[Any], Any]) -> None:
     made = lone()
     mine = bytearray(b"mine")
     made.raw.propose(wrap(mine))
@@ -245,7 +245,7 @@ DROPPED: dict[str, tuple[Make, DropReason]] = {
 
 @pytest.mark.parametrize(("make", "reason"), DROPPED.values(), ids=DROPPED)
 @pytest.mark.parametrize("what", ["data", "membership change"])
-def test_a_proposal_that_is_dropped_says_why(make: Make, reason: DropReason, what: str) -> None:
+def test_dropped_proposal_raises_with_the_drop_reason(make: Make, reason: DropReason, what: str) -> None:
     made = make()
     if what == "data":
         error = unchanged(made, lambda made: made.raw.propose(b"four"), ProposalDroppedError, reason.value)
@@ -288,13 +288,15 @@ IMPOSSIBLE: dict[str, tuple[Any, type[Exception], str | None]] = {
 
 @pytest.mark.parametrize(("asked", "error", "text"), IMPOSSIBLE.values(), ids=IMPOSSIBLE)
 @pytest.mark.parametrize("scene", [leading, follower])
-def test_what_is_no_membership_change(scene: Make, asked: Any, error: type[Exception], text: str | None) -> None:
+def test_conf_change_calls_reject_wrong_types_and_negative_node_ids(
+    scene: Make, asked: Any, error: type[Exception], text: str | None
+) -> None:
     made = scene()
     unchanged(made, lambda made: made.raw.propose_conf_change(asked), error, text)
     unchanged(made, lambda made: made.raw.apply_conf_change(asked), error, text)
 
 
-def test_an_id_that_no_value_can_hold() -> None:
+def test_conf_change_with_a_node_id_over_63_bits_is_rejected() -> None:
     """Compiled, such a value cannot even be made: no native integer holds it, which mypyc calls a wrong type."""
     made = leading()
     for call in (made.raw.propose_conf_change, made.raw.apply_conf_change):
@@ -319,7 +321,7 @@ _NUMBERS = ("a node", "a node in a list", "an id")
 @pytest.mark.parametrize("what", [7, 2.5, "3", None, pytest.param(True, marks=BOOL_IS_INT)], ids=repr)
 @pytest.mark.parametrize("name", MISTYPED)
 @pytest.mark.parametrize("scene", [leading, follower])
-def test_a_membership_change_of_wrong_types(scene: Make, name: str, what: Any) -> None:
+def test_conf_change_with_a_mistyped_field_raises_type_error(scene: Make, name: str, what: Any) -> None:
     """Compiled, most of these values cannot even be made; the error is of the same type."""
     if what == 7 and name in _NUMBERS:
         what = "7"
@@ -331,7 +333,7 @@ def test_a_membership_change_of_wrong_types(scene: Make, name: str, what: Any) -
     assert replace(made.raw.export_state(), changes_applied=0) == before
 
 
-def test_an_id_of_the_application_has_63_bits() -> None:
+def test_conf_change_with_a_negative_change_id_is_rejected() -> None:
     unchanged(
         leading(),
         lambda made: made.raw.propose_conf_change(ConfChange(ADD_NODE, 3, b"", -1)),

@@ -71,11 +71,11 @@ from raftpb.message import (
         pytest.param(joint, change("v8 v9"), "already joint", id="a joint change when joint"),
     ],
 )
-def test_a_change_that_is_impossible_when_applied(make: Make, asked: Any, text: str) -> None:
+def test_applying_an_invalid_conf_change_raises_and_changes_nothing(make: Make, asked: Any, text: str) -> None:
     unchanged(make(), lambda made: made.raw.apply_conf_change(asked), ConfChangeError, text)
 
 
-def test_a_change_that_a_snapshot_brings_already_is_not_applied_on_top_of_it() -> None:
+def test_conf_change_covered_by_a_snapshot_does_not_alter_the_configuration() -> None:
     """It was handed out before the snapshot came; the storage thread that applies it is slow."""
     made = host(async_storage_writes=True)
     added = Entry(ENTRY_CONF_CHANGE, 1, 1, encode_conf_change(ConfChange(ADD_LEARNER_NODE, 4)))
@@ -110,7 +110,9 @@ def test_a_change_that_a_snapshot_brings_already_is_not_applied_on_top_of_it() -
         pytest.param(bytes(257), ValueError, r"^context has 257 bytes; expected between 1 and 256$", id="too long"),
     ],
 )
-def test_read_index(context: Any, error: type[Exception], text: str | None) -> None:
+def test_read_index_rejects_a_context_of_the_wrong_type_or_length(
+    context: Any, error: type[Exception], text: str | None
+) -> None:
     unchanged(leading(), lambda made: made.raw.read_index(context), error, text)
 
 
@@ -122,7 +124,7 @@ def test_read_index(context: Any, error: type[Exception], text: str | None) -> N
         pytest.param(reading, ReadDropReason.TOO_MANY, id="too many"),
     ],
 )
-def test_a_read_that_cannot_leave_says_why(make: Make, reason: ReadDropReason) -> None:
+def test_dropped_read_raises_with_the_drop_reason(make: Make, reason: ReadDropReason) -> None:
     error = unchanged(make(), lambda made: made.raw.read_index(bytes(256)), ReadDroppedError, reason.value)
     assert isinstance(error, ReadDroppedError)
     assert error.reason is reason
@@ -145,7 +147,9 @@ def test_a_read_that_cannot_leave_says_why(make: Make, reason: ReadDropReason) -
         pytest.param(candidate, 2, TransferRefusal.CAMPAIGNING, id="candidate"),
     ],
 )
-def test_a_transfer_that_is_not_started_says_why(make: Make, target: int, refusal: TransferRefusal) -> None:
+def test_refused_leader_transfer_returns_the_reason_and_changes_nothing(
+    make: Make, target: int, refusal: TransferRefusal
+) -> None:
     made = make()
     before = made.raw.export_state()
     assert made.raw.transfer_leader(target) is refusal
@@ -156,7 +160,7 @@ def test_a_transfer_that_is_not_started_says_why(make: Make, target: int, refusa
 @pytest.mark.parametrize(
     "make", [leading, leaderless, follower, candidate], ids=["leader", "leaderless", "follower", "candidate"]
 )
-def test_a_transfer_to_what_is_no_id(make: Make, target: Any) -> None:
+def test_transfer_leader_rejects_a_non_integer_id(make: Make, target: Any) -> None:
     """A follower would put it into a message."""
     unchanged(
         make(), lambda made: made.raw.transfer_leader(target), TypeError, told(rf"^id is {target!r}; expected the id")
@@ -164,7 +168,7 @@ def test_a_transfer_to_what_is_no_id(make: Make, target: Any) -> None:
 
 
 @pytest.mark.parametrize("make", [leading, follower, transferring], ids=["started", "passed on", "another instead"])
-def test_a_transfer_that_is_started_or_passed_on_says_nothing(make: Make) -> None:
+def test_transfer_leader_returns_none_when_started_or_forwarded(make: Make) -> None:
     made = make()
     assert made.raw.transfer_leader(3) is None
     assert made.settle() != []
@@ -182,20 +186,20 @@ def test_a_transfer_that_is_started_or_passed_on_says_nothing(make: Make) -> Non
         pytest.param(leasing, CampaignRefusal.LEASE_MAY_RUN, id="a lease of before the start"),
     ],
 )
-def test_a_campaign_that_is_refused_says_why(make: Make, refusal: CampaignRefusal) -> None:
+def test_refused_campaign_returns_the_reason_and_changes_nothing(make: Make, refusal: CampaignRefusal) -> None:
     made = make()
     before = made.raw.export_state()
     assert made.raw.campaign() is refusal
     assert made.raw.export_state() == before
 
 
-def test_a_campaign_that_begins_says_nothing() -> None:
+def test_campaign_returns_none_when_the_election_starts() -> None:
     made = follower()
     assert made.raw.campaign() is None
     assert made.raw.has_ready()
 
 
-def test_leases_do_not_bear_forgetting_the_leader() -> None:
+def test_forget_leader_is_refused_with_lease_based_reads() -> None:
     unchanged(
         leasing(),
         lambda made: made.raw.forget_leader(),
@@ -205,7 +209,7 @@ def test_leases_do_not_bear_forgetting_the_leader() -> None:
 
 
 @pytest.mark.parametrize("make", [leading, candidate, leaderless])
-def test_only_a_follower_has_a_leader_to_forget(make: Make) -> None:
+def test_forget_leader_changes_nothing_unless_following_a_leader(make: Make) -> None:
     made = make()
     before = made.raw.export_state()
     made.raw.forget_leader()
@@ -225,7 +229,7 @@ class Listener(NullLogger):
 
 @pytest.mark.parametrize("id", [0, -1, 9, 2**63, 10**30])
 @pytest.mark.parametrize("make", [leading, host])
-def test_news_about_a_stranger_are_ignored(make: Callable[..., Host], id: int) -> None:
+def test_unreachable_and_snapshot_reports_about_unknown_nodes_are_ignored(make: Callable[..., Host], id: int) -> None:
     listener = Listener()
     made = make(logger=listener)
     listener.heard.clear()
@@ -239,7 +243,7 @@ def test_news_about_a_stranger_are_ignored(make: Callable[..., Host], id: int) -
     ]
 
 
-def test_news_reach_nobody_but_a_leader() -> None:
+def test_non_leader_logs_unreachable_and_snapshot_reports_at_debug_level() -> None:
     listener = Listener()
     made = host(logger=listener)
     made.raw.report_unreachable(2)
@@ -248,14 +252,14 @@ def test_news_reach_nobody_but_a_leader() -> None:
 
 
 @pytest.mark.parametrize("id", ["2", None, 2.0, pytest.param(True, marks=BOOL_IS_INT)], ids=repr)
-def test_news_are_about_a_node(id: Any) -> None:
+def test_report_unreachable_and_report_snapshot_reject_a_non_integer_id(id: Any) -> None:
     text = told(rf"^id is {id!r}; expected the id of a node$")
     unchanged(leading(), lambda made: made.raw.report_unreachable(id), TypeError, text)
     unchanged(leading(), lambda made: made.raw.report_snapshot(id, SnapshotStatus.SnapshotFinish), TypeError, text)
 
 
 @pytest.mark.parametrize("status", [1, 2, None, "SnapshotFinish", False], ids=repr)
-def test_a_snapshot_was_sent_or_not(status: Any) -> None:
+def test_report_snapshot_rejects_a_status_of_the_wrong_type(status: Any) -> None:
     unchanged(
         leading(),
         lambda made: made.raw.report_snapshot(2, status),
@@ -267,7 +271,7 @@ def test_a_snapshot_was_sent_or_not(status: Any) -> None:
 # -- the Ready loop
 
 
-def test_a_second_ready_waits_for_advance() -> None:
+def test_second_ready_before_advance_raises_misuse_error() -> None:
     made = leading()
     made.raw.ready()
     unchanged(made, lambda made: made.raw.ready(), MisuseError, r"^advance\(\) the previous Ready first$")
@@ -284,7 +288,7 @@ def test_advance_needs_a_ready() -> None:
     unchanged(made, lambda made: made.raw.advance(), MisuseError, text)
 
 
-def test_advance_has_no_place_beside_storage_threads() -> None:
+def test_advance_is_refused_with_async_storage_writes() -> None:
     made = host(async_storage_writes=True)
     made.raw.ready()
     unchanged(
@@ -293,7 +297,7 @@ def test_advance_has_no_place_beside_storage_threads() -> None:
     made.raw.ready()
 
 
-def test_storage_threads_need_their_mode() -> None:
+def test_step_storage_needs_async_storage_writes() -> None:
     answer = Message(MSG_STORAGE_APPLY_RESP, 1, LOCAL_APPLY_THREAD)
     unchanged(
         host(),
@@ -304,7 +308,7 @@ def test_storage_threads_need_their_mode() -> None:
 
 
 @pytest.mark.parametrize("m", [None, b"bytes", 3, Entry(), HardState()], ids=repr)
-def test_what_is_no_message_is_not_stepped(m: Any) -> None:
+def test_step_and_step_storage_reject_non_messages(m: Any) -> None:
     made = host(async_storage_writes=True)
     unchanged(made, lambda made: made.raw.step(m), TypeError, told(r"^step\(\) takes a Message, not "))
     unchanged(made, lambda made: made.raw.step_storage(m), TypeError, told(r"^step_storage\(\) takes a Message, not "))
@@ -348,7 +352,7 @@ def applied(*indexes: int) -> Message:
         pytest.param(applied(), 0, id="nothing applied"),
     ],
 )
-def test_answers_about_other_work_are_ignored(answer: Message, counted: int) -> None:
+def test_stale_or_unsolicited_storage_responses_are_ignored(answer: Message, counted: int) -> None:
     made = writing()
     before = made.raw.export_state()
     made.raw.step_storage(answer)
@@ -358,7 +362,7 @@ def test_answers_about_other_work_are_ignored(answer: Message, counted: int) -> 
     assert after == before
 
 
-def test_the_answer_about_this_work_counts() -> None:
+def test_matching_storage_append_response_marks_entries_stable() -> None:
     made = writing()
     made.raw.step_storage(written(1, 1, 3))
     assert made.raw.export_state().log.unstable.offset == 4
@@ -373,20 +377,20 @@ def test_a_status_never_fails(make: Make) -> None:
     assert made.raw.status().id == made.raw.basic_status().id == 1
 
 
-def test_an_empty_ready_is_a_ready() -> None:
+def test_empty_ready_can_be_advanced() -> None:
     made = host()
     assert made.raw.ready().is_empty()
     made.raw.advance()
 
 
-def test_a_learner_may_be_proposed_with_either_form() -> None:
+def test_learner_can_be_proposed_with_conf_change_v1_or_v2() -> None:
     for asked in (ConfChange(ADD_LEARNER_NODE, 9), change("l9")):
         made = leading()
         made.raw.propose_conf_change(asked)
         assert made.take().refused_conf_changes == ()
 
 
-def test_messages_are_left_alone() -> None:
+def test_step_does_not_mutate_the_message() -> None:
     """The same value may be stepped on two nodes."""
     one, other = host(), host()
     m = append(1, entries=[Entry(ENTRY_NORMAL, 1, 1)])

@@ -68,7 +68,7 @@ CALLS: dict[str, Callable[[RawNode], object]] = {
 """Everything that can be asked of a node but its status."""
 
 
-def test_the_table_holds_every_method() -> None:
+def test_calls_table_lists_every_raw_node_method_that_a_failed_node_refuses() -> None:
     methods = {name for name in dir(RawNode) if not name.startswith("_") and callable(getattr(RawNode, name))}
     assert set(CALLS) == methods - {"status", "basic_status", "from_state"}
 
@@ -289,7 +289,7 @@ def fails_during(call: str, error: BaseException) -> Callable[[str], None]:
 
 @pytest.mark.parametrize(("scene", "during", "call"), FAILING.values(), ids=FAILING)
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
-def test_a_collaborator_that_fails_stops_the_node(
+def test_exception_from_storage_logger_or_random_stops_the_node(
     scene: Scene, during: str, call: Callable[[TroubledHost], object], error: BaseException
 ) -> None:
     """The first call raises what happened, every later one that the node has failed; the status goes on telling."""
@@ -312,13 +312,13 @@ def check_dead(node: RawNode, cause: BaseException) -> None:
     assert node.status().id == node.basic_status().id == 1
 
 
-def test_every_method_that_can_fail_is_among_them() -> None:
+def test_failure_cases_cover_every_raw_node_method_that_can_fail() -> None:
     """The others ask no collaborator."""
     cannot_fail = {"has_ready", "applied_state", "export_state", "end_lease"}
     assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - cannot_fail
 
 
-def test_a_broken_law_stops_the_node() -> None:
+def test_invariant_error_stops_the_node() -> None:
     """Here a Storage that was compacted beyond what is applied."""
     made = restarted()
     made.memory.compact(2)
@@ -327,7 +327,7 @@ def test_a_broken_law_stops_the_node() -> None:
     check_dead(made.raw, raised.value)
 
 
-def test_an_entry_that_ought_to_be_there_stops_the_node() -> None:
+def test_committed_entry_missing_from_storage_stops_the_node() -> None:
     made = restarted()
     made.trouble.happens = fails_during("entries", UnavailableError())
     with pytest.raises(UnavailableError) as raised:
@@ -345,7 +345,7 @@ def test_a_snapshot_that_does_not_cover_what_is_compacted_stops_the_node() -> No
     check_dead(made.raw, raised.value)
 
 
-def test_what_waited_to_be_sent_stays_here() -> None:
+def test_failed_node_does_not_release_its_queued_messages() -> None:
     """What it promises may not be so."""
     made = restarted()
     made.raw.step(vote_for(9, (3, 6)))
@@ -360,7 +360,7 @@ def test_what_waited_to_be_sent_stays_here() -> None:
         made.raw.ready()
 
 
-def test_a_logger_that_fails_does_not_hide_what_happened() -> None:
+def test_failing_logger_does_not_mask_the_original_error() -> None:
     class Full(NullLogger):
         def error(self, msg: str, /, *args: object) -> None:
             raise OSError("no space left for logs")
@@ -373,7 +373,7 @@ def test_a_logger_that_fails_does_not_hide_what_happened() -> None:
     check_dead(node, raised.value)
 
 
-def test_the_logger_is_told_why() -> None:
+def test_node_failure_is_logged_with_its_cause() -> None:
     class Listener(NullLogger):
         def __init__(self) -> None:
             self.heard: list[str] = []
@@ -391,7 +391,7 @@ def test_the_logger_is_told_why() -> None:
 
 
 @pytest.mark.parametrize("question", ["initial_state", "first_index", "last_index", "term", "snapshot"])
-def test_a_storage_that_fails_at_the_start_gives_no_node(question: str) -> None:
+def test_storage_error_propagates_from_the_raw_node_constructor(question: str) -> None:
     trouble = Trouble()
     storage = TroubledStorage(storage_of(ConfState((1,)), (1, 1)), trouble)
     error = OSError("disk gone")
@@ -401,7 +401,7 @@ def test_a_storage_that_fails_at_the_start_gives_no_node(question: str) -> None:
     assert raised.value is error
 
 
-def test_nor_does_one_that_fails_when_a_state_is_imported() -> None:
+def test_storage_error_propagates_out_of_from_state() -> None:
     state = restarted().raw.export_state()
     trouble = Trouble()
     trouble.happens = fails_during("last_index", OSError("disk gone"))
@@ -410,7 +410,7 @@ def test_nor_does_one_that_fails_when_a_state_is_imported() -> None:
         RawNode.from_state(config_of(1, storage), state)
 
 
-def test_a_storage_that_fails_does_not_keep_anybody_from_looking() -> None:
+def test_storage_error_during_status_neither_raises_nor_stops_the_node() -> None:
     made = fresh_leader()
     assert not made.raw.status().committed_in_term
     made.trouble.during.clear()
@@ -421,7 +421,7 @@ def test_a_storage_that_fails_does_not_keep_anybody_from_looking() -> None:
 
 
 @pytest.mark.parametrize("error", [CompactedError(), UnavailableError()], ids=["compacted", "unavailable"])
-def test_what_a_storage_may_not_know_stops_nobody(error: Exception) -> None:
+def test_compacted_or_unavailable_term_does_not_stop_the_node(error: Exception) -> None:
     made = far_ahead()
     made.trouble.happens = fails_during("term", error)
     made.raw.step(rejected(7, made.term, (0, 1)))
@@ -472,7 +472,7 @@ def memory_of(made: TroubledHost) -> CoreState:
 
 
 @pytest.mark.parametrize("during", ["entries", "log"], ids=["a Storage", "a logger"])
-def test_a_callback_that_lets_the_error_through_stops_the_node(during: str) -> None:
+def test_uncaught_reentrancy_error_in_a_callback_stops_the_node(during: str) -> None:
     """The call that it was part of ended in the middle."""
     made = restarted()
 
@@ -509,7 +509,7 @@ def test_calls_from_another_thread_are_refused_while_one_is_under_way() -> None:
     made.step(voted(made.term + 1, pre=True))
 
 
-def test_calls_from_within_a_logger_that_is_told_of_the_end_are_refused() -> None:
+def test_calls_from_the_logger_while_logging_the_failure_raise_node_failed_error() -> None:
     met: list[RaftError] = []
 
     class Curious(NullLogger):

@@ -42,7 +42,7 @@ class NearGroup(Group):
 
 @MODES
 @pytest.mark.parametrize("count", [3, 4, 10])
-def test_nodes_of_one_process_need_no_lists(count: int, is_async: bool) -> None:
+def test_writes_replicate_in_order_over_mixed_direct_and_channel_delivery(count: int, is_async: bool) -> None:
     """What one node sends as lists and the others are given directly arrives once, and in order."""
     group = NearGroup(count, is_async=is_async)
     leader = group.apps[1]
@@ -74,7 +74,7 @@ def test_a_snapshot_comes_to_a_node_of_the_same_process() -> None:
     assert new.status().applied == group.nodes[1].status().applied
 
 
-def test_a_failed_node_of_the_same_process_takes_nothing() -> None:
+def test_failed_node_applies_no_more_entries_while_its_peers_continue() -> None:
     class Broken(Near):
         def apply(self, entries: list[Entry]) -> None:
             if any(entry.data == b"b" for entry in entries):

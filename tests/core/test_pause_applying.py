@@ -10,7 +10,7 @@ from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Me
 from raftpb.message import SnapshotMetadata
 
 
-def test_the_state_may_rest_while_the_node_goes_on() -> None:
+def test_paused_follower_keeps_appending_and_applies_after_resume() -> None:
     """A write arrives, is acknowledged, and is applied later; with it comes what waits for it."""
     group = Group(is_async=True)
     group.driven[2].pause_applying()
@@ -27,7 +27,7 @@ def test_the_state_may_rest_while_the_node_goes_on() -> None:
 
 
 @MODES
-def test_a_read_is_answered_when_the_state_has_rested_though_nothing_else_happens(is_async: bool) -> None:
+def test_resume_applying_answers_a_waiting_read_on_an_idle_node(is_async: bool) -> None:
     group = Group(1, is_async=is_async)
     group.driven[1].pause_applying()
     group.nodes[1].read_index(b"read")
@@ -39,7 +39,7 @@ def test_a_read_is_answered_when_the_state_has_rested_though_nothing_else_happen
 
 
 @pytest.mark.parametrize(("joins", "calls"), [(False, 3), (True, 1)])
-def test_batches_that_have_waited_are_joined_on_request(joins: bool, calls: int) -> None:
+def test_joins_batches_merges_paused_batches_into_one_apply_call(joins: bool, calls: int) -> None:
     group = Group(is_async=True)
     driven, app = group.driven[2], group.apps[2]
     driven.joins_batches = joins
@@ -67,7 +67,7 @@ def test_after_a_pause_reads_are_answered_before_more_is_applied() -> None:
     assert group.apps[2].reads == [(b"early", 0), (b"late", 1)]
 
 
-def test_without_asynchronous_writes_the_node_waits_with_its_state() -> None:
+def test_pause_also_delays_persisting_without_async_writes() -> None:
     lone = Lone(DurableApp())
     lone.driven.pause_applying()
     lone.append(b"a", commit=2)
@@ -79,7 +79,7 @@ def test_without_asynchronous_writes_the_node_waits_with_its_state() -> None:
 
 
 @MODES
-def test_a_snapshot_waits_while_the_state_rests(is_async: bool) -> None:
+def test_snapshot_is_not_written_or_restored_while_applying_is_paused(is_async: bool) -> None:
     """The entries before it are applied first."""
     lone = Lone(DurableApp(), is_async=is_async)
     lone.app.is_slow = not is_async
@@ -102,7 +102,7 @@ def test_a_snapshot_waits_while_the_state_rests(is_async: bool) -> None:
     assert lone.app.state == [b"a", b"b", b"c"]
 
 
-def test_a_snapshot_waits_for_the_entries_that_apply_has_left() -> None:
+def test_snapshot_write_waits_for_the_rest_of_a_partly_applied_batch() -> None:
     class OneAtATime(DurableApp):
         def apply(self, entries):
             super().apply(entries[:1])
@@ -125,7 +125,7 @@ def test_a_snapshot_waits_for_the_entries_that_apply_has_left() -> None:
     assert lone.app.state == [b"a", b"b", b"c", b"d", b"e"]
 
 
-def test_entries_that_apply_has_left_come_again_in_order() -> None:
+def test_entries_after_stop_applying_at_are_redelivered_in_order() -> None:
     class OneAtATime(Duties):
         def apply(self, entries):
             applied.append(entries[0].index)

@@ -71,7 +71,9 @@ def progresses(draw: st.DrawFn) -> Progress:
         pytest.param(make(SNAPSHOT, 12, 13, pending_snapshot=10, sent_commit=10), 13, 10, id="beyond the snapshot"),
     ],
 )
-def test_become_probe(before: Progress, next: int, sent_commit: int) -> None:
+def test_become_probe_sets_next_after_match_or_the_pending_snapshot(
+    before: Progress, next: int, sent_commit: int
+) -> None:
     progress = before.clone()
     progress.become_probe()
     assert progress == make(PROBE, before.match, next, sent_commit=sent_commit)
@@ -86,19 +88,19 @@ def test_become_probe(before: Progress, next: int, sent_commit: int) -> None:
         pytest.param(make(PROBE, 4, 9, is_learner=True, recent_active=False), id="learner"),
     ],
 )
-def test_restart_forgets_all_but_the_members_place(before: Progress) -> None:
+def test_restart_resets_everything_but_id_and_learner_flag(before: Progress) -> None:
     progress = before.clone()
     progress.restart(8)
     assert progress == make(PROBE, 0, 8, is_learner=before.is_learner, recent_active=False)
 
 
-def test_become_replicate() -> None:
+def test_become_replicate_unpauses_and_sets_next_after_match() -> None:
     progress = make(PROBE, 4, 9, sent_commit=3, flow_paused=True)
     progress.become_replicate()
     assert progress == make(REPLICATE, 4, 5, sent_commit=3)
 
 
-def test_become_snapshot() -> None:
+def test_become_snapshot_records_the_pending_index_and_clears_inflights() -> None:
     progress = make(REPLICATE, 4, 7, under_way=(5, 6), sent_commit=3, flow_paused=True)
     progress.become_snapshot(20)
     assert progress == make(SNAPSHOT, 4, 21, pending_snapshot=20, sent_commit=20)
@@ -135,13 +137,15 @@ def test_become_snapshot() -> None:
         ),
     ],
 )
-def test_sent_entries(before: Progress, count: int, after: Progress) -> None:
+def test_sent_entries_pauses_after_a_probe_or_when_inflights_are_full(
+    before: Progress, count: int, after: Progress
+) -> None:
     progress = before.clone()
     progress.sent_entries(count, 1)
     assert progress == after
 
 
-def test_the_size_of_what_was_sent_fills_the_window() -> None:
+def test_replication_pauses_when_sent_bytes_reach_the_inflight_limit() -> None:
     progress = Progress(1, 0, 1, Inflights(9, 100))
     progress.become_replicate()
     progress.sent_entries(1, 99)
@@ -168,7 +172,9 @@ def test_nothing_is_sent_to_a_follower_that_waits_for_a_snapshot(count: int) -> 
         pytest.param(3, 4, 9, False, id="nothing above what it was told"),
     ],
 )
-def test_can_bump_commit(sent_commit: int, next: int, index: int, could: bool) -> None:
+def test_can_bump_commit_needs_commit_and_sent_entries_above_sent_commit(
+    sent_commit: int, next: int, index: int, could: bool
+) -> None:
     assert make(REPLICATE, 0, next, sent_commit=sent_commit).can_bump_commit(index) is could
 
 
@@ -182,7 +188,9 @@ def test_can_bump_commit(sent_commit: int, next: int, index: int, could: bool) -
         pytest.param(8, True, make(PROBE, 8, 9), id="beyond next"),
     ],
 )
-def test_maybe_update(index: int, changed: bool, after: Progress) -> None:
+def test_maybe_update_advances_and_unpauses_only_for_an_index_above_match(
+    index: int, changed: bool, after: Progress
+) -> None:
     progress = make(PROBE, 3, 5, flow_paused=True)
     assert progress.maybe_update(index) is changed
     assert progress == after
@@ -202,7 +210,7 @@ def test_maybe_update(index: int, changed: bool, after: Progress) -> None:
         pytest.param(0, 1, 0, 0, 1, id="not below the first entry"),
     ],
 )
-def test_maybe_decrease_while_searching(
+def test_maybe_decrease_lowers_next_only_when_the_latest_probe_is_rejected(
     state: ProgressState, match: int, next: int, rejected: int, hint: int, becomes: int | None
 ) -> None:
     before = make(state, match, next, sent_commit=7, flow_paused=True)
@@ -244,7 +252,7 @@ def test_maybe_decrease_while_replicating_restarts_after_match(rejected: int, ac
         pytest.param(make(SNAPSHOT, flow_paused=True), True, id="snapshot paused"),
     ],
 )
-def test_is_paused(progress: Progress, paused: bool) -> None:
+def test_progress_is_paused_in_snapshot_state_or_when_flow_is_paused(progress: Progress, paused: bool) -> None:
     assert progress.is_paused() is paused
 
 
@@ -270,7 +278,7 @@ def test_match_stays_below_next_and_never_falls(before: Progress, index: int, hi
 
 
 @given(st.integers(0, 12), st.integers(0, 12), st.data())
-def test_probing_finds_where_two_logs_part(length: int, agree: int, data: st.DataObject) -> None:
+def test_probing_reaches_an_index_where_the_logs_match(length: int, agree: int, data: st.DataObject) -> None:
     """A follower that agrees up to an index below `length` and answers honestly is found in finitely many probes."""
     agree = min(agree, length)
     progress = make(PROBE, 0, length + 1)
@@ -308,16 +316,16 @@ def test_probing_finds_where_two_logs_part(length: int, agree: int, data: st.Dat
         ),
     ],
 )
-def test_it_prints_as_in_the_reference(progress: Progress, text: str) -> None:
+def test_progress_str_matches_the_etcd_format(progress: Progress, text: str) -> None:
     assert str(progress) == text
 
 
-def test_states_are_those_of_the_reference() -> None:
+def test_progress_state_names_and_numbers_match_etcd() -> None:
     numbers = {str(state): int(state) for state in ProgressState}
     assert numbers == {"StateProbe": 0, "StateReplicate": 1, "StateSnapshot": 2}
 
 
-def test_a_new_progress_probes_a_voter_that_was_not_heard_of() -> None:
+def test_new_progress_is_an_inactive_voter_in_probe_state() -> None:
     assert Progress(1, 4, 9, Inflights(3)) == make(PROBE, 4, 9, recent_active=False)
 
 
@@ -328,7 +336,7 @@ def test_repr_names_every_field() -> None:
     )
 
 
-def test_a_clone_is_equal_and_apart() -> None:
+def test_clone_is_equal_and_independent() -> None:
     progress = make(REPLICATE, 1, 3, under_way=(2,), sent_commit=1, is_learner=True)
     twin = progress.clone()
     assert twin == progress
@@ -358,12 +366,12 @@ def test_equality_looks_at_every_field(other: object) -> None:
     assert make() != other
 
 
-def test_it_is_not_hashable() -> None:
+def test_progress_is_not_hashable() -> None:
     with pytest.raises(TypeError):
         hash(make())
 
 
 @given(progresses())
-def test_it_travels_whole(progress: Progress) -> None:
+def test_progress_survives_pickle_and_deepcopy(progress: Progress) -> None:
     assert pickle.loads(pickle.dumps(progress)) == progress
     assert copy.deepcopy(progress) == progress

@@ -54,7 +54,7 @@ def test_a_proposal_is_appended_and_sent() -> None:
 
 
 @pytest.mark.parametrize("data", [b"bytes", bytearray(b"bytes"), memoryview(b"bytes")], ids=lambda x: type(x).__name__)
-def test_the_data_is_the_log_s_own(data: bytes | bytearray | memoryview) -> None:
+def test_proposed_data_is_stored_as_immutable_bytes(data: bytes | bytearray | memoryview) -> None:
     node = leader(voters=(1,))
     node.settle()
     node.raw.propose(data)
@@ -73,7 +73,7 @@ def test_empty_data_is_a_proposal_too() -> None:
     assert [entry.index for entry in node.applied] == [1, 2]
 
 
-def test_entries_of_one_message_go_together() -> None:
+def test_entries_of_one_proposal_are_appended_and_sent_as_one_batch() -> None:
     node = leader()
     follow(node, 2, 3)
     node.raw.step(proposal(b"a", b"b", b"c"))
@@ -82,7 +82,7 @@ def test_entries_of_one_message_go_together() -> None:
     assert [len(m.entries) for m in of_type(ready.messages, MSG_APP)] == [3, 3]
 
 
-def test_the_proposer_s_entries_are_not_touched() -> None:
+def test_leader_does_not_mutate_the_proposal_message() -> None:
     """The message may be sent again elsewhere."""
     node = leader()
     m = proposal(b"a")
@@ -102,14 +102,14 @@ def test_a_follower_passes_a_proposal_on() -> None:
     assert [entry.type for entry in only(node.settle()).entries] == [ENTRY_CONF_CHANGE_V2]
 
 
-def test_it_keeps_its_proposer_when_it_is_passed_on_again() -> None:
+def test_proposal_forwarded_again_keeps_its_original_sender() -> None:
     node = host(term=1)
     node.step(heartbeat(1))
     assert node.step(proposal(b"x", from_=3)) == [Message(MSG_PROP, 2, 3, entries=[Entry(data=b"x")])]
 
 
 @MODES
-def test_it_is_committed_wherever_it_was_proposed(async_storage_writes: bool) -> None:
+def test_proposal_from_any_member_is_applied_on_all_nodes(async_storage_writes: bool) -> None:
     cluster = Cluster((1, 2, 3), (4,), async_storage_writes=async_storage_writes)
     cluster.elect(2)
     for id in cluster.hosts:
@@ -187,7 +187,7 @@ def test_a_dropped_proposal_leaves_no_trace(make: Callable[[], Host], reason: Dr
         node.raw.propose_conf_change(change("v4"))
 
 
-def test_the_reasons_come_in_this_order() -> None:
+def test_drop_reason_priority_is_not_member_then_transferring_then_size_limit() -> None:
     """Whoever proposes should first hear what no waiting will mend."""
     node = leader(step_down_on_removal=False, max_uncommitted_entries_size=1)
     node.raw.propose(b"x")
@@ -206,7 +206,7 @@ def test_the_reasons_come_in_this_order() -> None:
     [(10, 10, False), (10, 11, True), (0, 10_000, False)],
     ids=["at the limit", "above it", "no limit"],
 )
-def test_an_entry_may_be_too_large(limit: int, size: int, too_large: bool) -> None:
+def test_proposal_above_max_entry_size_is_dropped(limit: int, size: int, too_large: bool) -> None:
     node = leader(voters=(1,), max_entry_size=limit)
     if too_large:
         before = node.raw.export_state()
@@ -221,7 +221,7 @@ def test_an_entry_may_be_too_large(limit: int, size: int, too_large: bool) -> No
 # How much may be uncommitted
 
 
-def test_the_limit_counts_payload_until_it_is_applied() -> None:
+def test_payload_counts_against_the_uncommitted_limit_until_applied() -> None:
     node = leader(max_uncommitted_entries_size=10)
     follow(node, 2, 3)
     node.raw.propose(b"1234")
@@ -237,7 +237,7 @@ def test_the_limit_counts_payload_until_it_is_applied() -> None:
     node.raw.propose(b"1234")
 
 
-def test_the_first_and_the_empty_always_pass() -> None:
+def test_first_and_empty_proposals_bypass_the_uncommitted_limit() -> None:
     """The limit slows down; it never blocks for good."""
     node = leader(max_uncommitted_entries_size=1)
     follow(node, 2, 3)
@@ -248,7 +248,7 @@ def test_the_first_and_the_empty_always_pass() -> None:
         node.raw.propose(b"x")
 
 
-def test_a_batch_passes_or_not_as_a_whole() -> None:
+def test_uncommitted_limit_admits_or_drops_a_batch_as_a_whole() -> None:
     node = leader(max_uncommitted_entries_size=10)
     node.raw.propose(b"1234")
     last = node.last
@@ -259,7 +259,7 @@ def test_a_batch_passes_or_not_as_a_whole() -> None:
     assert (node.last, uncommitted(node)) == (last + 2, 10)
 
 
-def test_each_leadership_counts_from_nothing() -> None:
+def test_uncommitted_size_resets_when_leadership_changes() -> None:
     node = leader(max_uncommitted_entries_size=10)
     node.raw.propose(b"1234567890")
     node.step(heartbeat(2))
@@ -271,7 +271,7 @@ def test_each_leadership_counts_from_nothing() -> None:
     assert uncommitted(node) == 0  # it released the entries of the earlier leadership, too
 
 
-def test_followers_do_not_count() -> None:
+def test_uncommitted_size_stays_zero_on_a_follower() -> None:
     node = host(term=1, max_uncommitted_entries_size=1)
     node.step(append(1, (0, 0), log_of([1, 1, 1]), 0))
     assert uncommitted(node) == 0
@@ -279,7 +279,9 @@ def test_followers_do_not_count() -> None:
 
 @MODES
 @given(script=st.lists(st.integers(0, 6), min_size=1, max_size=20), limit=st.integers(1, 12))
-def test_the_count_is_the_sum_of_what_is_not_applied(async_storage_writes: bool, script: list[int], limit: int) -> None:
+def test_uncommitted_size_is_the_sum_of_unapplied_payloads(
+    async_storage_writes: bool, script: list[int], limit: int
+) -> None:
     node = leader(max_uncommitted_entries_size=limit, async_storage_writes=async_storage_writes)
     follow(node, 2, 3)
     for size in script:
@@ -314,7 +316,7 @@ def test_the_count_is_the_sum_of_what_is_not_applied(async_storage_writes: bool,
         pytest.param((1, 2, 3), (), (2,), [2, 3, 4], id="a follower was faster than the disk"),
     ],
 )
-def test_each_commit_is_announced_as_the_reference_does(
+def test_leader_announces_each_commit_index_of_a_batch_separately(
     voters: tuple[int, ...], learners: tuple[int, ...], early: tuple[int, ...], announced: list[int]
 ) -> None:
     node = leader(voters=voters, learners=learners)

@@ -60,7 +60,7 @@ def test_majority_is_more_than_half(count: int, needed: int) -> None:
 
 
 @pytest.mark.parametrize("count", range(1, 50))
-def test_two_majorities_share_a_voter_and_no_smaller_set_is_sure_to(count: int) -> None:
+def test_majority_is_the_smallest_size_that_guarantees_overlap(count: int) -> None:
     assert 2 * majority(count) > count
     assert 2 * (majority(count) - 1) <= count
 
@@ -80,7 +80,9 @@ def test_two_majorities_share_a_voter_and_no_smaller_set_is_sure_to(count: int) 
         pytest.param((1, 2, 3), {1: 4, 8: 9, 9: 9}, 0, id="strangers do not count"),
     ],
 )
-def test_committed_index(voters: tuple[int, ...], acked: dict[int, int], index: int) -> None:
+def test_committed_index_needs_a_majority_and_ignores_non_voters(
+    voters: tuple[int, ...], acked: dict[int, int], index: int
+) -> None:
     assert committed_index(voters, acked) == index
 
 
@@ -122,7 +124,7 @@ def test_joint_committed_index_is_the_highest_that_majorities_of_both_have(
         pytest.param((1,), (2,), {1: True, 2: True}, VOTE_WON, id="won and won"),
     ],
 )
-def test_joint_vote_result(
+def test_joint_vote_needs_a_majority_of_both_halves(
     incoming: tuple[int, ...], outgoing: tuple[int, ...], votes: dict[int, bool], result: VoteResult
 ) -> None:
     assert joint_vote_result(incoming, outgoing, votes) is result
@@ -142,7 +144,7 @@ def test_joint_vote_result_is_decided_once_no_answer_can_change_it(
 
 
 @given(VOTERS, ACKED, VOTES)
-def test_an_empty_or_equal_half_changes_nothing(
+def test_joint_quorum_with_an_empty_or_equal_half_acts_as_a_simple_majority(
     voters: tuple[int, ...], acked: dict[int, int], votes: dict[int, bool]
 ) -> None:
     for other in ((), voters):
@@ -150,7 +152,7 @@ def test_an_empty_or_equal_half_changes_nothing(
         assert joint_vote_result(voters, other, votes) is vote_result(voters, votes)
 
 
-def test_results_are_those_of_the_reference() -> None:
+def test_vote_result_names_and_numbers_match_etcd() -> None:
     assert {str(result): int(result) for result in VoteResult} == {"VotePending": 1, "VoteLost": 2, "VoteWon": 3}
 
 

@@ -21,14 +21,14 @@ from pyraft.core.quota import UncommittedQuota
         pytest.param(1, 10, False, id="too large for what is left"),
     ],
 )
-def test_admit(taken: int, size: int, admitted: bool) -> None:
+def test_admit_refuses_a_payload_over_the_limit_unless_first_or_empty(taken: int, size: int, admitted: bool) -> None:
     quota = UncommittedQuota(10)
     quota.admit(taken)
     assert quota.admit(size) is admitted
     assert quota.size == (taken + size if admitted else taken)
 
 
-def test_more_may_be_released_than_was_taken() -> None:
+def test_releasing_more_than_was_admitted_clamps_the_size_to_zero() -> None:
     """What is applied may have been appended under another leader."""
     quota = UncommittedQuota(10)
     quota.admit(4)
@@ -38,7 +38,7 @@ def test_more_may_be_released_than_was_taken() -> None:
     assert quota.size == 0
 
 
-def test_a_new_role_counts_from_nothing() -> None:
+def test_reset_frees_the_whole_quota() -> None:
     quota = UncommittedQuota(10)
     quota.admit(9)
     quota.reset()
@@ -47,7 +47,9 @@ def test_a_new_role_counts_from_nothing() -> None:
 
 
 @given(st.integers(1, 30), st.lists(st.tuples(st.booleans(), st.integers(0, 20))))
-def test_it_never_wedges_and_never_exceeds_by_more_than_one(limit: int, calls: list[tuple[bool, int]]) -> None:
+def test_quota_admits_payloads_that_fit_and_only_a_lone_payload_exceeds_the_limit(
+    limit: int, calls: list[tuple[bool, int]]
+) -> None:
     quota = UncommittedQuota(limit)
     taken: list[int] = []
     for adds, size in calls:

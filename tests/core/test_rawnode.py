@@ -70,7 +70,9 @@ def follower() -> Host:
         pytest.param(lambda node: node.step(snapshot_message(1, SNAPSHOT)), "snapshot", id="snapshot"),
     ],
 )
-def test_what_makes_a_ready(move: Callable[[RawNode], object], field: str) -> None:
+def test_new_messages_entries_snapshots_or_state_changes_produce_a_ready(
+    move: Callable[[RawNode], object], field: str
+) -> None:
     node = follower()
     move(node.raw)
     assert node.raw.has_ready()
@@ -100,7 +102,7 @@ def test_read_states_make_a_ready() -> None:
         pytest.param(lambda node: node.status(), id="a look at it"),
     ],
 )
-def test_what_makes_none(move: Callable[[RawNode], object]) -> None:
+def test_calls_without_output_produce_no_ready(move: Callable[[RawNode], object]) -> None:
     node = follower()
     move(node.raw)
     assert not node.raw.has_ready()
@@ -121,7 +123,9 @@ def test_what_makes_none(move: Callable[[RawNode], object]) -> None:
         pytest.param(lambda node: None, False, None, id="nothing"),
     ],
 )
-def test_what_must_be_synced(move: Callable[[RawNode], object], must_sync: bool, hard_state: HardState | None) -> None:
+def test_must_sync_is_set_only_for_entries_term_vote_or_snapshot(
+    move: Callable[[RawNode], object], must_sync: bool, hard_state: HardState | None
+) -> None:
     node = follower()
     move(node.raw)
     ready = node.raw.ready()
@@ -136,7 +140,7 @@ def test_a_vote_in_the_present_term_must_be_synced() -> None:
     assert (ready.hard_state, ready.must_sync) == (HardState(1, 2, 0), True)
 
 
-def test_states_are_told_when_they_change() -> None:
+def test_ready_has_a_soft_state_only_when_role_or_leader_changes() -> None:
     node = host()
     told: list[SoftState | None] = []
     node.raw.campaign()
@@ -158,14 +162,14 @@ def test_states_are_told_when_they_change() -> None:
     ]
 
 
-def test_a_state_that_changed_and_changed_back_is_not_told() -> None:
+def test_ready_omits_a_soft_state_that_changed_and_changed_back() -> None:
     node = follower()
     node.raw.forget_leader()
     node.raw.step(heartbeat(1))
     assert node.raw.ready().soft_state is None
 
 
-def test_all_messages_of_a_ready_leave_after_its_write() -> None:
+def test_ready_lists_heartbeat_responses_before_append_responses() -> None:
     """First those that promise nothing, then those that do, each in the order in which they arose."""
     node = follower()
     node.raw.step(append(1, (1, 2), log_of([1], 3)))
@@ -181,7 +185,7 @@ def test_all_messages_of_a_ready_leave_after_its_write() -> None:
     ]
 
 
-def test_messages_to_itself_are_not_the_application_s() -> None:
+def test_ready_omits_self_addressed_messages() -> None:
     node = host(pre_vote=False)
     node.raw.campaign()
     assert [m.to for m in node.raw.ready().messages] == [2, 3]
@@ -198,7 +202,7 @@ def test_a_ready_is_not_changed_by_what_comes_after_it() -> None:
     assert repr(ready) == shown
 
 
-def test_the_node_goes_on_between_ready_and_advance() -> None:
+def test_node_accepts_input_between_ready_and_advance() -> None:
     node = leader()
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -226,7 +230,7 @@ def test_advance_may_make_the_next_ready() -> None:
     assert [entry.data for entry in node.take().committed_entries] == [b"x"]
 
 
-def test_asynchronously_a_ready_waits_for_no_other() -> None:
+def test_ready_does_not_wait_for_earlier_writes_with_async_storage_writes() -> None:
     node = leader(async_storage_writes=True)
     for _ in range(3):
         node.raw.propose(b"x")
@@ -236,7 +240,7 @@ def test_asynchronously_a_ready_waits_for_no_other() -> None:
     assert node.data() == [b"x"] * 3
 
 
-def test_an_unneeded_ready_brings_nothing_and_is_advanced_like_any() -> None:
+def test_ready_of_an_idle_node_is_empty_and_can_be_advanced() -> None:
     node = follower()
     assert node.raw.ready() == Ready()
     node.raw.advance()
@@ -246,7 +250,7 @@ def test_an_unneeded_ready_brings_nothing_and_is_advanced_like_any() -> None:
 # Beginnings
 
 
-def test_a_cluster_is_founded() -> None:
+def test_bootstrap_commits_one_conf_change_per_peer_and_sets_the_voters() -> None:
     """Every founding member finds the others in its log, and acts on them before they are applied."""
     node = Host(config_of(1, MemoryStorage()))
     node.raw.bootstrap([Peer(1, b"at one"), Peer(2), Peer(3)])
@@ -277,7 +281,7 @@ def test_founding_members_elect_a_leader(async_storage_writes: bool) -> None:
     assert cluster[2].term == 2
 
 
-def test_the_first_leader_of_a_founded_cluster_may_change_it_at_once() -> None:
+def test_first_leader_after_bootstrap_can_change_membership_at_once() -> None:
     """What came before it is applied already."""
     cluster = Cluster()
     for id in (1, 2, 3):
@@ -292,7 +296,7 @@ def test_the_first_leader_of_a_founded_cluster_may_change_it_at_once() -> None:
 # Restarts
 
 
-def test_a_restart_tells_nothing_that_is_on_disk() -> None:
+def test_restart_produces_no_ready_for_already_persisted_state() -> None:
     node = host((1, 2), term=3, vote=2, commit=0)
     assert not node.raw.has_ready()
     assert node.raw.ready() == Ready()
@@ -305,7 +309,7 @@ def test_a_restart_hands_committed_entries_out_again() -> None:
     assert (ready.hard_state, ready.entries, ready.must_sync) == (None, [], False)
 
 
-def test_a_restart_leaves_out_what_is_applied_durably() -> None:
+def test_restart_does_not_redeliver_entries_up_to_the_applied_index() -> None:
     node = host((1, 1, 2), commit=3, applied=2)
     assert [entry.index for entry in node.raw.ready().committed_entries] == [3]
 
@@ -337,7 +341,7 @@ def test_a_restart_remembers_what_was_written_and_nothing_else() -> None:
     assert node.data() == [b"a", b"b"]
 
 
-def test_everybody_restarts() -> None:
+def test_cluster_keeps_its_data_and_commits_after_all_nodes_restart() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.propose(1, b"a", b"b")
@@ -363,7 +367,7 @@ def test_a_commit_index_that_was_not_written_is_learned_again() -> None:
 # A look from outside
 
 
-def test_the_status_of_a_leader_shows_everybody() -> None:
+def test_leader_status_reports_its_state_and_the_progress_of_every_member() -> None:
     node = leader(learners=(4,))
     follow(node, 2)
     node.tick()
@@ -388,7 +392,7 @@ def test_the_status_of_a_leader_shows_everybody() -> None:
     )
 
 
-def test_the_status_of_a_follower_shows_itself() -> None:
+def test_follower_status_has_the_configuration_but_no_progress() -> None:
     node = follower()
     status = node.raw.status()
     assert (status.progress, status.quorum_recently_active, status.committed_in_term) == ({}, False, False)
@@ -411,7 +415,7 @@ def test_a_status_does_not_change_with_its_node() -> None:
 
 @pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 9])
-def test_a_cluster_agrees(size: int, async_storage_writes: bool) -> None:
+def test_all_nodes_apply_all_proposals_in_the_same_order(size: int, async_storage_writes: bool) -> None:
     cluster = Cluster(tuple(range(1, size + 1)), async_storage_writes=async_storage_writes, max_inflight_msgs=2)
     cluster.tick(30)
     lead = cluster.leader()
@@ -425,7 +429,7 @@ def test_a_cluster_agrees(size: int, async_storage_writes: bool) -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
-def test_an_idle_cluster_only_beats(pre_vote: bool) -> None:
+def test_idle_cluster_exchanges_only_heartbeats(pre_vote: bool) -> None:
     cluster = Cluster(pre_vote=pre_vote)
     cluster.tick(40)
     cluster.delivered.clear()

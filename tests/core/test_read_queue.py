@@ -27,7 +27,7 @@ def test_reads_leave_in_the_order_of_their_arrival() -> None:
     assert queue.last == 3
 
 
-def test_a_position_that_was_passed_releases_nothing() -> None:
+def test_releasing_an_already_released_position_returns_no_reads() -> None:
     queue = asked(b"a", b"b")
     queue.release(2)
     queue.add(PendingRead(1, b"c", 7))
@@ -36,20 +36,20 @@ def test_a_position_that_was_passed_releases_nothing() -> None:
     assert len(queue) == 1
 
 
-def test_a_position_that_was_never_given_releases_what_there_is() -> None:
+def test_releasing_beyond_the_last_position_returns_all_reads() -> None:
     """Without voters, nobody's confirmation is missing."""
     queue = asked(b"a")
     assert contexts(queue.release(2**62)) == [b"a"]
     assert queue.last == 1
 
 
-def test_one_context_may_wait_twice() -> None:
+def test_reads_with_the_same_context_are_queued_separately() -> None:
     queue = asked(b"a", b"a")
     assert contexts(queue.release(1)) == [b"a"]
     assert len(queue) == 1
 
 
-def test_a_confirmation_counts_for_all_reads_before_it_and_does_not_go_back() -> None:
+def test_acknowledge_keeps_the_highest_position_of_each_node() -> None:
     queue = asked(b"a", b"b", b"c")
     queue.acknowledge(2, 3)
     queue.acknowledge(2, 1)
@@ -58,7 +58,7 @@ def test_a_confirmation_counts_for_all_reads_before_it_and_does_not_go_back() ->
     assert queue.acked == {2: 3, 3: 2}
 
 
-def test_a_read_knows_who_asked_and_what_was_committed() -> None:
+def test_released_read_keeps_its_sender_context_and_index() -> None:
     queue = ReadQueue()
     queue.add(PendingRead(3, b"a", 7))
     (read,) = queue.release(1)
@@ -66,7 +66,7 @@ def test_a_read_knows_who_asked_and_what_was_committed() -> None:
 
 
 @given(st.lists(st.one_of(st.none(), st.integers(0, 30)), max_size=40))
-def test_like_a_list(calls: list[int | None]) -> None:
+def test_add_and_release_match_a_list_model(calls: list[int | None]) -> None:
     """None asks, a number releases up to there."""
     queue = ReadQueue()
     added: list[bytes] = []

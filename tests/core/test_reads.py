@@ -85,7 +85,7 @@ def test_a_read_is_no_earlier_than_the_commit_index_when_it_was_asked() -> None:
     assert node.read_states == [ReadState(1, b"r")]
 
 
-def test_a_read_is_no_earlier_than_what_is_committed_and_not_applied_yet() -> None:
+def test_read_index_includes_committed_but_unapplied_entries() -> None:
     node = ready_leader()
     node.raw.propose(b"x")
     node.settle()
@@ -110,7 +110,7 @@ def test_a_confirmation_holds_for_all_reads_before_it() -> None:
     assert [state.context for state in node.read_states] == [b"a", b"b", b"c"]
 
 
-def test_a_context_may_be_repeated() -> None:
+def test_read_with_a_repeated_context_needs_its_own_confirmation() -> None:
     """As in the reference since 3.7: it is another read, and an earlier confirmation does not answer it."""
     node = ready_leader()
     node.raw.read_index(b"r")
@@ -127,7 +127,7 @@ def test_a_context_may_be_repeated() -> None:
     assert node.read_states == [ReadState(1, b"r"), ReadState(2, b"r")]
 
 
-def test_a_quorum_of_five_is_three() -> None:
+def test_read_needs_confirmation_by_three_of_five_voters() -> None:
     node = leader(voters=(1, 2, 3, 4, 5))
     follow(node, 2, 3)
     node.raw.read_index(b"r")
@@ -158,7 +158,7 @@ def test_a_joint_configuration_confirms_with_both_halves() -> None:
     assert len(node.read_states) == 1
 
 
-def test_every_heartbeat_carries_the_latest_position_while_reads_wait() -> None:
+def test_heartbeats_carry_the_latest_read_number_while_reads_wait() -> None:
     """So that a lost heartbeat loses no read."""
     node = ready_leader()
     assert contexts(node.tick()) == [(2, b""), (3, b"")]
@@ -171,7 +171,7 @@ def test_every_heartbeat_carries_the_latest_position_while_reads_wait() -> None:
     assert contexts(node.tick()) == [(2, b""), (3, b"")]
 
 
-def test_heartbeat_answers_without_a_position_confirm_nothing() -> None:
+def test_heartbeat_responses_without_a_context_confirm_no_read() -> None:
     node = ready_leader()
     node.raw.read_index(b"r")
     node.settle()
@@ -179,7 +179,7 @@ def test_heartbeat_answers_without_a_position_confirm_nothing() -> None:
     assert node.read_states == []
 
 
-def test_an_answer_follows_the_append_of_the_same_heartbeat_answer() -> None:
+def test_heartbeat_response_triggers_msg_app_before_msg_read_index_resp() -> None:
     node = ready_leader()
     node.raw.propose(b"x")
     node.settle()
@@ -229,7 +229,7 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     assert (answer.to, answer.index, answer.entries) == (3, 3, [Entry(data=b"b")])
 
 
-def test_reads_that_wait_for_it_are_answered_by_a_lease_at_once() -> None:
+def test_postponed_lease_read_is_answered_at_the_first_commit_of_the_term() -> None:
     node = leader((1,), read_only_option=LEASE_BASED, bounded_lease=False, lease_survives_restart=False)
     node.raw.read_index(b"r")
     assert node.read_states == []
@@ -240,7 +240,7 @@ def test_reads_that_wait_for_it_are_answered_by_a_lease_at_once() -> None:
 # By a lease
 
 
-def test_a_lease_answers_at_once() -> None:
+def test_lease_read_is_answered_without_a_heartbeat_round() -> None:
     node = ready_leader(read_only_option=LEASE_BASED, bounded_lease=False, lease_survives_restart=False)
     node.raw.read_index(b"r")
     assert node.settle() == []
@@ -262,7 +262,7 @@ def test_a_follower_passes_a_read_on_and_hands_out_the_answer() -> None:
     assert cluster[1].read_states == []
 
 
-def test_what_a_follower_passes_on_carries_no_term() -> None:
+def test_forwarded_read_request_carries_no_term() -> None:
     node = host(term=3)
     node.step(heartbeat(3))
     node.raw.read_index(b"r")
@@ -283,7 +283,7 @@ def test_a_follower_that_asks_twice_is_answered_twice() -> None:
     assert node.raw.status().anomalies.ignored_read_answers == 1
 
 
-def test_an_answer_that_arrives_when_no_leader_is_known_is_good() -> None:
+def test_follower_accepts_a_read_response_after_forget_leader() -> None:
     """It was given by the leader of this term."""
     node = host(term=3)
     node.step(heartbeat(3))
@@ -332,7 +332,7 @@ def _full_of_postponed() -> Host:
         pytest.param(_full_of_postponed(), ReadDropReason.TOO_MANY, id="too many that wait for a commit"),
     ],
 )
-def test_a_read_that_cannot_leave_is_refused(node: Host, reason: ReadDropReason) -> None:
+def test_read_is_dropped_without_a_leader_or_with_too_many_pending(node: Host, reason: ReadDropReason) -> None:
     before = node.raw.export_state()
     with pytest.raises(ReadDroppedError) as caught:
         node.raw.read_index(b"r")
@@ -342,7 +342,7 @@ def test_a_read_that_cannot_leave_is_refused(node: Host, reason: ReadDropReason)
     assert node.raw.status().anomalies.dropped_reads == 1
 
 
-def test_without_a_limit_any_number_may_wait() -> None:
+def test_max_pending_reads_of_zero_means_no_limit() -> None:
     node = ready_leader(max_pending_reads=0)
     for number in range(300):
         node.raw.read_index(b"%d" % number)
@@ -384,7 +384,7 @@ def test_an_aborted_read_alone_is_no_reason_for_a_ready() -> None:
     assert node.raw.ready().aborted_reads == ()
 
 
-def test_numbers_start_anew_with_each_leadership() -> None:
+def test_read_numbers_restart_each_term_and_old_confirmations_are_ignored() -> None:
     """A confirmation of the earlier one, in another term, confirms nothing."""
     node = ready_leader()
     node.raw.read_index(b"a")
@@ -401,7 +401,7 @@ def test_numbers_start_anew_with_each_leadership() -> None:
     assert [state.context for state in node.read_states] == [b"b"]
 
 
-def test_released_reads_that_were_not_handed_out_yet_survive_a_deposition() -> None:
+def test_confirmed_read_is_still_delivered_after_the_leader_steps_down() -> None:
     """They were confirmed in time."""
     node = ready_leader()
     node.raw.read_index(b"r")
@@ -414,7 +414,7 @@ def test_released_reads_that_were_not_handed_out_yet_survive_a_deposition() -> N
 # Lone voters
 
 
-def test_a_lone_voter_answers_without_asking() -> None:
+def test_single_voter_answers_a_read_without_heartbeat_responses() -> None:
     node = leader(voters=(1,), learners=(2,))
     node.settle()
     node.raw.read_index(b"r")
@@ -423,7 +423,7 @@ def test_a_lone_voter_answers_without_asking() -> None:
 
 
 @pytest.mark.parametrize("learners", [(), (2,)], ids=["alone", "with a learner that is down"])
-def test_a_lone_voter_s_lease_takes_no_memory(learners: tuple[int, ...]) -> None:
+def test_single_voter_with_a_lease_accumulates_no_pending_reads(learners: tuple[int, ...]) -> None:
     """Nobody answers its heartbeats, and nothing waits for that."""
     node = leader(
         voters=(1,),
@@ -439,7 +439,7 @@ def test_a_lone_voter_s_lease_takes_no_memory(learners: tuple[int, ...]) -> None
     assert node.read_states == [ReadState(1, b"r")]
 
 
-def test_one_voter_in_a_joint_configuration_answers_without_the_others() -> None:
+def test_sole_voter_of_a_joint_configuration_answers_a_read_at_once() -> None:
     """The learner that joins may not run yet."""
     node = leader(conf_state=ConfState((1,), (2,), (1,)))
     node.settle()
@@ -448,7 +448,7 @@ def test_one_voter_in_a_joint_configuration_answers_without_the_others() -> None
     assert node.read_states == [ReadState(1, b"r")]
 
 
-def test_a_removed_leader_asks_the_one_voter_that_is_left() -> None:
+def test_removed_leader_needs_the_remaining_voter_to_confirm_a_read() -> None:
     node = ready_leader(voters=(1, 2), step_down_on_removal=False)
     node.raw.propose_conf_change(change("r1"))
     node.settle()
@@ -461,7 +461,7 @@ def test_a_removed_leader_asks_the_one_voter_that_is_left() -> None:
     assert node.read_states == [ReadState(2, b"r")]
 
 
-def test_a_change_of_the_quorum_does_not_answer_what_nobody_has_confirmed() -> None:
+def test_removing_a_voter_does_not_release_an_unconfirmed_read() -> None:
     """The next heartbeat answer does."""
     node = leader(voters=(1, 2, 3))
     follow(node, 2)
@@ -500,7 +500,7 @@ def test_a_leader_that_was_replaced_unawares_serves_no_read() -> None:
 
 
 @pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
-def test_reads_from_everywhere(async_storage_writes: bool) -> None:
+def test_reads_are_answered_on_leader_followers_and_learners(async_storage_writes: bool) -> None:
     cluster = Cluster((1, 2, 3), (4,), async_storage_writes=async_storage_writes)
     cluster.elect(2)
     for id in cluster.hosts:
@@ -536,7 +536,7 @@ def test_a_read_that_waits_is_answered_when_its_leader_is_the_only_voter_left(on
     assert node.raw.status().pending_reads == (0 if on else 1)
 
 
-def test_a_read_is_answered_by_what_the_new_quorum_has_confirmed_before() -> None:
+def test_earlier_confirmations_release_a_read_when_the_quorum_shrinks() -> None:
     """Of five voters two have confirmed it; of the three that are left they are a quorum."""
     node = leader(voters=(1, 2, 3, 4, 5))
     node.step(*[acked(node.last, node.term, from_=id) for id in (2, 3)])
@@ -561,7 +561,7 @@ def test_a_read_is_answered_by_what_the_new_quorum_has_confirmed_before() -> Non
         pytest.param(False, False, id="leads on, as in the reference"),
     ],
 )
-def test_a_read_that_waits_when_its_leader_is_removed(steps_down: bool, on: bool) -> None:
+def test_removed_leader_aborts_a_pending_read_only_when_stepping_down(steps_down: bool, on: bool) -> None:
     """Of five voters 2 alone is left, and has confirmed it before. A leader that steps down says that it will not be
     answered.
     """
@@ -585,7 +585,7 @@ def test_a_read_that_waits_when_its_leader_is_removed(steps_down: bool, on: bool
 
 
 @pytest.mark.parametrize("on", [True, False], ids=["answered", "as in the reference"])
-def test_a_forwarded_read_is_answered_to_who_asked_when_the_quorum_shrinks(on: bool) -> None:
+def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> None:
     """2 asked, and its own answer to the heartbeat is lost. It hears although it is no member any more."""
     node = leader(voters=(1, 2), recheck_reads=on)
     node.step(acked(node.last, node.term))
@@ -596,7 +596,7 @@ def test_a_forwarded_read_is_answered_to_who_asked_when_the_quorum_shrinks(on: b
     assert [(m.to, m.index, m.entries[0].data) for m in answers] == ([(2, 1, b"r")] if on else [])
 
 
-def test_a_lease_is_renewed_by_what_the_new_quorum_has_answered() -> None:
+def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> None:
     """Of four voters 1 and 2 have answered a round of heartbeats. Without 4, who is demoted, they are a quorum."""
     node = leader(voters=(1, 2, 3, 4), read_only_option=LEASE_BASED, lease_survives_restart=False)
     follow(node, 2, 3)
@@ -630,7 +630,7 @@ def test_a_read_that_was_postponed_is_taken_up_when_the_shrunk_quorum_commits() 
     assert [state.context for state in node.read_states] == [b"postponed"]
 
 
-def test_the_oldest_forwarded_read_makes_room_and_is_told() -> None:
+def test_oldest_forwarded_read_is_aborted_beyond_max_pending_reads() -> None:
     node = host((1,), max_pending_reads=2)
     node.step(heartbeat(1))
     for context in (b"first", b"second", b"third"):

@@ -27,7 +27,7 @@ from raftpb import ConfChange, ConfChangeType, ConfState, Entry, Message, Messag
 from raftpb.message import SnapshotMetadata
 
 
-def test_duties_are_done_in_order() -> None:
+def test_duties_run_in_the_order_persist_send_apply_change_role() -> None:
     lone = Lone(DurableApp())
     lone.append(b"a", commit=2)
     lone.loop.run()
@@ -38,7 +38,7 @@ def test_duties_are_done_in_order() -> None:
 
 
 @MODES
-def test_duties_are_not_called_in_vain(is_async: bool) -> None:
+def test_duties_are_called_only_when_they_have_work(is_async: bool) -> None:
     lone = Lone(DurableApp(), is_async=is_async)
     lone.append()
     lone.loop.run()
@@ -52,7 +52,7 @@ def test_duties_are_not_called_in_vain(is_async: bool) -> None:
 
 
 @MODES
-def test_a_group_replicates(is_async: bool) -> None:
+def test_every_node_applies_the_proposed_entries_in_order(is_async: bool) -> None:
     group = Group(is_async=is_async)
     group.write(b"a", b"b")
     group.write(b"c")
@@ -75,7 +75,7 @@ def test_a_channel_is_kept_until_the_membership_changes() -> None:
 
 
 @MODES
-def test_a_missing_duty_is_named(is_async: bool) -> None:
+def test_missing_apply_duty_raises_not_implemented_error(is_async: bool) -> None:
     class Mute(Duties):
         pass
 
@@ -91,7 +91,7 @@ def test_a_missing_duty_is_named(is_async: bool) -> None:
 
 
 @MODES
-def test_a_slow_write_holds_back_what_depends_on_it(is_async: bool) -> None:
+def test_unfinished_write_delays_the_append_response_and_apply(is_async: bool) -> None:
     lone = Lone(DurableApp(), is_async=is_async)
     lone.app.is_slow = True
     lone.append(b"a", commit=2)
@@ -111,7 +111,7 @@ def test_a_slow_write_holds_back_what_depends_on_it(is_async: bool) -> None:
     assert lone.log.last_index() == 2
 
 
-def test_writes_count_in_their_order() -> None:
+def test_writes_finished_out_of_order_are_acknowledged_in_order() -> None:
     lone = Lone(DurableApp(), is_async=True)
     lone.app.is_slow = True
     lone.append(b"a")
@@ -160,13 +160,13 @@ def test_a_log_may_be_in_a_storage_of_the_application() -> None:
         driven.make_snapshot(b"")
 
 
-def test_a_log_that_the_loop_cannot_write_is_refused() -> None:
+def test_add_rejects_a_log_that_the_loop_cannot_write() -> None:
     with pytest.raises(MisuseError, match="pass None, and save in persist"):
         ReadyLoop().add(RawNode(config_of(1, MemoryStorage())), object(), App())
 
 
 @pytest.mark.parametrize("duty", ["persist", "apply", "restore"])
-def test_a_duty_that_would_have_to_be_awaited_is_not_skipped(duty: str) -> None:
+def test_async_def_duty_raises_misuse_error(duty: str) -> None:
     async def never_run(self, value): ...
 
     log, loop = MemoryStorage(), ReadyLoop()
@@ -182,14 +182,14 @@ def test_a_duty_that_would_have_to_be_awaited_is_not_skipped(duty: str) -> None:
         run()
 
 
-def test_a_log_needs_a_place() -> None:
+def test_add_requires_a_log_or_a_persist_duty() -> None:
     node = RawNode(config_of(1, MemoryStorage()))
     with pytest.raises(MisuseError, match=r"App has no persist\(\), and no log was given"):
         ReadyLoop().add(node, None, App())
 
 
 @pytest.mark.slow
-def test_nodes_rest_until_they_are_called() -> None:
+def test_idle_node_becomes_active_only_when_called() -> None:
     loop = ReadyLoop()
     logs = [MemoryStorage() for _ in range(5000)]
     nodes = [RawNode(config_of(1, log)) for log in logs]
@@ -204,7 +204,7 @@ def test_nodes_rest_until_they_are_called() -> None:
     assert driven[4321].conf_state == ConfState((1,))
 
 
-def test_nodes_take_turns_if_there_is_a_limit() -> None:
+def test_run_with_a_limit_spreads_the_work_over_several_calls() -> None:
     group = Group()
     group.nodes[1].propose(b"a")
     readies = 1
@@ -214,7 +214,7 @@ def test_nodes_take_turns_if_there_is_a_limit() -> None:
     assert readies > 3
 
 
-def test_nodes_go_on_without_one_that_failed() -> None:
+def test_other_nodes_continue_after_a_node_fails_in_apply() -> None:
     class Fragile(App):
         def apply(self, entries: list[Entry]) -> None:
             if entries[-1].data == b"bad":
@@ -235,7 +235,7 @@ def test_nodes_go_on_without_one_that_failed() -> None:
 
 
 @MODES
-def test_a_duty_may_propose(is_async: bool) -> None:
+def test_proposals_made_inside_the_apply_callback_are_replicated(is_async: bool) -> None:
     class Counting(App):
         def apply(self, entries: list[Entry]) -> None:
             super().apply(entries)
@@ -247,7 +247,7 @@ def test_a_duty_may_propose(is_async: bool) -> None:
     assert group.apps[2].state == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_a_duty_may_not_run_the_loop() -> None:
+def test_running_the_loop_inside_a_callback_raises_misuse_error() -> None:
     caught: list[int] = []
 
     class Nested(App):
@@ -266,7 +266,7 @@ def test_a_duty_may_not_run_the_loop() -> None:
 
 
 @MODES
-def test_a_duty_may_remove_its_node(is_async: bool) -> None:
+def test_apply_callback_can_remove_its_node_from_the_loop(is_async: bool) -> None:
     class Leaving(App):
         def apply(self, entries: list[Entry]) -> None:
             super().apply(entries)
@@ -281,7 +281,7 @@ def test_a_duty_may_remove_its_node(is_async: bool) -> None:
         group.loop.remove(group.driven[2])
 
 
-def test_a_node_that_was_removed_is_the_applications_again() -> None:
+def test_loop_does_not_handle_the_ready_of_a_removed_node() -> None:
     lone = Lone(App())
     lone.loop.remove(lone.driven)
     lone.append(b"a")
@@ -292,7 +292,7 @@ def test_a_node_that_was_removed_is_the_applications_again() -> None:
 
 @pytest.mark.parametrize("id", [1, 3], ids=["leader", "follower"])
 @MODES
-def test_reads_see_what_was_written_before(id: int, is_async: bool) -> None:
+def test_read_index_sees_earlier_committed_writes(id: int, is_async: bool) -> None:
     group = Group(is_async=is_async)
     group.nodes[1].propose(b"a")
     group.nodes[id].read_index(b"now")
@@ -303,7 +303,7 @@ def test_reads_see_what_was_written_before(id: int, is_async: bool) -> None:
     assert [context for context, _ in group.apps[id].reads] == [b"now", b"later"]
 
 
-def test_a_message_that_is_refused_does_no_harm() -> None:
+def test_node_keeps_working_after_receive_rejects_a_message() -> None:
     lone = Lone(App())
     hup = Message(MessageType.MsgHup, 1, 2, 1)
     lone.driven.receive([hup, Message(MessageType.MsgProp, 1, 2, 0, entries=[Entry(data=b"nobody leads")])])
@@ -316,7 +316,7 @@ def test_a_message_that_is_refused_does_no_harm() -> None:
     assert lone.app.state == [b"a"]
 
 
-def test_a_storage_that_fails_while_a_message_is_taken_is_no_fault_of_the_sender() -> None:
+def test_storage_error_while_stepping_a_message_fails_the_node() -> None:
     storage = OwnStorage()
     node, loop = RawNode(config_of(1, storage)), ReadyLoop()
     driven = loop.add(node, None, DurableApp())
@@ -344,7 +344,7 @@ def test_a_read_waits_until_its_index_is_applied() -> None:
     assert lone.app.reads == [(b"early", 1)]
 
 
-def test_a_read_that_waits_for_a_snapshot_is_answered_when_that_is_there() -> None:
+def test_read_waiting_for_a_snapshot_is_answered_once_the_snapshot_is_durable() -> None:
     """The next Ready may be long in coming."""
     lone = Lone(DurableApp(), is_async=True)
     lone.append()
@@ -362,7 +362,7 @@ def test_a_read_that_waits_for_a_snapshot_is_answered_when_that_is_there() -> No
     assert lone.app.reads == [(b"read", 2)]
 
 
-def test_reads_that_were_given_up_are_named() -> None:
+def test_aborted_reads_are_reported_to_the_application() -> None:
     group = Group()
     group.apps[1].nodes = {}
     group.nodes[1].read_index(b"lost")
@@ -373,7 +373,7 @@ def test_reads_that_were_given_up_are_named() -> None:
 
 
 @MODES
-def test_membership_changes_are_carried_out_among_the_entries(is_async: bool) -> None:
+def test_conf_changes_are_applied_in_log_order_with_normal_entries(is_async: bool) -> None:
     group = Group(is_async=is_async)
     group.nodes[1].propose(b"a")
     group.nodes[1].propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 4))
@@ -385,7 +385,7 @@ def test_membership_changes_are_carried_out_among_the_entries(is_async: bool) ->
     assert group.nodes[1].status().progress.keys() == {1, 2, 3, 4}
 
 
-def test_an_impossible_change_is_skipped() -> None:
+def test_invalid_conf_change_is_skipped_and_its_error_reported() -> None:
     group = Group(1, disable_conf_change_validation=True)
     group.nodes[1].propose_conf_change(ConfChange(ConfChangeType.ConfChangeRemoveNode, 1))
     group.write(b"a")
@@ -407,7 +407,7 @@ def test_an_application_may_reject_a_change() -> None:
     assert len(group.apps[1].changes) == 3
 
 
-def test_changes_that_the_leader_refuses_are_named() -> None:
+def test_refused_conf_changes_are_reported_to_the_application() -> None:
     group = Group()
     for id in (4, 5):
         group.nodes[1].propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, id))
@@ -416,7 +416,7 @@ def test_changes_that_the_leader_refuses_are_named() -> None:
 
 
 @MODES
-def test_a_snapshot_brings_back_a_follower_that_was_away(is_async: bool) -> None:
+def test_lagging_follower_catches_up_from_a_snapshot(is_async: bool) -> None:
     group = Group(kinds={3: DurableApp}, is_async=is_async)
     away = group.nodes.pop(3)
     group.write(b"a", b"b")
@@ -432,7 +432,7 @@ def test_a_snapshot_brings_back_a_follower_that_was_away(is_async: bool) -> None
 
 
 @pytest.mark.parametrize("view", [lambda state: state, memoryview], ids=["bytearray", "memoryview"])
-def test_an_own_log_gets_a_copy_of_the_state(view) -> None:
+def test_make_snapshot_copies_mutable_data_for_a_custom_log(view) -> None:
     class OwnLog:
         def __getattr__(self, name):
             return getattr(memory, name)
@@ -447,7 +447,7 @@ def test_an_own_log_gets_a_copy_of_the_state(view) -> None:
     assert snapshot.data == b"old"
 
 
-def test_a_snapshot_takes_the_channel_that_is_there() -> None:
+def test_snapshot_is_sent_over_the_existing_channel() -> None:
     """Another one might be another connection, and the order between the two would be lost."""
     group = Group()
     away = group.nodes.pop(3)
@@ -477,7 +477,7 @@ def test_a_lost_snapshot_is_sent_again() -> None:
     assert group.apps[3].state == [b"a"]
 
 
-def test_a_snapshot_that_is_still_on_its_way_is_reported_by_the_application() -> None:
+def test_snapshot_in_flight_is_resent_only_after_a_reported_failure() -> None:
     class Patient(App):
         def send_snapshot(self, message: Message) -> bool | None:
             self.calls.append("send_snapshot")
@@ -496,7 +496,7 @@ def test_a_snapshot_that_is_still_on_its_way_is_reported_by_the_application() ->
     assert group.apps[1].calls.count("send_snapshot") == 2
 
 
-def test_a_new_member_asks_for_a_snapshot() -> None:
+def test_leader_wants_a_new_snapshot_when_the_old_lacks_a_new_member() -> None:
     group = Group()
     group.write(b"a")
     group.driven[1].make_snapshot(b"a")
@@ -511,7 +511,7 @@ def test_a_new_member_asks_for_a_snapshot() -> None:
     assert group.apps[4].state == [b"a"]
 
 
-def test_a_snapshot_keeps_some_entries_for_those_a_little_behind() -> None:
+def test_make_snapshot_keeps_the_requested_number_of_entries() -> None:
     group = Group()
     group.write(b"a", b"b", b"c")
     last = group.driven[1].applied
@@ -531,7 +531,7 @@ class Choosy(DurableApp):
         return super().channel(to) if to in (2, 3) else None
 
 
-def test_nobody_has_to_know_whoever_asks_for_a_vote() -> None:
+def test_response_to_a_peer_without_a_channel_is_dropped() -> None:
     """A node that was removed, and does not know it, gets an answer that is dropped."""
     lone = Lone(Choosy())
     lone.append(b"a")
@@ -540,7 +540,7 @@ def test_nobody_has_to_know_whoever_asks_for_a_vote() -> None:
     assert {m.to for m in lone.app.sent} == {2}
 
 
-def test_a_node_that_failed_while_it_was_served_stays_so() -> None:
+def test_error_while_sending_after_a_write_fails_the_node() -> None:
     """It rested when the write ended; sending raises before the node is called again."""
 
     class Broken(DurableApp):
@@ -575,7 +575,7 @@ def test_a_node_that_has_failed_sends_nothing_when_its_write_ends() -> None:
     assert app.sent == []
 
 
-def test_a_write_that_ends_within_a_duty_counts_at_once() -> None:
+def test_write_finished_inside_a_duty_takes_effect_in_the_same_run() -> None:
     class Late(DurableApp):
         def change_role(self, soft_state: SoftState) -> None:
             for write in self.writes:

@@ -137,7 +137,7 @@ class RandomGroup:
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True], ids=["advance", "asynchronous writes"])
 @pytest.mark.parametrize("seed", range(6))
-def test_what_was_applied_anywhere_survives(seed: int, is_async: bool) -> None:
+def test_applied_entries_survive_random_crashes_and_message_loss(seed: int, is_async: bool) -> None:
     group = RandomGroup(seed, is_async)
     for _ in range(3000):
         group.step(is_calm=False)

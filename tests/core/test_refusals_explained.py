@@ -13,7 +13,7 @@ from raftpb import ConfChange, ConfChangeType, ConfChangeV2
 @pytest.mark.parametrize(
     "change", [ConfChange(ConfChangeType.ConfChangeRemoveNode, 1, context=b"id"), ConfChangeV2(context=b"id")]
 )
-def test_a_refusal_has_the_change_as_it_was_proposed(change):
+def test_refused_conf_change_carries_the_proposed_change(change):
     node = leader(voters=(1,))
     node.raw.propose_conf_change(change)
     (refused,) = node.take().refused_conf_changes
@@ -26,7 +26,7 @@ def test_a_refusal_has_the_change_as_it_was_proposed(change):
     ("takes_ready", "is_asynchronous", "cause"),
     [(True, False, "waits for advance()"), (False, False, "is not applied"), (True, True, "is not applied")],
 )
-def test_a_node_says_why_it_cannot_campaign(takes_ready, is_asynchronous, cause, caplog):
+def test_refused_campaign_logs_its_cause(takes_ready, is_asynchronous, cause, caplog):
     logger = logging.getLogger("pyraft")
     node = RawNode(config_of(1, MemoryStorage(), async_storage_writes=is_asynchronous, logger=logger))
     node.bootstrap([Peer(1)])

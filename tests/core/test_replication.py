@@ -54,7 +54,7 @@ def terms_of(node: Host) -> list[int]:
         pytest.param([], 0, (3, 3), [5], [], (3, True, 0, 0), id="nothing here"),
     ],
 )
-def test_what_an_append_does(
+def test_follower_accepts_a_matching_append_and_rejects_others_with_a_hint(
     terms: list[int],
     commit: int,
     prev: tuple[int, int],
@@ -71,7 +71,7 @@ def test_what_an_append_does(
 
 
 @pytest.mark.parametrize("commit", [0, 3], ids=["acknowledged", "committed"])
-def test_an_old_append_takes_nothing_away(commit: int) -> None:
+def test_stale_append_does_not_truncate_the_log_or_lower_the_commit_index(commit: int) -> None:
     """Messages may be delayed and repeated; what a later one brought stays."""
     node = host(term=1)
     early = append(1, (0, 0), log_of([1]), commit=0)
@@ -81,13 +81,13 @@ def test_an_old_append_takes_nothing_away(commit: int) -> None:
     assert node.commit == commit
 
 
-def test_entries_that_are_here_are_not_written_again() -> None:
+def test_entries_already_in_the_log_are_not_written_again() -> None:
     node = host((1, 1, 1))
     node.raw.step(append(1, (1, 1), log_of([1, 1, 1], 2)))
     assert [entry.index for entry in node.raw.ready().entries] == [4]
 
 
-def test_an_append_waits_for_the_disk_before_it_is_answered_and_a_heartbeat_does_not() -> None:
+def test_heartbeat_response_precedes_an_append_response_that_needs_a_sync() -> None:
     """Whatever came first: the answer that promises nothing goes first."""
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1])))
@@ -115,7 +115,7 @@ def appends(messages: Sequence[Message], to: int = 2) -> list[tuple[int, list[in
     ]
 
 
-def test_everybody_is_sent_what_is_appended_in_the_order_of_ids() -> None:
+def test_leader_sends_appends_to_all_peers_in_id_order() -> None:
     node = leader(voters=(1, 4, 2, 3), learners=(5,))
     follow(node, 2, 3, 4, 5)
     node.raw.propose(b"x")
@@ -124,7 +124,7 @@ def test_everybody_is_sent_what_is_appended_in_the_order_of_ids() -> None:
     assert {m.term for m in sent} == {1}
 
 
-def test_a_leader_counts_itself_when_its_own_disk_has_answered() -> None:
+def test_leader_counts_towards_the_quorum_only_after_its_write_is_durable() -> None:
     node = leader(voters=(1, 2))
     node.raw.propose(b"x")
     node.raw.step(acked(1, 1))
@@ -136,7 +136,7 @@ def test_a_leader_counts_itself_when_its_own_disk_has_answered() -> None:
     assert node.commit == 2
 
 
-def test_followers_may_have_what_the_leader_s_disk_has_not() -> None:
+def test_follower_quorum_commits_before_the_leader_write_is_durable() -> None:
     node = leader(voters=(1, 2, 3))
     follow(node, 2, 3)
     node.raw.propose(b"x")
@@ -147,7 +147,7 @@ def test_followers_may_have_what_the_leader_s_disk_has_not() -> None:
     assert node.progress(1).match == 1
 
 
-def test_learners_do_not_count() -> None:
+def test_learners_do_not_count_towards_the_commit_quorum() -> None:
     node = leader(voters=(1, 2), learners=(3, 4))
     follow(node, 3, 4)
     assert node.commit == 0
@@ -178,7 +178,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
     assert node.commit == 4
 
 
-def test_what_a_majority_has_may_be_replaced_until_then() -> None:
+def test_uncommitted_old_term_entry_on_a_majority_can_be_overwritten() -> None:
     """Thesis figure 3.7, step by step."""
     cluster = Cluster(
         (1, 2, 3, 4, 5), pre_vote=False, check_quorum=False, max_size_per_msg=0, max_committed_size_per_ready=99
@@ -213,7 +213,7 @@ def test_what_a_majority_has_may_be_replaced_until_then() -> None:
     assert all(each.data() == [] for each in cluster.hosts.values())
 
 
-def test_a_commit_is_told_at_once_and_once() -> None:
+def test_new_commit_index_is_sent_immediately_and_only_once() -> None:
     node = leader()
     sent = node.step(acked(1, 1))
     assert appends(sent) == [(1, [], 1)]
@@ -223,7 +223,7 @@ def test_a_commit_is_told_at_once_and_once() -> None:
     assert node.step(acked(1, 1), acked(1, 1, from_=3)) == []
 
 
-def test_a_commit_that_is_on_its_way_is_not_told_again() -> None:
+def test_commit_index_in_flight_is_not_sent_again() -> None:
     """The append that is under way with entry 3 carries commit index 2 already."""
     node = leader()
     follow(node, 2, 3)
@@ -235,7 +235,7 @@ def test_a_commit_that_is_on_its_way_is_not_told_again() -> None:
     assert appends(node.step(acked(2, 1, from_=3)), 3) == []
 
 
-def test_a_heartbeat_takes_back_what_a_follower_was_told() -> None:
+def test_commit_index_is_resent_after_a_heartbeat_lowers_sent_commit() -> None:
     """It tells less, and may have overtaken what told more: an acknowledgement then makes the leader repeat it."""
     node = leader()
     follow(node, 2, 3)
@@ -249,7 +249,7 @@ def test_a_heartbeat_takes_back_what_a_follower_was_told() -> None:
     assert appends(node.step(acked(2, 1))) == [(2, [], 2)]
 
 
-def test_heartbeats_go_to_everybody_in_the_order_of_ids_and_in_their_time() -> None:
+def test_heartbeats_go_to_all_peers_in_id_order_every_heartbeat_tick() -> None:
     node = leader(voters=(1, 3, 2), learners=(4,), heartbeat_tick=3)
     follow(node, 2, 3, 4)
     sent = [node.tick() for _ in range(6)]
@@ -297,7 +297,7 @@ def test_a_probed_follower_gets_one_message_with_entries_at_a_time() -> None:
     assert str(node.progress(2)) == "StateReplicate match=1 next=3 inflight=1"
 
 
-def test_empty_appends_do_not_hold_a_probe_up() -> None:
+def test_empty_append_does_not_pause_a_probed_follower() -> None:
     node = leader()
     follow(node, 2, 3)
     node.raw.report_unreachable(2)
@@ -307,7 +307,7 @@ def test_empty_appends_do_not_hold_a_probe_up() -> None:
         assert str(node.progress(2)) == "StateProbe match=1 next=2"
 
 
-def test_the_window_is_counted_in_messages() -> None:
+def test_max_inflight_msgs_limits_unacknowledged_appends() -> None:
     node = leader(max_inflight_msgs=2, voters=(1, 2, 3))
     follow(node, 2, 3)
     for _ in range(4):
@@ -318,7 +318,7 @@ def test_the_window_is_counted_in_messages() -> None:
     assert appends(node.step(acked(2, 1))) == [(3, [4, 5], 2)]
 
 
-def test_the_window_is_counted_in_payload_bytes() -> None:
+def test_max_inflight_bytes_limits_unacknowledged_payload() -> None:
     node = leader(max_inflight_bytes=10, max_size_per_msg=10)
     follow(node, 2, 3)
     for _ in range(4):
@@ -345,7 +345,7 @@ def test_a_full_window_whose_messages_were_lost_is_reopened_by_a_heartbeat() -> 
     assert str(node.progress(2)) == "StateProbe match=1 next=2 paused"
 
 
-def test_a_heartbeat_answer_of_a_follower_that_has_everything_brings_nothing() -> None:
+def test_heartbeat_response_of_an_up_to_date_follower_triggers_no_append() -> None:
     node = leader()
     follow(node, 2, 3)
     assert node.step(beat_back(1)) == []

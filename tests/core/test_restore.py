@@ -72,7 +72,7 @@ def replay(conf_state: ConfState, last_index: int) -> tuple[Configuration, Sorte
         pytest.param(ConfState([2**63 - 1]), "voters=(7fffffffffffffff)", id="the largest id"),
     ],
 )
-def test_restore(conf_state: ConfState, text: str) -> None:
+def test_restore_rebuilds_configuration_and_progress_from_a_conf_state(conf_state: ConfState, text: str) -> None:
     config, progress = restore(conf_state, 7, 4, 500)
     assert str(config) == text
     assert config.conf_state().equivalent(conf_state)
@@ -119,14 +119,14 @@ def test_an_empty_log_is_probed_at_its_first_index() -> None:
         ),
     ],
 )
-def test_what_is_no_configuration_is_refused(conf_state: ConfState, text: str) -> None:
+def test_invalid_conf_state_raises_conf_change_error(conf_state: ConfState, text: str) -> None:
     with pytest.raises(ConfChangeError) as caught:
         restore(conf_state, 7, 4, 500)
     assert str(caught.value) == text
 
 
 @given(valid_conf_states(), st.integers(0, 20))
-def test_every_configuration_is_restored(conf_state: ConfState, last_index: int) -> None:
+def test_valid_conf_state_restores_the_same_as_replaying_conf_changes(conf_state: ConfState, last_index: int) -> None:
     config, progress = restore(conf_state, last_index, 4, 500)
     assert config.conf_state().equivalent(conf_state)
     assert (config, progress) == replay(conf_state, last_index)

@@ -47,12 +47,12 @@ def with_a_snapshot_under_way(to, **knobs):
 @EITHER_WAY
 @pytest.mark.parametrize("window", [1, 256])
 @pytest.mark.parametrize("make", [leader, with_entries_under_way])
-def test_heartbeat_answers_repeat_an_append(make, window, on, expected):
+def test_append_retries_on_heartbeat_responses_back_off_if_enabled(make, window, on, expected):
     assert retries(make(back_off_retries=on, max_inflight_msgs=window)) == expected
 
 
 @EITHER_WAY
-def test_heartbeat_answers_repeat_a_failed_snapshot(on, expected, caplog):
+def test_retries_of_a_failed_snapshot_back_off_if_enabled(on, expected, caplog):
     node = with_a_snapshot_under_way(2, back_off_retries=on)
     assert retries(node, report=lambda: node.raw.report_snapshot(2, SnapshotStatus.SnapshotFailure)) == expected
     node.step(acked(0, node.term))
@@ -71,12 +71,12 @@ def test_an_ignored_snapshot_is_repeated_with_one_warning(on, expected, caplog):
 
 
 @EITHER_WAY
-def test_old_acknowledgements_repeat_what_was_reported_as_lost(on, expected):
+def test_retries_on_stale_acks_after_report_unreachable_back_off_if_enabled(on, expected):
     node = with_entries_under_way(back_off_retries=on)
     assert retries(node, acked(1, node.term), lambda: node.raw.report_unreachable(2)) == expected
 
 
-def test_a_tick_or_progress_starts_the_count_again():
+def test_tick_or_follower_progress_resets_the_retry_backoff():
     node = with_entries_under_way()
     first = retries(node)
     assert retries(node) == [32 - 20]
@@ -95,7 +95,7 @@ def test_a_follower_that_lacks_nothing_leaves_probe_at_once():
     assert node.progress(2).state is ProgressState.StateReplicate
 
 
-def test_every_answer_confirms_its_read():
+def test_retry_backoff_does_not_delay_read_index_confirmation():
     node = with_entries_under_way()
     for number in range(1, 21):
         node.raw.read_index(b"%d" % number)
@@ -105,7 +105,7 @@ def test_every_answer_confirms_its_read():
 
 
 @pytest.mark.parametrize("lacking", [["back_off_retries", "retry_transfer"], ["retry_transfer"]], ids=["0.4", "0.5"])
-def test_a_config_that_was_pickled_without_the_option_has_it_off(lacking):
+def test_retry_options_missing_from_an_old_pickled_config_are_off(lacking):
     config = leader().config
     loaded = Config.__new__(Config)
     loaded.__setstate__([getattr(config, field.name) for field in fields(Config) if field.name not in lacking])
@@ -120,7 +120,7 @@ def recorded(state):
 
 
 @pytest.mark.parametrize("copy", [recorded, lambda state: pickle.loads(pickle.dumps(state))])
-def test_a_stored_state_keeps_the_count_and_the_warning(copy, caplog):
+def test_restored_state_keeps_the_retry_count_and_does_not_warn_again(copy, caplog):
     node = with_a_snapshot_under_way(4)
     node.tick()
     answer = acked(0, node.term, from_=4)

@@ -55,7 +55,7 @@ def position(number: int) -> bytes:
 
 
 @ON_OFF
-def test_persist_before_vote_request(on: bool) -> None:
+def test_persist_before_vote_request_holds_vote_requests_until_the_write(on: bool) -> None:
     node = host(async_storage_writes=True, pre_vote=False, persist_before_vote_request=on)
     node.raw.campaign()
     ready = node.begin()
@@ -67,7 +67,7 @@ def test_persist_before_vote_request(on: bool) -> None:
 
 
 @ON_OFF
-def test_a_candidate_that_crashes_does_not_ask_twice_in_one_term(on: bool) -> None:
+def test_persist_before_vote_request_prevents_winning_with_pre_crash_votes(on: bool) -> None:
     """With another log the second time: the votes given to the first would elect the second."""
     knobs: dict[str, Any] = {"pre_vote": False, "check_quorum": False, "async_storage_writes": True}
     node = host((1,), persist_before_vote_request=on, **knobs)
@@ -95,7 +95,7 @@ def test_a_candidate_that_crashes_does_not_ask_twice_in_one_term(on: bool) -> No
         assert node.last == 2  # committed entries are lost
 
 
-def test_synchronously_requests_follow_the_write_anyway() -> None:
+def test_sync_mode_puts_vote_requests_in_a_ready_that_must_sync() -> None:
     node = host(pre_vote=False, persist_before_vote_request=True)
     node.raw.campaign()
     ready = node.raw.ready()
@@ -112,7 +112,7 @@ def restarted(on: bool, **knobs: Any) -> Host:
 
 @ON_OFF
 @pytest.mark.parametrize("pre", [False, True], ids=["vote", "pre-vote"])
-def test_lease_survives_restart_no_vote_is_given(on: bool, pre: bool) -> None:
+def test_lease_survives_restart_withholds_votes_for_an_election_timeout(on: bool, pre: bool) -> None:
     node = restarted(on)
     node.tick(9)
     assert len(node.step(vote_for(2, (1, 1), pre=pre))) == (0 if on else 1)
@@ -121,7 +121,7 @@ def test_lease_survives_restart_no_vote_is_given(on: bool, pre: bool) -> None:
 
 
 @ON_OFF
-def test_lease_survives_restart_no_vote_is_asked_for(on: bool) -> None:
+def test_lease_survives_restart_refuses_campaigns_for_an_election_timeout(on: bool) -> None:
     node = restarted(on)
     assert node.raw.campaign() is (CampaignRefusal.LEASE_MAY_RUN if on else None)
     node = restarted(on)
@@ -129,7 +129,7 @@ def test_lease_survives_restart_no_vote_is_asked_for(on: bool) -> None:
     assert node.raw.campaign() is None
 
 
-def test_it_does_not_delay_an_election_that_is_called_for_by_the_leader() -> None:
+def test_lease_survives_restart_does_not_delay_a_leader_transfer() -> None:
     node = restarted(True)
     node.step(heartbeat(1))
     node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
@@ -138,14 +138,14 @@ def test_it_does_not_delay_an_election_that_is_called_for_by_the_leader() -> Non
     assert not only(node.step(vote_for(2, (1, 1), b"CampaignTransfer"))).reject
 
 
-def test_it_does_not_delay_the_first_election_by_itself() -> None:
+def test_lease_survives_restart_allows_a_campaign_on_election_timeout() -> None:
     """No time-out is shorter than the lease."""
     node = restarted(True, election_tick=2, heartbeat_tick=1)
     node.time_out()
     assert node.role is PRE_CANDIDATE
 
 
-def test_without_leases_there_is_nothing_to_survive() -> None:
+def test_lease_survives_restart_allows_campaigning_without_lease_reads() -> None:
     node = host((1,), lease_survives_restart=True)
     assert node.raw.campaign() is None
 
@@ -193,7 +193,7 @@ def transferring(on: bool) -> Host:
 
 
 @ON_OFF
-def test_lease_ends_with_transfer(on: bool) -> None:
+def test_lease_ends_with_transfer_makes_reads_wait_for_a_quorum(on: bool) -> None:
     node = transferring(on)
     node.raw.read_index(b"r")
     sent = node.settle()
@@ -205,7 +205,7 @@ def test_lease_ends_with_transfer(on: bool) -> None:
 
 
 @ON_OFF
-def test_it_stays_so_when_the_transfer_is_given_up(on: bool) -> None:
+def test_lease_ended_by_a_transfer_stays_ended_after_an_abort(on: bool) -> None:
     """The invitation may still be on its way."""
     node = transferring(on)
     node.raw.transfer_leader(1)
@@ -214,7 +214,7 @@ def test_it_stays_so_when_the_transfer_is_given_up(on: bool) -> None:
     assert len(node.read_states) == (0 if on else 1)
 
 
-def test_the_lease_of_the_next_term_is_a_new_one() -> None:
+def test_lease_ended_by_a_transfer_is_available_again_in_a_later_term() -> None:
     node = transferring(True)
     node.step(heartbeat(3))
     for _ in range(10):
@@ -226,7 +226,7 @@ def test_the_lease_of_the_next_term_is_a_new_one() -> None:
     assert len(node.read_states) == 1
 
 
-def test_a_target_that_is_not_invited_yet_ends_no_lease() -> None:
+def test_transfer_keeps_the_lease_until_timeout_now_is_sent() -> None:
     node = leader((1,), read_only_option=LEASE_BASED, bounded_lease=False, lease_survives_restart=False)
     node.step(acked(2, 2, from_=3))
     node.raw.transfer_leader(2)
@@ -239,7 +239,7 @@ def test_a_target_that_is_not_invited_yet_ends_no_lease() -> None:
 
 
 @ON_OFF
-def test_single_voter_reads_need_commit(on: bool) -> None:
+def test_single_voter_read_waits_for_a_commit_in_its_term_if_enabled(on: bool) -> None:
     """It has acknowledged entry 2 before it crashed, but its commit index was not written."""
     node = host((1, 1), voters=(1,), commit=1, single_voter_reads_need_commit=on)
     assert node.raw.campaign() is None
@@ -252,7 +252,7 @@ def test_single_voter_reads_need_commit(on: bool) -> None:
 
 
 @ON_OFF
-def test_a_lone_voter_among_learners_answers_those_it_is_asked_by(on: bool) -> None:
+def test_single_voter_answers_read_index_from_a_learner(on: bool) -> None:
     node = leader(voters=(1,), learners=(2,), single_voter_reads_need_commit=on)
     node.settle()
     answer = only(node.step(Message(MSG_READ_INDEX, 1, 2, entries=[Entry(data=b"r")])))
@@ -263,7 +263,7 @@ def test_a_lone_voter_among_learners_answers_those_it_is_asked_by(on: bool) -> N
 
 
 @ON_OFF
-def test_strict_pre_votes(on: bool) -> None:
+def test_strict_pre_votes_ignores_a_grant_for_an_earlier_term(on: bool) -> None:
     """Node 2 agreed to an election in term 2. There has been one since; what it thinks of term 3 is not known."""
     node = host((1,), strict_pre_votes=on)
     node.raw.campaign()
@@ -278,7 +278,7 @@ def test_strict_pre_votes(on: bool) -> None:
 
 
 @ON_OFF
-def test_a_timely_pre_vote_and_any_refusal_count_in_any_case(on: bool) -> None:
+def test_current_grants_and_rejections_count_regardless_of_strict_pre_votes(on: bool) -> None:
     node = host((1,), strict_pre_votes=on)
     node.raw.campaign()
     node.step(voted(2, pre=True))
@@ -293,7 +293,7 @@ def test_a_timely_pre_vote_and_any_refusal_count_in_any_case(on: bool) -> None:
 
 
 @ON_OFF
-def test_abort_reads_on_step_down(on: bool) -> None:
+def test_pending_reads_are_aborted_on_step_down_if_enabled(on: bool) -> None:
     node = leader((1,), abort_reads_on_step_down=on)
     node.raw.read_index(b"r")
     node.step(Message(MSG_READ_INDEX, 1, 2, entries=[Entry(data=b"of another")]))
@@ -314,14 +314,14 @@ def test_abort_reads_on_step_down(on: bool) -> None:
 
 
 @ON_OFF
-def test_pre_vote(on: bool) -> None:
+def test_pre_vote_keeps_the_term_unchanged_on_election_timeout(on: bool) -> None:
     node = host((1,), pre_vote=on)
     node.time_out()
     assert (node.role, node.term) == ((PRE_CANDIDATE, 1) if on else (CANDIDATE, 2))
 
 
 @ON_OFF
-def test_check_quorum(on: bool) -> None:
+def test_check_quorum_makes_a_leader_without_a_quorum_step_down(on: bool) -> None:
     node = leader(check_quorum=on)
     node.raw.tick(10)
     node.raw.tick(10)
@@ -331,7 +331,7 @@ def test_check_quorum(on: bool) -> None:
 # A commit index that is not trusted
 
 
-def test_a_wiped_node_does_not_commit_what_it_has_not() -> None:
+def test_wiped_node_ignores_a_commit_index_beyond_its_log() -> None:
     """It was acknowledged up to 3 under the same id; what it holds now may be anything."""
     node = host((1,), term=1)
     node.step(heartbeat(1, 3))
@@ -342,7 +342,7 @@ def test_a_wiped_node_does_not_commit_what_it_has_not() -> None:
     assert node.raw.status().log_loss_suspected != ""
 
 
-def test_a_wiped_node_is_of_no_use_until_another_leader_begins() -> None:
+def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
     """The present one takes it for complete; nothing is lost, and nothing is wrong, but for the promises it broke."""
     cluster = Cluster()
     cluster.elect(1)
@@ -358,7 +358,7 @@ def test_a_wiped_node_is_of_no_use_until_another_leader_begins() -> None:
 
 
 @ON_OFF
-def test_a_follower_that_refuses_what_it_acknowledged_is_not_hurried(on: bool) -> None:
+def test_rejected_acked_index_is_retried_at_the_next_heartbeat_if_enabled(on: bool) -> None:
     """It is sent to again at its next heartbeat answer; the reference sends at once, and is refused at once."""
     node = leader(retry_lost_acks_at_heartbeat=on)
     follow(node, 2)
@@ -377,7 +377,7 @@ STATE_AT_9 = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))
 # A node that lost its log, and a leader that sends again at once
 
 
-def test_a_node_that_lost_its_log_refuses_once_a_heartbeat() -> None:
+def test_node_that_lost_its_log_rejects_one_append_per_heartbeat() -> None:
     """As Go's leader does: it answers each refusal with the same append, and the two would do nothing else."""
     node = host()
     node.step(heartbeat(1, commit=9))
@@ -388,7 +388,7 @@ def test_a_node_that_lost_its_log_refuses_once_a_heartbeat() -> None:
     assert len(of_type(node.step(append(1, (1, 9))), MSG_APP_RESP)) == 1
 
 
-def test_a_node_that_lost_its_log_says_so_once() -> None:
+def test_suspected_log_loss_is_logged_once_per_occurrence() -> None:
     class Listener(NullLogger):
         def __init__(self) -> None:
             self.heard: list[str] = []
@@ -408,7 +408,7 @@ def test_a_node_that_lost_its_log_says_so_once() -> None:
 
 
 @pytest.mark.parametrize("elapsed", [1, 5])
-def test_a_node_that_lost_its_log_and_a_leader_that_answers_at_once_come_to_rest(elapsed: int) -> None:
+def test_wiped_follower_and_eager_leader_do_not_loop_on_rejections(elapsed: int) -> None:
     """A leader of the Go library sends again on each refusal, as one without `retry_lost_acks_at_heartbeat` does
     here.
     """
@@ -436,7 +436,7 @@ def test_a_node_that_lost_its_log_and_a_leader_that_answers_at_once_come_to_rest
         pytest.param((1,) * 9, snapshot_message(1, STATE_AT_9), id="snapshot of what is here"),
     ],
 )
-def test_once_the_logs_have_met_it_refuses_as_ever(terms: tuple[int, ...], met: Message) -> None:
+def test_append_rejections_are_no_longer_throttled_once_the_logs_match(terms: tuple[int, ...], met: Message) -> None:
     node = host(terms)
     node.step(heartbeat(1, commit=len(terms) + 9))
     node.step(append(1, (1, 99)))
@@ -445,7 +445,7 @@ def test_once_the_logs_have_met_it_refuses_as_ever(terms: tuple[int, ...], met: 
         assert only(node.step(append(1, (1, 99)))).reject
 
 
-def test_a_healthy_follower_refuses_as_often_as_it_is_asked() -> None:
+def test_healthy_follower_rejects_every_mismatched_append() -> None:
     node = host((1,))
     node.step(heartbeat(1))
     for _ in range(3):

@@ -23,7 +23,9 @@ def commits(messages: list[Message]) -> list[tuple[int, int, int]]:
 @pytest.mark.parametrize(
     ("skips", "announced"), [(False, [(2, 0, 2), (3, 0, 2)]), (True, [])], ids=["sent at once", "kept back"]
 )
-def test_a_commit_index_alone(skips: bool, announced: list[tuple[int, int, int]]) -> None:
+def test_commit_index_is_broadcast_only_without_skip_bcast_commit(
+    skips: bool, announced: list[tuple[int, int, int]]
+) -> None:
     leading = node(skips)
     leading.raw.propose(b"x")
     leading.settle()
@@ -32,7 +34,7 @@ def test_a_commit_index_alone(skips: bool, announced: list[tuple[int, int, int]]
     assert commits(leading.step(acked(2, 1, from_=3))) == [], "a late acknowledgement brings it about as little"
 
 
-def test_it_leaves_with_the_next_append() -> None:
+def test_commit_index_is_sent_with_the_next_append() -> None:
     leading = node(True)
     leading.raw.propose(b"x")
     leading.settle()
@@ -41,7 +43,7 @@ def test_it_leaves_with_the_next_append() -> None:
     assert commits(leading.settle()) == [(2, 1, 2), (3, 1, 2)]
 
 
-def test_or_with_the_next_heartbeat_to_whoever_has_the_entry() -> None:
+def test_heartbeat_carries_the_commit_index_to_followers_with_the_entry() -> None:
     leading = node(True)
     leading.raw.propose(b"x")
     leading.settle()
@@ -49,7 +51,7 @@ def test_or_with_the_next_heartbeat_to_whoever_has_the_entry() -> None:
     assert [(m.to, m.commit) for m in of_type(leading.tick(), MSG_HEARTBEAT)] == [(2, 2), (3, 1)]
 
 
-def test_a_membership_change_is_announced() -> None:
+def test_commit_of_a_conf_change_is_broadcast_immediately() -> None:
     leading = node(True)
     leading.raw.propose_conf_change(change("l4"))
     leading.settle()

@@ -69,7 +69,7 @@ def test_a_snapshot_replaces_log_and_configuration(async_storage_writes: bool) -
     assert [entry.index for entry in node.applied] == [10]
 
 
-def test_it_is_answered_when_it_is_durable() -> None:
+def test_snapshot_and_its_acknowledgement_are_in_the_same_ready() -> None:
     node = host((1,))
     node.raw.step(snapshot_message(2, snapshot()))
     ready = node.raw.ready()
@@ -89,14 +89,14 @@ def test_it_is_answered_when_it_is_durable() -> None:
         pytest.param(ConfState((2, 3), (), (1, 2), (1,), True), id="learner to be"),
     ],
 )
-def test_any_kind_of_member_installs_it(conf_state: ConfState) -> None:
+def test_voters_learners_and_outgoing_voters_install_a_snapshot(conf_state: ConfState) -> None:
     node = host(conf_state=ConfState())
     node.step(snapshot_message(2, snapshot(conf_state=conf_state)))
     assert node.raw.status().config.conf_state() == conf_state
     assert node.raw.status().is_learner is (conf_state.learners == (1,))
 
 
-def test_a_strangers_snapshot_is_left_alone() -> None:
+def test_snapshot_that_does_not_list_the_receiver_is_ignored() -> None:
     node = host((1,))
     answer = only(node.step(snapshot_message(2, snapshot(conf_state=ConfState((2, 3))))))
     assert answer == acked(0, 2, from_=1, to=2)
@@ -104,7 +104,7 @@ def test_a_strangers_snapshot_is_left_alone() -> None:
     assert node.last == 1
 
 
-def test_one_whose_end_is_in_the_log_only_commits() -> None:
+def test_snapshot_matching_the_log_only_advances_the_commit_index() -> None:
     node = host((1, 1, 1, 1), commit=1)
     answer = only(node.step(snapshot_message(1, snapshot(3, 1))))
     assert answer == acked(3, 1, from_=1, to=2)
@@ -112,7 +112,7 @@ def test_one_whose_end_is_in_the_log_only_commits() -> None:
     assert [entry.index for entry in node.applied] == [1, 2, 3]
 
 
-def test_one_that_contradicts_the_log_replaces_all_of_it() -> None:
+def test_conflicting_snapshot_replaces_the_log() -> None:
     """Also what lies beyond: it is the remains of another leader."""
     node = host((1,) * 12, commit=2)
     node.settle()
@@ -122,7 +122,7 @@ def test_one_that_contradicts_the_log_replaces_all_of_it() -> None:
 
 
 @pytest.mark.parametrize("index", [1, 2])
-def test_an_old_one_is_ignored(index: int) -> None:
+def test_snapshot_at_or_below_the_commit_index_is_ignored(index: int) -> None:
     node = host((1, 1, 1), commit=2)
     node.settle()
     assert only(node.step(snapshot_message(1, snapshot(index, 1)))).index == 2
@@ -143,7 +143,7 @@ def test_a_second_snapshot_overtakes_the_first() -> None:
 
 
 @MODES
-def test_entries_may_follow_before_it_is_durable(async_storage_writes: bool) -> None:
+def test_entries_can_be_appended_before_the_snapshot_is_durable(async_storage_writes: bool) -> None:
     """One Ready then brings both; the snapshot is written first."""
     node = host((1,), async_storage_writes=async_storage_writes)
     node.raw.step(snapshot_message(2, snapshot()))
@@ -158,7 +158,7 @@ def test_entries_may_follow_before_it_is_durable(async_storage_writes: bool) -> 
     assert [entry.index for entry in node.applied] == [10, 11]
 
 
-def test_nothing_is_applied_while_one_is_pending() -> None:
+def test_no_entries_are_applied_while_a_snapshot_is_pending() -> None:
     node = host((1, 1, 1), commit=1)
     node.raw.step(snapshot_message(2, snapshot()))
     ready = node.begin()
@@ -170,7 +170,7 @@ def test_nothing_is_applied_while_one_is_pending() -> None:
     assert [entry.index for entry in node.applied] == [10]
 
 
-def test_nobody_campaigns_while_one_is_pending() -> None:
+def test_node_does_not_campaign_while_a_snapshot_is_pending() -> None:
     node = host((1,))
     node.raw.step(snapshot_message(2, snapshot()))
     assert node.raw.campaign() is CampaignRefusal.SNAPSHOT_PENDING
@@ -182,7 +182,7 @@ def test_nobody_campaigns_while_one_is_pending() -> None:
     assert node.raw.campaign() is None
 
 
-def test_what_was_being_written_and_applied_when_it_came_is_over() -> None:
+def test_late_storage_responses_do_not_disturb_a_pending_snapshot() -> None:
     """Its answers arrive late, and mean nothing any more."""
     node = host((1, 1), commit=0, async_storage_writes=True)
     node.raw.step(append(1, (1, 2), log_of([1, 1], 3), 2))
@@ -218,7 +218,7 @@ def test_an_apply_that_ends_after_the_snapshot_is_durable_changes_nothing() -> N
         pytest.param(True, True, id="async, after"),
     ],
 )
-def test_a_change_that_was_handed_out_before_it_came_is_part_of_it(async_storage_writes: bool, durable: bool) -> None:
+def test_older_conf_change_does_not_alter_the_snapshot_configuration(async_storage_writes: bool, durable: bool) -> None:
     """Applied afterwards it would lead to a configuration that nobody else has."""
     node = host((1, 1), async_storage_writes=async_storage_writes)
     wanted = Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("v5")))
@@ -237,7 +237,9 @@ def test_a_change_that_was_handed_out_before_it_came_is_part_of_it(async_storage
 
 @pytest.mark.parametrize("snapshots", [[9], [9, 12]], ids=["one", "a second in place of the first"])
 @MODES
-def test_what_apply_conf_change_returns_belongs_to_the_change(async_storage_writes: bool, snapshots: list[int]) -> None:
+def test_apply_conf_change_result_is_independent_of_a_pending_snapshot(
+    async_storage_writes: bool, snapshots: list[int]
+) -> None:
     """Also while a snapshot waits that is in another configuration already. Once it is durable, changes count again."""
     node = host((1, 1), async_storage_writes=async_storage_writes)
     changes = [
@@ -280,14 +282,14 @@ def compacted() -> Host:
     return node
 
 
-def test_who_needs_what_is_gone_is_sent_the_snapshot() -> None:
+def test_follower_that_needs_compacted_entries_is_sent_a_snapshot() -> None:
     node = compacted()
     m = only(node.step(rejected(9, 2, (0, 3))))
     assert m == Message(MSG_SNAP, 2, 1, 2, snapshot=node.storage.snapshot())
     assert (m.index, m.log_term, m.commit) == (0, 0, 0)
 
 
-def test_who_does_not_answer_is_not() -> None:
+def test_inactive_follower_is_sent_no_snapshot_until_it_responds() -> None:
     """It may take long and be lost; the next sign of life brings it."""
     node = leader((1,))
     follow(node, 2, 3)
@@ -366,7 +368,7 @@ def test_a_snapshot_that_stays_unavailable_is_reported_once(caplog: pytest.LogCa
 
 
 @pytest.mark.parametrize("between", ["a snapshot", "the follower is away"])
-def test_short_waits_for_a_snapshot_do_not_add_up(caplog: pytest.LogCaptureFixture, between: str) -> None:
+def test_separate_short_waits_for_a_snapshot_log_no_warning(caplog: pytest.LogCaptureFixture, between: str) -> None:
     node = SlowHost()
     node.step(rejected(5, 2, (0, 1)))
     answer_heartbeats(node, 60)
@@ -413,7 +415,7 @@ class RememberingStorage(SlowStorage):
 
 
 @pytest.mark.parametrize("sends_empty", [True, False], ids=["must send", "may send"])
-def test_entries_may_be_gone_whose_terms_are_known(sends_empty: bool) -> None:
+def test_compacted_entries_with_known_terms_cause_a_snapshot_only_if_a_send_is_due(sends_empty: bool) -> None:
     """What must be sent then is the snapshot; what merely could be is left."""
     storage = RememberingStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))
     storage.made = snapshot(5, 1, ConfState((1, 2, 3)))
@@ -492,7 +494,7 @@ def test_a_restart_continues_from_the_snapshot() -> None:
     assert [entry.index for entry in node.applied] == [10]
 
 
-def test_a_snapshot_from_elsewhere_will_do() -> None:
+def test_leader_resumes_replication_after_a_snapshot_from_another_source() -> None:
     """A leader may have another node send it; the follower's answer tells the leader where it stands."""
     node = compacted()
     node.step(rejected(9, 2, (0, 3)))

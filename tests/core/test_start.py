@@ -170,7 +170,7 @@ def test_a_storage_that_contradicts_itself_is_refused(storage: Claims, text: str
     [(MAX_INTEGER + 1, 1, 5), (2, MAX_INTEGER + 1, 5), (2, 1, MAX_INTEGER + 1)],
     ids=["term", "vote", "commit"],
 )
-def test_a_number_that_is_too_large_is_refused(numbers: tuple[int, int, int]) -> None:
+def test_hard_state_number_above_63_bits_is_rejected(numbers: tuple[int, int, int]) -> None:
     """Compiled, a hard state cannot even hold it."""
     with pytest.raises((StorageError, TypeError), match=r"holds a number outside \[0, 2\^63\)$|^i64 object expected"):
         start_from(numbers)
@@ -192,7 +192,7 @@ def start_from(numbers: tuple[int, int, int]) -> None:
         pytest.param(Claims(HardState(2, 9, 4), conf_state=ConfState((2, 3))), id="a configuration without this node"),
     ],
 )
-def test_a_storage_that_makes_sense_is_taken(storage: Claims) -> None:
+def test_node_starts_as_a_follower_from_a_consistent_storage(storage: Claims) -> None:
     status = RawNode(config_of(storage)).basic_status()
     assert status.hard_state == (
         HardState(2, 0, storage.first - 1) if storage.hard_state.is_empty() else storage.hard_state
@@ -203,7 +203,7 @@ def test_a_storage_that_makes_sense_is_taken(storage: Claims) -> None:
 
 
 @pytest.mark.parametrize("commit", [4, 5, 7], ids=["commit index behind it", "at it", "after it"])
-def test_what_the_snapshot_covers_is_committed_and_applied(commit: int) -> None:
+def test_snapshot_index_counts_as_committed_and_applied_at_start(commit: int) -> None:
     """Also where the log reaches further back."""
     status = RawNode(config_of(Claims(HardState(2, 1, commit), snapshot=(5, 1)))).basic_status()
     assert (status.applied, status.commit) == (5, max(commit, 5))
@@ -250,7 +250,7 @@ def test_an_error_of_the_storage_itself_passes_through() -> None:
         RawNode(config_of(Broken(HardState())))
 
 
-def test_the_end_of_a_long_log_is_checked_not_all_of_it() -> None:
+def test_start_checks_terms_only_at_the_end_of_a_long_log() -> None:
     terms = (1, 9, *[2] * 5000)
     storage = Claims(HardState(2, 1, 4), terms)
     RawNode(config_of(storage))
@@ -294,7 +294,7 @@ def test_applied_must_fit_the_log(applied: int, text: str) -> None:
         pytest.param(6, [], id="all that is committed"),
     ],
 )
-def test_what_is_applied_is_not_handed_out_again(applied: int, handed_out: list[int]) -> None:
+def test_applied_entries_are_not_delivered_again_after_a_restart(applied: int, handed_out: list[int]) -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 4, 1)))
     storage.append([Entry(ENTRY_NORMAL, 2, index, b"x") for index in (5, 6, 7)])
@@ -306,7 +306,7 @@ def test_what_is_applied_is_not_handed_out_again(applied: int, handed_out: list[
     assert (ready.hard_state, ready.soft_state, ready.entries) == (None, None, []), "nothing of that is news"
 
 
-def test_a_commit_index_that_was_lost_is_taken_from_what_was_applied() -> None:
+def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
     """It need not be synced, and a durable state machine may be ahead of it after a power failure."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 4, 1)))
@@ -316,7 +316,7 @@ def test_a_commit_index_that_was_lost_is_taken_from_what_was_applied() -> None:
     assert (status.hard_state.commit, status.applied) == (7, 7)
 
 
-def test_a_change_behind_another_shows_that_the_first_was_committed() -> None:
+def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
     """The commit index was lost with the power. In the configuration before both, two nodes of a former three could
     elect a leader while the present five have another.
     """
@@ -331,7 +331,7 @@ def test_a_change_behind_another_shows_that_the_first_was_committed() -> None:
 
 
 @pytest.mark.parametrize("page_bytes", [1, 30, 2**20])
-def test_a_start_finds_the_changes_wherever_the_pages_of_the_log_end(page_bytes: int) -> None:
+def test_start_finds_conf_changes_in_the_log_at_any_page_size(page_bytes: int) -> None:
     """Every order of writes and changes in five entries, which are read one by one, a few at a time, and at once."""
     for kinds in product((ENTRY_NORMAL, ENTRY_CONF_CHANGE), repeat=5):
         storage = MemoryStorage()
@@ -347,7 +347,7 @@ def test_a_start_finds_the_changes_wherever_the_pages_of_the_log_end(page_bytes:
                 RawNode(replace(config, applied=6))
 
 
-def test_changes_that_found_a_group_show_nothing_if_some_are_missing() -> None:
+def test_partly_written_bootstrap_entries_do_not_count_as_committed() -> None:
     """They were written together, and a crash cut them off. Node 1 would elect itself alone."""
     storage = MemoryStorage()
     changes = [encode_conf_change(ConfChange(ADD_NODE, id)) for id in (1, 2)]
@@ -357,7 +357,7 @@ def test_changes_that_found_a_group_show_nothing_if_some_are_missing() -> None:
     assert node.campaign() is CampaignRefusal.NOT_A_VOTER
 
 
-def test_each_start_draws_a_time_out() -> None:
+def test_start_draws_the_election_timeout_from_config_random() -> None:
     class Seven:
         def randrange(self, stop: int, /) -> int:
             assert stop == 10
@@ -380,7 +380,7 @@ def test_a_restart_keeps_term_vote_and_members() -> None:
 # -- founding a cluster
 
 
-def test_the_peers_are_the_first_entries_and_vote_at_once() -> None:
+def test_bootstrap_commits_an_entry_per_peer_and_makes_the_peers_voters() -> None:
     node = RawNode(config_of(MemoryStorage(), id=2))
     node.bootstrap([Peer(2, b"here"), Peer(10)])
     assert str(node.status().config) == "voters=(2 a)"
@@ -439,7 +439,9 @@ def new() -> RawNode:
         pytest.param(voted, [Peer(1)], r"^bootstrap needs a new node; this one has seen term 3$", id="a term"),
     ],
 )
-def test_what_cannot_found_a_cluster(made: Callable[[], RawNode], peers: list[Peer], text: str) -> None:
+def test_bootstrap_rejects_invalid_peers_or_a_used_node(
+    made: Callable[[], RawNode], peers: list[Peer], text: str
+) -> None:
     node = made()
     before = node.export_state()
     with pytest.raises(MisuseError, match=text):
@@ -456,7 +458,7 @@ def test_what_cannot_found_a_cluster(made: Callable[[], RawNode], peers: list[Pe
         pytest.param(lambda: cast(Any, Peer)(1, "here"), id="a context of text"),
     ],
 )
-def test_what_is_no_founder(make: Callable[[], Any]) -> None:
+def test_bootstrap_with_a_wrongly_typed_peer_raises_type_error(make: Callable[[], Any]) -> None:
     """Compiled, such a Peer cannot even be made; the error is of the same type."""
     node = new()
     before = node.export_state()
@@ -465,7 +467,7 @@ def test_what_is_no_founder(make: Callable[[], Any]) -> None:
     assert node.export_state() == before
 
 
-def test_a_founder_that_is_not_among_the_peers_is_warned_about() -> None:
+def test_bootstrap_warns_if_the_node_is_not_among_the_peers() -> None:
     class Listener(NullLogger):
         def __init__(self) -> None:
             self.heard: list[str] = []
@@ -498,13 +500,13 @@ def _grown() -> MemoryStorage:
     return storage
 
 
-def test_a_membership_change_that_was_applied_is_not_forgotten() -> None:
+def test_conf_state_is_required_if_a_conf_change_was_applied_after_the_snapshot() -> None:
     with pytest.raises(ConfigError, match=r"Config.conf_state: expected a value: entry 2, a membership") as raised:
         RawNode(Config(id=1, storage=_grown(), applied=3, logger=NullLogger()))
     assert raised.value.field == "conf_state"
 
 
-def test_nor_is_one_that_may_have_been_compacted() -> None:
+def test_conf_state_is_required_if_the_log_is_compacted_past_the_snapshot() -> None:
     storage = _grown()
     storage.compact(3)
     with pytest.raises(ConfigError, match="entries 2 to 3 are gone"):
@@ -518,14 +520,14 @@ def test_the_configuration_at_the_applied_index_can_be_given() -> None:
     assert [entry.index for entry in node.ready().committed_entries] == [4]
 
 
-def test_without_a_change_in_between_the_snapshot_s_configuration_will_do() -> None:
+def test_conf_state_is_optional_without_a_conf_change_after_the_snapshot() -> None:
     storage = _grown()
     storage.create_snapshot(2, ConfState((1, 2)), b"")
     node = RawNode(Config(id=1, storage=storage, applied=3, logger=NullLogger()))
     assert [entry.index for entry in node.ready().committed_entries] == [4]
 
 
-def test_a_log_that_begins_after_its_snapshot_needs_an_application_that_has_the_rest() -> None:
+def test_unapplied_gap_between_snapshot_and_log_raises_storage_error() -> None:
     storage = _grown()
     storage.compact(3)
     with pytest.raises(StorageError, match="the log begins at 4, the snapshot ends at 1"):

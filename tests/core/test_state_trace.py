@@ -86,7 +86,7 @@ def messages(events: list[TraceEvent], name: str) -> list[TracedMessage]:
 # -- the scenario of a node, in order
 
 
-def test_a_node_alone_founds_a_cluster_leads_and_commits() -> None:
+def test_single_node_traces_bootstrap_election_and_commit_in_order() -> None:
     recorder = Recorder()
     host = Host(config_of(1, MemoryStorage(), trace_logger=recorder, pre_vote=False))
     assert recorder.names() == ["InitState", "ApplyConfChange", "BecomeFollower"]
@@ -114,7 +114,7 @@ def test_a_node_alone_founds_a_cluster_leads_and_commits() -> None:
     assert recorder.names() == ["Replicate", "SendAppendEntriesResponse"]
 
 
-def test_founders_apply_one_change_after_the_other() -> None:
+def test_bootstrap_traces_one_apply_conf_change_per_peer() -> None:
     recorder = Recorder()
     node = RawNode(config_of(1, MemoryStorage(), trace_logger=recorder))
     recorder.take()
@@ -128,7 +128,7 @@ def test_founders_apply_one_change_after_the_other() -> None:
     assert {(event.term, event.commit, event.last_index) for event in applied} == {(1, 2, 2)}
 
 
-def test_a_restart_begins_before_anything_is_loaded() -> None:
+def test_restart_traces_init_state_before_loading_the_hard_state() -> None:
     recorder = Recorder()
     storage = storage_of(ConfState((1, 2, 3)), (2, 2), snapshot=(1, 5), term=4, vote=3, commit=6)
     RawNode(config_of(1, storage, trace_logger=recorder))
@@ -222,15 +222,15 @@ SHAPES = {
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_kind_has_its_shape_and_its_order_of_keys(name: str) -> None:
+def test_each_event_kind_has_the_expected_json_and_key_order(name: str) -> None:
     assert one_of_each()[name] == SHAPES[name]
 
 
-def test_there_are_no_other_kinds() -> None:
+def test_exactly_the_known_event_kinds_are_traced() -> None:
     assert sorted(one_of_each()) == sorted(NAMES) == sorted(SHAPES)
 
 
-def test_what_does_not_apply_is_left_out() -> None:
+def test_event_dict_omits_unset_fields() -> None:
     nothing = TraceEvent(
         name="ApplyConfChange",
         node_id=7,
@@ -248,7 +248,7 @@ def test_what_does_not_apply_is_left_out() -> None:
     assert "prop" not in dataclasses.replace(nothing, conf_change=None).to_dict()
 
 
-def test_an_event_is_a_value() -> None:
+def test_trace_events_are_frozen_and_compare_by_value() -> None:
     one, other = (Scene("1 voters=(1) index=10").recorder.events for _ in range(2))
     assert one == other
     with pytest.raises(dataclasses.FrozenInstanceError):
@@ -258,20 +258,20 @@ def test_an_event_is_a_value() -> None:
 # -- what is told, and what is not
 
 
-def test_nobody_is_told_unless_somebody_listens() -> None:
+def test_trace_logger_defaults_to_none() -> None:
     assert Config(id=1, storage=MemoryStorage()).trace_logger is None
     assert Config.reference_defaults(id=1, storage=MemoryStorage()).trace_logger is None
 
 
 @pytest.mark.parametrize("path", sorted(OWN_TRACES.glob("*.txt")), ids=lambda path: path.stem)
-def test_listening_changes_nothing(path: Path) -> None:
+def test_trace_logger_does_not_change_interaction_output(path: Path) -> None:
     recorder = Recorder()
     result = run_trace(path, InteractionEnv(trace_logger=recorder))
     assert result.matches(), str(result)
     assert recorder.events
 
 
-def test_pre_votes_are_not_told() -> None:
+def test_pre_votes_are_not_traced() -> None:
     scene = Scene("3 voters=(1,2,3) index=10 prevote=true")
     assert scene.run("campaign 1") == []
     elected = scene.run("stabilize")
@@ -294,7 +294,7 @@ def test_pre_votes_are_not_told() -> None:
         pytest.param(("report-unreachable 1 2",), id="a report"),
     ],
 )
-def test_requests_are_not_told(commands: tuple[str, ...]) -> None:
+def test_forwarded_requests_transfers_and_reports_are_not_traced(commands: tuple[str, ...]) -> None:
     """Nor is what is sent for them."""
     scene = Scene("2 voters=(1,2) index=10")
     scene.run("campaign 1", "stabilize")
@@ -302,7 +302,7 @@ def test_requests_are_not_told(commands: tuple[str, ...]) -> None:
     assert told == ["Ready"] * (len(commands) - 1)
 
 
-def test_a_heartbeat_counts_as_an_append() -> None:
+def test_heartbeat_is_traced_as_append_entries() -> None:
     scene = Scene("2 voters=(1,2) index=10")
     scene.run("campaign 1", "stabilize")
     (sent,) = scene.run("tick-heartbeat 1")
@@ -313,7 +313,7 @@ def test_a_heartbeat_counts_as_an_append() -> None:
     assert [(answer.type, answer.from_) for answer in answers] == [("MsgHeartbeatResp", 2)]
 
 
-def test_every_normal_entry_is_told_before_any_is_appended() -> None:
+def test_replicate_is_traced_before_the_entry_is_appended() -> None:
     scene = Scene("1 voters=(1) index=10")
     scene.run("campaign 1", "stabilize")
     assert [(event.name, event.last_index) for event in scene.run("propose 1 x")] == [
@@ -322,14 +322,14 @@ def test_every_normal_entry_is_told_before_any_is_appended() -> None:
     ]
 
 
-def test_a_commit_is_told_even_if_nothing_is_committed() -> None:
+def test_commit_is_traced_even_if_the_commit_index_does_not_advance() -> None:
     scene = Scene("3 voters=(1,2,3) index=10")
     scene.run("campaign 1", "stabilize", "propose 1 x", "process-ready 1")
     own = [event for event in scene.run("stabilize 2 3", "stabilize 1") if event.name == "Commit"]
     assert [event.commit for event in own] == [12, 12]
 
 
-def test_a_snapshot_counts_as_an_append_of_the_whole_log_and_leaves_nothing_of_the_old_configuration() -> None:
+def test_snapshot_is_traced_as_a_whole_log_append_and_a_configuration_reset() -> None:
     scene = Scene("3 voters=(1,2,3) index=10")
     scene.run("campaign 1", "stabilize", "propose 1 x", "stabilize 1 3", "deliver-msgs drop=(2)", "compact 1 12")
     told = scene.run("tick-heartbeat 1", "stabilize")
@@ -341,7 +341,7 @@ def test_a_snapshot_counts_as_an_append_of_the_whole_log_and_leaves_nothing_of_t
     assert (applied.voters, applied.conf_change) == ((), TracedConfChange(new_voters=(1, 2, 3)))
 
 
-def test_a_change_is_told_when_proposed_and_just_before_it_takes_effect() -> None:
+def test_conf_change_is_traced_when_proposed_and_before_it_takes_effect() -> None:
     scene = Scene("3 voters=(1,2,3) index=10")
     scene.run("campaign 1", "stabilize")
     proposed = scene.run("propose-conf-change 1\nv4 r2 l5 u3")
@@ -358,13 +358,13 @@ def test_a_change_is_told_when_proposed_and_just_before_it_takes_effect() -> Non
     ]
 
 
-def test_what_leaves_a_joint_configuration_is_not_told_when_proposed() -> None:
+def test_leave_joint_proposal_is_not_traced_as_change_conf() -> None:
     scene = Scene("1 voters=(1) index=10")
     scene.run("campaign 1", "stabilize", "propose-conf-change 1 transition=explicit\nl2 l3", "stabilize 1")
     assert [event.name for event in scene.run("propose-conf-change 1")] == ["SendAppendEntriesResponse"]
 
 
-def test_a_change_that_is_refused_is_an_entry_like_others() -> None:
+def test_refused_conf_change_is_traced_as_a_normal_entry() -> None:
     scene = Scene("1 voters=(1) index=10")
     scene.run("campaign 1", "stabilize", "propose-conf-change 1\nl2")
     assert [event.name for event in scene.run("propose-conf-change 1\nl3")] == [
@@ -373,7 +373,7 @@ def test_a_change_that_is_refused_is_an_entry_like_others() -> None:
     ]
 
 
-def test_a_leader_outside_its_configuration_has_nothing_to_tell_of_itself() -> None:
+def test_removed_leader_traces_appends_without_its_own_progress() -> None:
     scene = Scene("3 voters=(1,2,3) index=10")
     scene.run("campaign 1", "stabilize", "propose 1 x", "propose-conf-change 1\nr1", "stabilize")
     scene.run("report-unreachable 1 2", "tick-heartbeat 1")
@@ -388,7 +388,7 @@ def test_a_leader_outside_its_configuration_has_nothing_to_tell_of_itself() -> N
 # -- from a state
 
 
-def test_a_node_built_from_a_state_tells_only_what_comes_after() -> None:
+def test_node_built_by_from_state_traces_only_later_events() -> None:
     scene = Scene("3 voters=(1,2,3) index=10")
     scene.run("campaign 1", "stabilize", "propose-conf-change 1\nl4", "stabilize")
     scene.recorder.take()
@@ -416,7 +416,7 @@ class Failing:
 
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name != "InitState"])
-def test_a_listener_that_fails_stops_the_node(name: str) -> None:
+def test_trace_logger_error_fails_the_node(name: str) -> None:
     """As a logger would: the one node that was at it."""
     failing = Failing(name)
     failing.armed = False
@@ -442,12 +442,12 @@ def has_failed(node: RawNode) -> bool:
 
 
 @pytest.mark.parametrize("name", ["InitState", "ApplyConfChange", "BecomeFollower"])
-def test_one_that_fails_at_the_start_gives_no_node(name: str) -> None:
+def test_trace_logger_error_at_start_propagates_from_the_constructor(name: str) -> None:
     with pytest.raises(OSError, match="no space left for traces"):
         RawNode(config_of(1, MemoryStorage(), trace_logger=Failing(name)))
 
 
-def test_a_listener_may_not_call_the_node() -> None:
+def test_reentrant_call_from_the_trace_logger_raises_misuse_error() -> None:
     met: list[str] = []
 
     class Curious:

@@ -90,7 +90,9 @@ ROLES = pytest.mark.parametrize("role", [FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEA
         pytest.param(Message(MSG_READ_INDEX_RESP, 1, 2, 5, entries=[Entry()]), 0, None, id="read answer"),
     ],
 )
-def test_news_of_a_higher_term_makes_a_follower(m: Message, leading: int, answer: object, role: Role) -> None:
+def test_message_of_a_higher_term_makes_the_node_a_follower(
+    m: Message, leading: int, answer: object, role: Role
+) -> None:
     node = in_role(role)
     sent = node.step(m)
     assert (node.role, node.term, node.leader) == (FOLLOWER, 5, leading)
@@ -112,14 +114,14 @@ def test_a_pre_vote_raises_nobody_s_term(granted: bool, role: Role) -> None:
     assert (node.term, (node.role, node.vote, node.leader)) == (3, before)
 
 
-def test_an_invitation_of_a_higher_term_leads_to_a_campaign_after_it() -> None:
+def test_timeout_now_of_a_higher_term_starts_a_campaign_in_the_next_term() -> None:
     node = in_role(FOLLOWER)
     node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 5))
     assert (node.role, node.term) == (CANDIDATE, 6)
 
 
 @ROLES
-def test_the_term_is_durable_before_anything_is_said_in_it(role: Role) -> None:
+def test_higher_term_yields_a_hard_state_that_must_sync(role: Role) -> None:
     node = in_role(role)
     node.raw.step(heartbeat(5))
     ready = node.raw.ready()
@@ -170,14 +172,14 @@ def test_a_pre_candidate_learns_of_the_present_term_from_the_refusal() -> None:
         pytest.param(PRE_CANDIDATE, acked(1, 3), id="pre-candidate: acknowledgement"),
     ],
 )
-def test_what_is_not_for_this_role_is_ignored(role: Role, m: Message) -> None:
+def test_message_irrelevant_to_the_current_role_is_ignored(role: Role, m: Message) -> None:
     node = in_role(role)
     before = node.raw.export_state()
     node.raw.step(m)
     assert node.raw.export_state() == before
 
 
-def test_a_transfer_to_one_that_just_left_is_no_error() -> None:
+def test_transfer_to_a_non_member_is_counted_as_dropped() -> None:
     """It names a stranger; the leader counts it."""
     node = in_role(LEADER)
     node.raw.step(Message(MSG_TRANSFER_LEADER, 1, 9, 3))
@@ -188,7 +190,7 @@ def test_a_transfer_to_one_that_just_left_is_no_error() -> None:
 
 
 @pytest.mark.parametrize(("count", "beats"), [(0, 0), (1, 0), (2, 1), (7, 3), (10, 5), (1000, 5)])
-def test_ticks_may_be_given_at_once(count: int, beats: int) -> None:
+def test_tick_advances_by_its_count_up_to_one_election_timeout(count: int, beats: int) -> None:
     """A long pause counts as one election timeout, so that it does not bring several elections."""
     node = leader(voters=(1, 2), heartbeat_tick=2, check_quorum=False)
     node.settle()
@@ -203,7 +205,7 @@ def test_a_long_pause_is_at_most_one_election() -> None:
     assert (node.role, node.term) == (CANDIDATE, 1)
 
 
-def test_a_learner_s_clock_runs_on() -> None:
+def test_learner_does_not_campaign_and_an_append_resets_its_election_timer() -> None:
     """It campaigns as soon as it becomes a voter, if it has heard of nobody for long."""
     node = host(voters=(2, 3), learners=(1,))
     node.raw.tick(10)
@@ -220,7 +222,7 @@ def test_a_leader_that_steps_down_at_a_tick_sends_no_more_heartbeats() -> None:
     assert node.role is FOLLOWER
 
 
-def test_answers_do_not_stop_the_leader_s_clock() -> None:
+def test_heartbeat_responses_do_not_reset_the_heartbeat_timer() -> None:
     node = leader(heartbeat_tick=2, check_quorum=False)
     follow(node, 2, 3)
     sent = []
@@ -233,7 +235,7 @@ def test_answers_do_not_stop_the_leader_s_clock() -> None:
 # The start
 
 
-def test_a_node_starts_as_a_follower_of_nobody() -> None:
+def test_node_starts_as_a_follower_without_a_leader() -> None:
     node = host((1, 2), term=5, vote=2, commit=1)
     status = node.raw.status()
     assert (node.role, node.leader, node.term, node.vote) == (FOLLOWER, 0, 5, 2)
@@ -242,7 +244,7 @@ def test_a_node_starts_as_a_follower_of_nobody() -> None:
     assert not node.raw.export_state().msgs
 
 
-def test_a_new_node_knows_nothing() -> None:
+def test_new_node_has_zero_hard_state_an_empty_log_and_no_membership() -> None:
     node = Host(config_of(1, MemoryStorage()))
     assert (node.term, node.vote, node.commit, node.last) == (0, 0, 0, 0)
     assert not node.raw.has_ready()
@@ -255,13 +257,13 @@ def test_a_joint_configuration_is_restored() -> None:
     assert node.raw.status().config.conf_state() == conf_state
 
 
-def test_no_two_nodes_share_their_chance() -> None:
+def test_each_config_gets_an_independently_seeded_random_source() -> None:
     """Unless a source is given, each is seeded by the operating system."""
     drawn = {Config(id=1, storage=storage_of(MEMBERS)).random.randrange(2**60) for _ in range(4)}
     assert len(drawn) == 4
 
 
-def test_a_storage_that_contradicts_itself_makes_no_node() -> None:
+def test_invalid_stored_conf_state_raises_storage_error_at_start() -> None:
     storage = storage_of(MEMBERS, (1, 1))
     conf_state = ConfState((1,), (1,))
     storage.create_snapshot(1, conf_state, b"")
@@ -269,7 +271,7 @@ def test_a_storage_that_contradicts_itself_makes_no_node() -> None:
         Host(config_of(1, storage))
 
 
-def test_an_elected_node_whose_storage_starts_late_leads() -> None:
+def test_leader_started_from_a_snapshot_probes_at_the_snapshot_index() -> None:
     node = host(snapshot=(3, 7), term=4)
     sent = elect(node)
     assert [(m.log_term, m.index) for m in of_type(sent, MSG_APP)] == [(3, 7)] * 2

@@ -43,7 +43,7 @@ def configurations(draw: st.DrawFn) -> Configuration:
 # Configuration
 
 
-def test_a_configuration_sorts_what_it_is_given() -> None:
+def test_configuration_sorts_and_deduplicates_ids() -> None:
     config = Configuration([3, 1, 3], {5, 2}, iter([9, 7]), (5,), True)
     assert config.voters == (1, 3)
     assert config.voters_outgoing == (2, 5)
@@ -61,7 +61,9 @@ def test_a_configuration_sorts_what_it_is_given() -> None:
         pytest.param(Configuration([], [2]), True, (2,), (2,), id="outgoing only"),
     ],
 )
-def test_who_takes_part(config: Configuration, joint: bool, members: tuple[int, ...], voters: tuple[int, ...]) -> None:
+def test_configuration_lists_members_and_voters_of_both_halves(
+    config: Configuration, joint: bool, members: tuple[int, ...], voters: tuple[int, ...]
+) -> None:
     assert config.is_joint() is joint
     assert config.members() == members
     assert config.voter_ids() == voters
@@ -82,7 +84,7 @@ def test_who_takes_part(config: Configuration, joint: bool, members: tuple[int, 
         ),
     ],
 )
-def test_a_configuration_prints_as_in_the_reference(config: Configuration, text: str) -> None:
+def test_configuration_prints_in_etcd_format(config: Configuration, text: str) -> None:
     assert str(config) == text
 
 
@@ -92,7 +94,7 @@ def test_the_conf_state_has_every_field() -> None:
     )
 
 
-def test_a_configuration_is_a_value() -> None:
+def test_configuration_compares_copies_and_pickles_by_value() -> None:
     config = Configuration([1, 2], [1, 3], [4], [3], True)
     assert config == Configuration((2, 1), (3, 1), {4}, {3}, True)
     assert config != Configuration([1], [1, 3], [4], [3], True)
@@ -113,7 +115,7 @@ def test_a_configuration_is_a_value() -> None:
 # ProgressTracker
 
 
-def test_a_new_tracker_follows_nobody() -> None:
+def test_new_tracker_has_an_empty_configuration_and_no_peers() -> None:
     tracker = ProgressTracker(8, NO_LIMIT)
     assert tracker.config == Configuration()
     assert tracker.peers == []
@@ -126,7 +128,7 @@ def test_a_new_tracker_follows_nobody() -> None:
 
 
 @given(configurations())
-def test_install_arranges_the_same_objects_by_id(config: Configuration) -> None:
+def test_install_lists_the_shared_progress_objects_in_id_order(config: Configuration) -> None:
     tracker = tracker_of(config)
     assert tracker.config is config
     assert [peer.id for peer in tracker.peers] == list(config.members())
@@ -139,7 +141,7 @@ def test_install_arranges_the_same_objects_by_id(config: Configuration) -> None:
 
 @example(Configuration([1, 2], [2, 3]), Configuration([1, 2]))
 @given(configurations(), configurations())
-def test_install_replaces_everything(before: Configuration, after: Configuration) -> None:
+def test_install_replaces_all_previous_peers_and_voters(before: Configuration, after: Configuration) -> None:
     tracker = tracker_of(before)
     fresh = tracker_of(after)
     tracker.install(fresh.config, SortedDict(fresh.progress))
@@ -151,7 +153,7 @@ def test_install_replaces_everything(before: Configuration, after: Configuration
 
 
 @pytest.mark.parametrize("count", [1, 3, 7, 8, 11])
-def test_find_knows_members_and_nobody_else(count: int) -> None:
+def test_find_returns_progress_for_members_and_none_otherwise(count: int) -> None:
     tracker = tracker_of(Configuration(range(10, 10 + count), (), [99]))
     for node_id in (*range(10, 10 + count), 99):
         assert tracker.find(node_id) is tracker.progress[node_id]
@@ -159,7 +161,7 @@ def test_find_knows_members_and_nobody_else(count: int) -> None:
         assert tracker.find(stranger) is None
 
 
-def test_new_inflights_have_the_limits() -> None:
+def test_new_inflights_use_the_message_and_byte_limits_of_the_tracker() -> None:
     assert ProgressTracker(8, 1000).new_inflights() == Inflights(8, 1000)
 
 
@@ -173,7 +175,7 @@ def test_new_inflights_have_the_limits() -> None:
         pytest.param(Configuration([], (), [1]), False, id="no voter"),
     ],
 )
-def test_is_singleton(config: Configuration, singleton: bool) -> None:
+def test_is_singleton_only_with_one_voter_and_no_joint_configuration(config: Configuration, singleton: bool) -> None:
     assert tracker_of(config).is_singleton() is singleton
 
 
@@ -190,7 +192,9 @@ def test_is_singleton(config: Configuration, singleton: bool) -> None:
         pytest.param(Configuration(range(1, 9)), {node_id: node_id * 10 for node_id in range(1, 9)}, 40, id="eight"),
     ],
 )
-def test_committed_index(config: Configuration, matches: dict[int, int], index: int) -> None:
+def test_committed_index_is_the_highest_index_matched_by_a_quorum(
+    config: Configuration, matches: dict[int, int], index: int
+) -> None:
     tracker = tracker_of(config)
     for node_id, match in matches.items():
         tracker.progress[node_id].match = match
@@ -198,7 +202,7 @@ def test_committed_index(config: Configuration, matches: dict[int, int], index: 
 
 
 @given(configurations(), st.dictionaries(IDS, st.integers(0, 9)))
-def test_committed_index_is_that_of_the_definition(config: Configuration, acked: dict[int, int]) -> None:
+def test_committed_index_agrees_with_joint_committed_index(config: Configuration, acked: dict[int, int]) -> None:
     tracker = tracker_of(config)
     for peer in tracker.peers:
         peer.match = acked.get(peer.id, 0)
@@ -226,7 +230,9 @@ def test_the_quorum_is_active_if_the_active_could_win_a_vote(config: Configurati
         pytest.param(Configuration([1], [2]), {1, 2}, True, id="both halves"),
     ],
 )
-def test_quorum_active(config: Configuration, active: set[int], quorum: bool) -> None:
+def test_quorum_active_needs_an_active_majority_in_both_halves(
+    config: Configuration, active: set[int], quorum: bool
+) -> None:
     tracker = tracker_of(config)
     for node_id in active:
         tracker.progress[node_id].recent_active = True
@@ -250,7 +256,7 @@ def test_quorum_active(config: Configuration, active: set[int], quorum: bool) ->
         ),
     ],
 )
-def test_votes(
+def test_tally_counts_only_the_first_vote_of_each_voter(
     config: Configuration, votes: list[tuple[int, bool]], result: VoteResult, counts: tuple[int, int]
 ) -> None:
     tracker = tracker_of(config)
@@ -261,7 +267,7 @@ def test_votes(
 
 
 @given(configurations(), st.lists(st.tuples(IDS, st.booleans())))
-def test_a_tally_is_that_of_the_definition(config: Configuration, answers: list[tuple[int, bool]]) -> None:
+def test_tally_votes_agrees_with_joint_vote_result(config: Configuration, answers: list[tuple[int, bool]]) -> None:
     tracker = tracker_of(config)
     for node_id, granted in answers:
         tracker.record_vote(node_id, granted)
@@ -272,7 +278,7 @@ def test_a_tally_is_that_of_the_definition(config: Configuration, answers: list[
     assert tracker.count_votes() == (counted.count(True), counted.count(False))
 
 
-def test_an_election_starts_without_votes() -> None:
+def test_reset_votes_clears_recorded_votes() -> None:
     tracker = tracker_of(Configuration([1]))
     tracker.record_vote(1, True)
     tracker.reset_votes()

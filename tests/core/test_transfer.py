@@ -40,14 +40,14 @@ def transferring(node: Host) -> int:
 # How it starts
 
 
-def test_one_that_has_the_whole_log_is_invited_at_once() -> None:
+def test_up_to_date_target_is_sent_timeout_now_immediately() -> None:
     node = ready_leader()
     assert node.raw.transfer_leader(2) is None
     assert node.settle() == [Message(MSG_TIMEOUT_NOW, 2, 1, 1)]
     assert transferring(node) == 2
 
 
-def test_one_that_lags_is_brought_up_to_date_first() -> None:
+def test_lagging_target_is_caught_up_before_timeout_now() -> None:
     node = leader((1,) * 3)
     node.step(acked(4, 2, from_=3))
     assert node.raw.transfer_leader(2) is None
@@ -59,7 +59,7 @@ def test_one_that_lags_is_brought_up_to_date_first() -> None:
     assert only(of_type(sent, MSG_TIMEOUT_NOW)).to == 2
 
 
-def test_one_that_has_been_sent_everything_is_asked_by_an_empty_append() -> None:
+def test_target_with_all_entries_in_flight_is_sent_an_empty_append() -> None:
     node = ready_leader()
     node.raw.propose(b"x")
     node.settle()
@@ -68,7 +68,7 @@ def test_one_that_has_been_sent_everything_is_asked_by_an_empty_append() -> None
     assert [(m.type, m.index, len(m.entries)) for m in node.settle()] == [(MSG_APP, 2, 0)]
 
 
-def test_each_acknowledgement_of_the_whole_log_invites_anew() -> None:
+def test_repeated_ack_of_the_last_index_resends_timeout_now() -> None:
     """An invitation may get lost."""
     node = ready_leader()
     node.raw.transfer_leader(2)
@@ -78,7 +78,7 @@ def test_each_acknowledgement_of_the_whole_log_invites_anew() -> None:
 
 
 @pytest.mark.parametrize("retry", [True, False])
-def test_a_transfer_directly_after_the_promotion_of_its_target(retry: bool) -> None:
+def test_transfer_to_a_just_promoted_learner_needs_retry_transfer(retry: bool) -> None:
     cluster = Cluster(learners=(4,), retry_transfer=retry)
     first = cluster.elect(1)
     first.raw.propose_conf_change(change("v4"))
@@ -93,7 +93,7 @@ def test_a_transfer_directly_after_the_promotion_of_its_target(retry: bool) -> N
     assert cluster.leader().id == (4 if retry else 1)
 
 
-def test_only_a_target_with_the_whole_log_is_invited_at_its_heartbeat_answer() -> None:
+def test_heartbeat_response_triggers_timeout_now_only_for_an_up_to_date_target() -> None:
     node = ready_leader()
     assert node.step(beat_back(1)) == []
     node.raw.propose(b"x")
@@ -104,14 +104,14 @@ def test_only_a_target_with_the_whole_log_is_invited_at_its_heartbeat_answer() -
     assert node.step(beat_back(1), beat_back(1, from_=3)) == [Message(MSG_TIMEOUT_NOW, 2, 1, 1)]
 
 
-def test_many_heartbeat_answers_in_one_tick_repeat_few_invitations() -> None:
+def test_timeout_now_retries_back_off_within_one_tick() -> None:
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()
     assert len(node.step(*[beat_back(1)] * 100)) == 7
 
 
-def test_heartbeats_renew_no_lease_once_an_invitation_has_left() -> None:
+def test_heartbeats_do_not_renew_the_lease_after_timeout_now_is_sent() -> None:
     cluster = Cluster(
         check_quorum=True, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased, lease_survives_restart=False
     )
@@ -138,7 +138,7 @@ def test_a_transfer_that_is_given_up_is_logged_and_not_repeated(caplog: pytest.L
     assert caplog.messages.count("1: gives up the transfer of leadership to 2") == 1
 
 
-def test_the_clock_of_the_transfer_starts_with_it() -> None:
+def test_transfer_times_out_one_election_timeout_after_it_starts() -> None:
     node = ready_leader()
     node.tick(9)
     node.step(beat_back(1), beat_back(1, from_=3))
@@ -182,13 +182,15 @@ def _campaigning(pre_vote: bool) -> Host:
         pytest.param(_campaigning(False), 2, TransferRefusal.CAMPAIGNING, id="candidate"),
     ],
 )
-def test_what_cannot_be_started(node: Host, target: int, refusal: TransferRefusal) -> None:
+def test_impossible_transfer_returns_a_refusal_and_changes_no_state(
+    node: Host, target: int, refusal: TransferRefusal
+) -> None:
     before = node.raw.export_state()
     assert node.raw.transfer_leader(target) is refusal
     assert node.raw.export_state() == before
 
 
-def test_the_same_target_again_changes_nothing() -> None:
+def test_repeated_transfer_to_the_same_target_does_not_extend_the_timeout() -> None:
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()
@@ -209,14 +211,14 @@ def test_the_same_target_again_changes_nothing() -> None:
         pytest.param(9, 2, id="a stranger: goes on"),
     ],
 )
-def test_another_target_while_one_is_under_way(target: int, left: int) -> None:
+def test_second_transfer_overrides_the_first_only_if_its_target_is_a_voter(target: int, left: int) -> None:
     node = ready_leader(1, 2, 3, learners=(4,))
     node.raw.transfer_leader(2)
     node.raw.transfer_leader(target)
     assert transferring(node) == left
 
 
-def test_a_voter_that_is_to_become_a_learner_is_still_a_voter() -> None:
+def test_voter_in_learners_next_is_a_valid_transfer_target() -> None:
     node = leader(conf_state=ConfState((1, 2), (), (1, 2, 3), (3,)))
     follow(node, 2, 3)
     assert node.raw.transfer_leader(3) is None
@@ -225,7 +227,7 @@ def test_a_voter_that_is_to_become_a_learner_is_still_a_voter() -> None:
 # What rests, and what ends it
 
 
-def test_nothing_is_proposed_meanwhile() -> None:
+def test_proposals_are_dropped_during_a_transfer() -> None:
     node = ready_leader()
     node.raw.transfer_leader(2)
     with pytest.raises(ProposalDroppedError) as caught:
@@ -235,7 +237,7 @@ def test_nothing_is_proposed_meanwhile() -> None:
     node.raw.propose(b"x")
 
 
-def test_reads_go_on_meanwhile() -> None:
+def test_reads_are_served_during_a_transfer() -> None:
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.raw.read_index(b"r")
@@ -244,14 +246,14 @@ def test_reads_go_on_meanwhile() -> None:
     assert len(node.read_states) == 1
 
 
-def test_it_ends_with_the_leadership() -> None:
+def test_transfer_ends_when_the_leader_steps_down() -> None:
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.step(heartbeat(2))
     assert transferring(node) == 0
 
 
-def test_it_ends_when_no_quorum_answers() -> None:
+def test_transfer_ends_when_the_leader_loses_its_quorum() -> None:
     node = ready_leader()
     node.tick(10)
     node.raw.transfer_leader(2)
@@ -267,7 +269,7 @@ def test_it_ends_when_no_quorum_answers() -> None:
         pytest.param("r3", 2, id="another removed"),
     ],
 )
-def test_it_ends_when_the_target_stops_being_a_voter(text: str, left: int) -> None:
+def test_transfer_ends_when_the_target_stops_being_a_voter(text: str, left: int) -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change(text))
     node.settle()
@@ -277,7 +279,7 @@ def test_it_ends_when_the_target_stops_being_a_voter(text: str, left: int) -> No
     assert transferring(node) == left
 
 
-def test_one_that_stays_in_the_outgoing_half_may_still_take_over() -> None:
+def test_transfer_continues_while_the_target_is_an_outgoing_voter() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("r2 v4"))
     node.settle()
@@ -290,13 +292,13 @@ def test_one_that_stays_in_the_outgoing_half_may_still_take_over() -> None:
 # Through a follower
 
 
-def test_a_follower_passes_the_request_on() -> None:
+def test_follower_forwards_a_transfer_request_to_the_leader() -> None:
     node = _follower(2)
     assert node.raw.transfer_leader(3) is None
     assert node.settle() == [Message(MSG_TRANSFER_LEADER, 2, 3, 1)]
 
 
-def test_a_follower_asks_for_itself() -> None:
+def test_follower_can_request_a_transfer_to_itself() -> None:
     """The message then comes from the one it names."""
     cluster = Cluster()
     cluster.elect(1)
@@ -310,7 +312,7 @@ def test_a_follower_asks_for_itself() -> None:
 
 
 @pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
-def test_leadership_moves(async_storage_writes: bool) -> None:
+def test_transfer_makes_the_target_leader_and_replication_continues(async_storage_writes: bool) -> None:
     cluster = Cluster(async_storage_writes=async_storage_writes)
     cluster.elect(1)
     cluster.propose(1, b"a")
@@ -347,7 +349,7 @@ def test_a_target_that_needs_a_snapshot_takes_over_after_it() -> None:
     assert cluster.leader() is cluster[3]
 
 
-def test_a_target_that_is_gone_is_given_up() -> None:
+def test_transfer_to_an_unreachable_target_times_out() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.isolate(3)
@@ -358,7 +360,7 @@ def test_a_target_that_is_gone_is_given_up() -> None:
     assert cluster[2].data() == [b"x"]
 
 
-def test_an_invitation_that_arrives_late_starts_no_second_election() -> None:
+def test_stale_timeout_now_starts_no_second_election() -> None:
     """Its term is over."""
     cluster = Cluster()
     cluster.elect(1)

@@ -34,7 +34,7 @@ from raftpb.message import Entry
         (SnapshotStatus.SnapshotFailure, "SnapshotFailure", 2),
     ],
 )
-def test_names_and_numbers_are_the_references(
+def test_enum_names_and_numbers_match_etcd(
     member: Role | ReadOnlyOption | SnapshotStatus, name: str, number: int
 ) -> None:
     assert (str(member), f"{member}", member) == (name, name, number)
@@ -61,14 +61,14 @@ def entry_of(change: AnyConfChange) -> Entry:
         pytest.param(entry_of(ConfChangeV2(parse_changes("v1 r2"))), 22, 14, id="a V2 change of two steps"),
     ],
 )
-def test_the_two_units(entry: Entry, encoded: int, payload: int) -> None:
+def test_encoded_size_counts_wire_bytes_and_payload_size_only_data(entry: Entry, encoded: int, payload: int) -> None:
     assert encoded_size([entry]) == encoded
     assert payload_size([entry]) == payload
     assert encoded_size([entry] * 3) == 3 * encoded
     assert payload_size([entry] * 3) == 3 * payload
 
 
-def test_no_entries_have_no_size() -> None:
+def test_empty_entry_list_has_size_zero() -> None:
     assert encoded_size([]) == payload_size([]) == 0
 
 
@@ -78,7 +78,9 @@ def test_no_entries_have_no_size() -> None:
     st.integers(0, 8),
     st.one_of(st.none(), st.tuples(st.integers(0, 8), st.integers(-1, 1))),
 )
-def test_limited_slice(lengths: list[int], start: int, stop: int, fits: tuple[int, int] | None) -> None:
+def test_limited_slice_returns_the_longest_fitting_prefix_but_at_least_one_entry(
+    lengths: list[int], start: int, stop: int, fits: tuple[int, int] | None
+) -> None:
     """The longest beginning within the limit, but one entry if there is any; limits about the size of some entries."""
     stop = min(stop, len(lengths))
     start = min(start, stop)

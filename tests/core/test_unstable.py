@@ -54,7 +54,7 @@ def positions(unstable: Unstable) -> tuple[int, int, int, int]:
         pytest.param(4, (3, 3), (4, 4, 4, 5), id="over what is no longer here"),
     ],
 )
-def test_what_is_replaced_has_to_be_written_again(
+def test_replaced_entries_must_be_written_again(
     first: int, terms: tuple[int, ...], expected: tuple[int, int, int, int]
 ) -> None:
     unstable = tail(4, 1, 1, 1, 1, 1, durable=6, taken=7)
@@ -79,7 +79,7 @@ def test_what_is_replaced_has_to_be_written_again(
         pytest.param(2, 8, 4, id="beyond the end"),
     ],
 )
-def test_only_the_very_entry_vouches_for_what_is_durable(term: int, index: int, offset: int) -> None:
+def test_stable_to_advances_only_on_a_matching_term_and_index(term: int, index: int, offset: int) -> None:
     unstable = tail(4, 1, 1, 2, 2, taken=7)
     unstable.stable_to(term, index)
     assert unstable.offset == offset
@@ -92,7 +92,7 @@ def test_an_entry_may_become_durable_before_it_was_handed_out() -> None:
     assert positions(unstable) == (4, 5, 5, 5)
 
 
-def test_nothing_waits_in_an_empty_tail() -> None:
+def test_empty_unstable_has_no_entries_or_snapshot_to_write() -> None:
     unstable = Unstable(4)
     assert positions(unstable) == (4, 4, 4, 3)
     assert not unstable.has_entries()
@@ -102,7 +102,7 @@ def test_nothing_waits_in_an_empty_tail() -> None:
     assert unstable.term_or_unknown(3) == UNKNOWN
 
 
-def test_what_is_released_leaves_its_term() -> None:
+def test_term_of_the_last_released_entry_stays_known() -> None:
     unstable = tail(4, 1, 2, 3, durable=6, taken=6)
     unstable.release(5)
     assert [unstable.term_or_unknown(index) for index in range(3, 8)] == [UNKNOWN, UNKNOWN, 2, 3, UNKNOWN]
@@ -111,7 +111,7 @@ def test_what_is_released_leaves_its_term() -> None:
     assert unstable.last == 6
 
 
-def test_what_is_not_durable_is_not_released() -> None:
+def test_release_keeps_entries_that_are_not_durable() -> None:
     unstable = tail(4, 1, 1, 1, durable=4, taken=6)
     unstable.release(6)
     assert positions(unstable) == (5, 5, 7, 6)
@@ -135,7 +135,7 @@ def test_durable_entries_are_kept_up_to_a_number_of_bytes(sizes: tuple[int, ...]
     assert unstable.offset == len(sizes) + 1
 
 
-def test_a_snapshot_is_all_there_is() -> None:
+def test_restoring_a_snapshot_discards_all_entries() -> None:
     unstable = tail(4, 1, 1, 1, durable=5, taken=6)
     unstable.restore(snapshot(20, 3))
     assert positions(unstable) == (21, 21, 21, 20)

@@ -65,7 +65,7 @@ def test_close_returns_at_every_step_of_a_call(call):
     assert step > 10
 
 
-def test_the_next_close_releases_the_files(tmp_path):
+def test_second_close_releases_the_file_lock_after_a_close_during_a_call(tmp_path):
     with with_an_entry(tmp_path / "log") as storage:
         with pytest.raises(StorageError, match="it is closed"):
             storage.keep_snapshot(1, MEMBERS, iter(storage.close, None))

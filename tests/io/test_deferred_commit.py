@@ -94,7 +94,7 @@ def test_by_default_the_commit_is_written_and_sent_at_once(play):
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_the_next_write_takes_the_commit_along(play, in_thread):
+def test_deferred_commit_is_persisted_with_the_next_write(play, in_thread):
     async def scenario(leader):
         await leader.handle(committing(COMMIT), in_thread=in_thread)
         assert (leader.storage.initial_state()[0].commit, leader.commit_after_kill()) == (1, 0)
@@ -146,7 +146,7 @@ def test_new_term_with_the_same_vote_is_written_at_once(tmp_path):
 
 
 @pytest.mark.parametrize("next_ready_comes_first", [False, True])
-def test_holding_pauses_after_a_slow_apply(play, next_ready_comes_first):
+def test_commit_deferral_pauses_after_a_slow_apply(play, next_ready_comes_first):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         asyncio.get_running_loop()._now += 0.105  # An apply blocks the loop, and the append is 0.1 s late.
@@ -161,7 +161,7 @@ def test_holding_pauses_after_a_slow_apply(play, next_ready_comes_first):
     play(scenario)
 
 
-def test_holding_goes_on_after_one_short_stall_and_pauses_after_many(play):
+def test_commit_deferral_pauses_only_after_repeated_short_stalls(play):
     async def scenario(leader):
         held = []
         for _ in range(6):
@@ -182,7 +182,7 @@ def test_the_commit_of_a_membership_change_is_sent_at_once(play):
     play(scenario)
 
 
-def test_what_waits_is_sent_when_the_transport_closes(play):
+def test_deferred_commit_is_sent_when_the_transport_closes(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         await leader.transport.close()
@@ -192,7 +192,7 @@ def test_what_waits_is_sent_when_the_transport_closes(play):
 
 
 @pytest.mark.parametrize("kind", [MessageType.MsgProp, MessageType.MsgReadIndex])
-def test_a_follower_with_callers_is_told_at_once_for_a_second(play, kind):
+def test_commit_is_not_deferred_for_a_second_after_a_follower_forwards_a_request(play, kind):
     async def scenario(leader):
         leader.follower.send([Message(kind, 1, 2, entries=[Entry(data=b"request")])])
         for seconds, expected in ((0.9, [COMMIT]), (0.2, [])):
@@ -203,7 +203,7 @@ def test_a_follower_with_callers_is_told_at_once_for_a_second(play, kind):
     play(scenario)
 
 
-def test_a_traced_node_sends_each_message_as_it_has_made_it(play):
+def test_traced_node_sends_messages_without_merging_or_dropping(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         await leader.handle(Ready(entries=[SECOND], messages=[EARLIER, NEXT], must_sync=True))

@@ -43,7 +43,7 @@ def log(voters, terms, *, snapshot=0, keep=0, commit=None, learners=()):
 
 @pytest.mark.parametrize("keep", [0, 2])
 @pytest.mark.parametrize("others", [(1,), (1, 2), (1, 2, 4), (1, 2, 3, 4)])
-def test_a_snapshot_of_the_bootstrap_entries_tells_the_list(others, keep):
+def test_snapshot_of_bootstrap_entries_yields_the_complete_initial_members(others, keep):
     ours = log((1, 2, 3), [1, 1, 1, 2], snapshot=3, keep=keep)
     assert ours == InitialMembers(frozenset({1, 2, 3}), is_complete=True)
     assert ours.contradicts(log(others, [1] * len(others) + [2], snapshot=len(others)))
@@ -77,7 +77,7 @@ def test_the_members_of_a_group_with_a_leader_in_term_1_do_not_contradict_each_o
 
 
 @pytest.mark.parametrize("start", ["bootstrap", "joins", "is given its members"])
-def test_only_what_a_blank_storage_gains_without_a_peer_is_the_whole_list(start):
+def test_initial_members_are_complete_only_after_a_local_bootstrap(start):
     storage = MemoryStorage()
     if start == "is given its members":
         storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 0, 0)))
@@ -94,7 +94,7 @@ def addresses(count):
 
 @pytest.mark.long
 @pytest.mark.parametrize("lists", [[(1,), (1, 2, 3), (1, 2, 3)], [(1, 3), (1, 2, 3), (1, 2, 3)]], ids=str)
-def test_the_example_reports_lists_that_differ(tmp_path, caplog, lists):
+def test_example_logs_mismatched_initial_member_lists(tmp_path, caplog, lists):
     async def main():
         cluster = addresses(3)
         async with AsyncExitStack() as stack:

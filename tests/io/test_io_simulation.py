@@ -65,12 +65,12 @@ def test_drawn_seeds_keep_the_invariants_and_meet_every_coverage_point():
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_seed_has_one_history(program):
+def test_same_seed_produces_the_same_trace(program):
     options = plain(1, "crash", "power", "cut", "change", "move", program=program, seconds=2.0)
     assert run(options).trace == run(options).trace
 
 
-def test_a_node_names_its_own_members_while_a_received_snapshot_waits():
+def test_invariants_hold_while_a_received_snapshot_with_other_members_is_pending():
     for seed in range(1, 30):
         result = run(plain(seed, "change", "stale-leader", program="aio"))
         assert result.violation is None, "\n".join(result.trace[-50:])
@@ -99,7 +99,7 @@ def test_a_follower_forwards_a_burst_above_the_default_of_queued_messages():
     assert result.counts["bursts above the default of queued_messages"] == 1
 
 
-def test_a_search_that_has_met_too_little_fails(capsys):
+def test_seed_search_fails_when_coverage_points_are_missed(capsys):
     assert search(1, 0.0, keeps_going=False) == 1
     assert "never happened" in capsys.readouterr().out
 

@@ -149,7 +149,7 @@ async def test_nodes_that_dial_each_other_at_once_lose_no_connection(network, ca
     [((1, 2), True), ((2, 3), True), ((1, 2, 3, 4), True), ((1, 2, 3), False), ((3, 2, 1), False), ((), False)],
 )
 @virtual
-async def test_initial_members_with_different_lists_are_reported(network, caplog, founders, differs):
+async def test_mismatched_initial_member_lists_are_logged_as_errors(network, caplog, founders, differs):
     one, _ = Member(network, 1, (1, 2, 3)), Member(network, 2, founders)
     await one.campaign()
     errors = [one.message for one in caplog.records if (one.name, one.levelno) == ("pyraft.io", logging.ERROR)]
@@ -158,7 +158,7 @@ async def test_initial_members_with_different_lists_are_reported(network, caplog
 
 
 @virtual
-async def test_a_node_that_has_received_only_some_bootstrap_entries_is_not_reported(network, caplog):
+async def test_partial_bootstrap_log_causes_no_initial_members_mismatch_report(network, caplog):
     one = Member(network, 1, (1, 2, 3))
     await asyncio.sleep(0.1)
     log = MemoryStorage()
@@ -196,5 +196,5 @@ def test_consecutive_appends_and_acknowledgements_are_joined():
         pytest.param([answer(4), answer(3)], id="a lower index"),
     ],
 )
-def test_other_messages_are_not_joined(messages):
+def test_nonconsecutive_oversized_or_rejecting_messages_are_not_merged(messages):
     assert joined(messages) == messages

@@ -98,7 +98,7 @@ async def elect(one):
 @pytest.mark.parametrize("limits", [Limits(message_bytes=1000), Limits(message_bytes=2 * MIB, snapshot_bytes=1)])
 @pytest.mark.parametrize("proposer", [1, 2])
 @virtual
-async def test_an_entry_that_one_of_the_limits_allows_is_carried(network, limits, proposer):
+async def test_large_entry_within_either_size_limit_is_replicated(network, limits, proposer):
     members = {id: Member(network, id, limits=limits) for id in PEERS}
     await elect(members[1])
     await asyncio.sleep(0.2)
@@ -118,7 +118,7 @@ async def test_an_append_of_more_than_the_peer_takes_is_split(network):
 
 
 @virtual
-async def test_what_cannot_reach_a_peer_is_not_proposed(network, caplog):
+async def test_proposal_above_a_peers_size_limit_is_dropped(network, caplog):
     one, two = Member(network, 1), Member(network, 2, limits=SMALL)
     await elect(one)
     largest = bytes(1000 + 2**18 - 128)
@@ -140,7 +140,7 @@ async def test_what_cannot_reach_a_peer_is_not_proposed(network, caplog):
 @pytest.mark.slow
 @pytest.mark.parametrize("bulk", ["snapshot", "entries"])
 @virtual
-async def test_bulk_over_a_slow_link_costs_no_term(network, bulk):
+async def test_large_transfer_over_a_slow_link_causes_no_election(network, bulk):
     """It takes 20 s, which is longer than every timeout."""
     network.bytes_per_second[2] = 200_000
     data = Random(1).randbytes(4 * 10**6)
@@ -254,7 +254,7 @@ async def test_a_snapshot_reaches_a_member_in_any_role(network, members):
 
 @pytest.mark.parametrize("fate", ["sent", "split", "too large", "cut off"])
 @virtual
-async def test_the_queue_gets_its_room_back_whatever_becomes_of_a_message(network, fate):
+async def test_queue_capacity_is_restored_after_a_message_is_sent_or_dropped(network, fate):
     """Room that is lost would add up, until the peer gets heartbeats and no entries."""
     Member(network, 2, None, limits=SMALL)
     spy, lost = Spy(), []
@@ -318,7 +318,7 @@ def assemble(pieces):
 
 
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 2**16, 200_000])
-def test_pieces_are_those_that_release_0_4_reads_and_writes(size):
+def test_snapshot_pieces_are_wire_compatible_with_release_0_4(size):
     m = Message(MessageType.MsgSnap, 300, 1, 7, snapshot=snapshot_of(Random(1).randbytes(size)), context=b"c")
     assert decode_message(b"".join(pieces_of(encode_parts(m)))) == m
     assert assemble(pieces_of(encode_parts(m))) == assemble(pieces_of([encode_message(m)])) == m
@@ -345,6 +345,6 @@ def test_a_snapshot_is_never_copied_as_a_whole(is_released):
     assert peak < 6 * MIB
 
 
-def test_other_long_messages_are_assembled_too():
+def test_long_append_is_reassembled_from_its_pieces():
     m = Message(MessageType.MsgApp, 2, 1, 1, entries=[Entry(term=1, index=1, data=bytes(200_000))])
     assert assemble(pieces_of(encode_parts(m))) == m

@@ -111,7 +111,7 @@ def test_no_private_field_of_another_object_is_used():
 
 
 @pytest.mark.parametrize("kind", WRAPPERS)
-def test_a_restart_with_a_lowered_limit_replays(storage, tmp_path, kind):
+def test_recording_replays_after_a_restart_with_a_lowered_entry_size_limit(storage, tmp_path, kind):
     first = lead(RawNode(Config(id=1, storage=storage)))
     first.propose(b"not yet committed")
     storage.save(first.ready())
@@ -134,7 +134,7 @@ def test_a_restart_with_a_lowered_limit_replays(storage, tmp_path, kind):
 
 
 @pytest.mark.parametrize("kind", WRAPPERS)
-def test_a_recorded_node_confirms_nothing_unsaved(storage, tmp_path, kind):
+def test_sending_a_recorded_nodes_vote_before_saving_is_refused(storage, tmp_path, kind):
     async def main():
         async with transport(WRAPPERS[kind](node)) as net:
             node.step(VOTE)
@@ -146,7 +146,7 @@ def test_a_recorded_node_confirms_nothing_unsaved(storage, tmp_path, kind):
 
 
 @pytest.mark.parametrize(("size", "error"), [(0, ValueError), (2**63, ValueError), (None, TypeError)])
-def test_a_bad_limit_is_refused(size, error):
+def test_invalid_max_entry_size_is_refused(size, error):
     node = RawNode(Config(id=1, storage=MemoryStorage(), max_entry_size=5))
     with pytest.raises(error):
         node.max_entry_size = size
@@ -154,7 +154,7 @@ def test_a_bad_limit_is_refused(size, error):
 
 
 @pytest.mark.parametrize("end", ["snapshot", "removal", "assignment"])
-def test_the_wish_for_a_snapshot_ends(storage, tmp_path, end):
+def test_wants_snapshot_clears_on_snapshot_member_removal_or_reset(storage, tmp_path, end):
     with closing(lead(RecordingNode(Config(id=1, storage=storage), tmp_path))) as node:
         loop = ReadyLoop()
         driven = loop.add(node, None, Saving(storage))
@@ -180,7 +180,7 @@ def test_the_wish_for_a_snapshot_ends(storage, tmp_path, end):
     assert_replays(tmp_path)
 
 
-def test_a_burst_of_forwarded_proposals_shares_readies(storage):
+def test_burst_of_forwarded_proposals_is_batched_into_few_readies(storage):
     async def main():
         raw = lead(RawNode(Config(id=1, storage=storage)))
         node = aio.Node(raw.config, raw)
@@ -261,7 +261,7 @@ def test_a_close_ends_a_loop_that_waits(storage, is_saving):
 
 
 @pytest.mark.parametrize("turns", range(1, 6))
-def test_a_close_during_the_start_leaves_nothing_behind(storage, turns):
+def test_transport_close_during_start_ends_readies_and_restores_max_entry_size(storage, turns):
     async def main():
         node = RawNode(Config(id=1, storage=storage))
         net = transport(node, limits=SMALL)
@@ -279,7 +279,7 @@ def test_a_close_during_the_start_leaves_nothing_behind(storage, turns):
     run(main)
 
 
-def test_a_stop_together_with_the_close_ends_the_loop(storage):
+def test_concurrent_node_stop_and_transport_close_end_readies_without_error(storage):
     async def main():
         node = aio.join_node(Config(id=1, storage=storage))
         async with transport(node) as net:

@@ -53,7 +53,7 @@ def follow_steps():
     return files, script, output
 
 
-def test_the_steps_add_up_to_the_complete_program():
+def test_tutorial_steps_produce_the_complete_program():
     files, _, _ = follow_steps()
     assert files["node.py"] == with_raw_node()
     assert max(len(line) for text in (*files.values(), with_aio()) for line in text.splitlines()) <= 88
@@ -62,7 +62,7 @@ def test_the_steps_add_up_to_the_complete_program():
 
 @pytest.mark.long
 @pytest.mark.posix
-def test_the_commands_print_what_the_page_says(tmp_path):
+def test_tutorial_commands_print_the_documented_output(tmp_path):
     base = free_ports(20)[0]
     _, script, expected = follow_steps()
     script = at(script, base)

@@ -64,7 +64,7 @@ def snap(size):
 
 
 @in_loop
-async def test_1_nothing_is_confirmed_before_it_is_saved(start):
+async def test_1_sending_a_vote_or_append_response_before_saving_is_refused(start):
     with SqliteStorage(":memory:") as log:
         node, net = await start(RawNode(Config(id=2, storage=log)))
         for m in (
@@ -81,7 +81,7 @@ async def test_1_nothing_is_confirmed_before_it_is_saved(start):
 
 
 @in_loop
-async def test_2_the_queue_of_a_slow_peer_is_bounded_and_holds_up_nobody(start):
+async def test_2_slow_peers_queue_is_bounded_and_does_not_block_other_peers(start):
     fast, other = await start(3)
     writers = []
     async with await asyncio.start_server(lambda _, writer: writers.append(writer), "127.0.0.1", 0) as silent:
@@ -146,7 +146,7 @@ async def test_6_nothing_is_sent_again_over_a_new_connection(start):
 
 
 @in_loop
-async def test_7_a_message_that_step_refuses_stops_nothing(start):
+async def test_7_delivery_continues_after_step_refuses_a_message(start):
     node, other = await start(RawNode(Config(id=2, storage=MemoryStorage())))
     _, net = await start(1, other)
     net.send([Message(MessageType.MsgHup, 2, 1), beat()])
@@ -165,7 +165,7 @@ async def test_7_a_message_that_step_refuses_stops_nothing(start):
     ],
 )
 @in_loop
-async def test_8_a_peer_is_who_it_says(start, wrong, text, tmp_path, caplog):
+async def test_8_messages_from_a_peer_that_fails_identity_checks_are_rejected(start, wrong, text, tmp_path, caplog):
     authority = trustme.CA()
     two, other = await start(2, tls=files(tmp_path, "node-2", authority))
     tls = None if wrong == "no TLS" else files(tmp_path, "node-3" if wrong == "certificate" else "node-1", authority)
@@ -204,7 +204,7 @@ HELLO = Hello(1, "g", 1000, 1000).frame(Kind.HELLO, 2)
     ids=["long hello", "long frame", "checksum", "no message", "long snapshot", "silence"],
 )
 @in_loop
-async def test_9_frames_are_limited_and_checked(start, data, text, caplog):
+async def test_9_invalid_or_missing_frames_are_logged_and_deliver_no_message(start, data, text, caplog):
     two, net = await start(2, limits=Limits(snapshot_bytes=1000, handshake_seconds=5 if data else 0.05))
     _, writer = await asyncio.open_connection(*net.address.split(":"))
     writer.write(data)
@@ -214,7 +214,7 @@ async def test_9_frames_are_limited_and_checked(start, data, text, caplog):
 
 
 @in_loop
-async def test_9_a_message_that_the_peer_would_not_take_is_reported(start, caplog):
+async def test_9_message_above_the_peers_limit_is_dropped_and_reported_unreachable(start, caplog):
     two, other = await start(2, limits=Limits(message_bytes=100, snapshot_bytes=100))
     one, net = await start(1, other)
     net.send([beat(context=bytes(2**19)), beat()])
@@ -258,7 +258,7 @@ async def test_a_forked_child_has_neither_the_port_nor_the_connections(start):
 
 
 @in_loop
-async def test_it_serves_a_ready_loop(start):
+async def test_ready_loop_nodes_elect_a_leader_over_the_transport(start):
     class Sending(Duties):
         def channel(self, to):
             return self.net.send
@@ -301,12 +301,12 @@ def test_bad_arguments_are_refused(error, options):
         Transport(**{"node": Spy(1), "group": "g", "listen": "127.0.0.1:0", **options})
 
 
-def test_it_sends_only_while_it_runs():
+def test_send_before_the_transport_starts_is_refused():
     with pytest.raises(MisuseError, match="async with"):
         Transport(Spy(1), group="g", listen="127.0.0.1:0").send([])
 
 
-def test_it_says_that_it_needs_asyncio():
+def test_transport_start_outside_asyncio_raises_misuse_error():
     starting = Transport(Spy(1), group="g", listen="127.0.0.1:0").start()
     with pytest.raises(MisuseError, match="only in an asyncio event loop; with trio"):
         starting.send(None)  # as any other library runs a coroutine

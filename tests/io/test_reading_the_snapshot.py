@@ -112,12 +112,12 @@ def test_leader_reads_the_file_itself_if_the_pool_refuses(start):
     assert leader.answer_heartbeat() == [OLD]
 
 
-def test_pool_in_place_of_its_method_is_refused(start):
+def test_read_snapshots_with_rejects_a_non_callable_pool(start):
     with pytest.raises(TypeError, match="expected a function"):
         start().storage.read_snapshots_with(ManualPool())
 
 
-def test_maker_of_the_next_snapshot_reads_it_only_while_a_follower_waits(start):
+def test_make_snapshot_preloads_the_data_only_while_a_follower_waits(start):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     assert leader.answer_heartbeat() == []
@@ -129,7 +129,7 @@ def test_maker_of_the_next_snapshot_reads_it_only_while_a_follower_waits(start):
 
 
 @pytest.mark.parametrize("is_live", [False, True])
-def test_maker_reads_nothing_for_a_follower_that_has_fallen_silent(start, is_live):
+def test_make_snapshot_does_not_preload_the_data_for_a_silent_follower(start, is_live):
     leader = start()
     leader.storage.read_snapshots_with(ManualPool().submit)
     for _ in range(25):
@@ -142,7 +142,7 @@ def test_maker_reads_nothing_for_a_follower_that_has_fallen_silent(start, is_liv
     assert leader.answer_heartbeat() == ([NEW] if is_live else [])
 
 
-def test_new_node_starts_after_a_snapshot_that_is_being_read(start):
+def test_restarted_node_starts_at_the_snapshot_index_without_waiting_for_a_read(start):
     leader = start()
     leader.node.propose(b"command")
     leader.work()
@@ -169,7 +169,7 @@ def test_wrapper_of_the_storage_is_not_bypassed(start):
     assert leader.answer_heartbeat() == [OLD.upper()]
 
 
-def test_recorded_leader_does_not_wait_either_and_replays(start, tmp_path):
+def test_recorded_leader_reads_the_snapshot_in_the_pool_and_replays(start, tmp_path):
     leader = start(lambda storage: RecordingNode(Config(id=1, storage=storage), tmp_path / "recording"))
     leader.storage.read_snapshots_with((pool := ManualPool()).submit)
     assert leader.answer_heartbeat() == []
@@ -198,7 +198,7 @@ def test_transport_reads_in_a_thread_of_its_own_until_it_is_closed(start, monkey
     assert [reader is threading.current_thread() for reader in disk.readers] == [False, True]
 
 
-def test_read_that_a_newer_snapshot_overtakes_blocks_no_write_and_is_no_damage(start, monkeypatch, caplog):
+def test_snapshot_replaced_during_a_read_yields_the_new_data_without_error(start, monkeypatch, caplog):
     leader, disk = start(), SlowDisk(monkeypatch)
     with ThreadPoolExecutor() as pool:
         reads = [pool.submit(leader.storage.snapshot) for _ in range(2)]
@@ -228,7 +228,7 @@ def test_read_that_ends_after_a_newer_snapshot_does_not_replace_it(start, monkey
     assert (second.data, second.metadata.index) == (NEW, before.index + 1)
 
 
-def test_damage_that_the_thread_finds_asks_for_a_new_snapshot(start, tmp_path):
+def test_damage_found_by_a_background_read_sets_needs_snapshot(start, tmp_path):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     with next(tmp_path.glob("*snapshot*")).open("r+b") as file:

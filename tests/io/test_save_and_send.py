@@ -108,7 +108,7 @@ def connected(test):
 @either_way
 @pytest.mark.parametrize("hard_state", [None, HardState(1, 0, 1)], ids=["no hard state", "a new commit index"])
 @connected
-async def test_only_appends_leave_before_the_save(sender, in_thread, hard_state):
+async def test_only_appends_are_sent_before_the_save(sender, in_thread, hard_state):
     ready = Ready(hard_state=hard_state, entries=[ENTRY], messages=[*OTHERS, APPEND])
     await sender.net.save_and_send(ready, in_thread=in_thread)
     assert sender.storage.last_index() == 1
@@ -128,7 +128,7 @@ async def test_only_appends_leave_before_the_save(sender, in_thread, hard_state)
     ids=["term", "vote", "snapshot"],
 )
 @connected
-async def test_nothing_leaves_before_a_term_a_vote_or_a_snapshot_is_saved(sender, in_thread, change):
+async def test_no_message_is_sent_before_a_new_term_vote_or_snapshot_is_saved(sender, in_thread, change):
     await sender.net.save_and_send(Ready(messages=[APPEND, VOTE], **change), in_thread=in_thread)
     await asyncio.sleep(0.1)
     assert sender.events == [saved(in_thread), [APPEND, VOTE]]
@@ -154,7 +154,9 @@ async def test_the_commit_of_a_change_is_saved_before_it_is_sent(sender, in_thre
 @either_way
 @pytest.mark.parametrize(("stored", "commit", "waits"), [(1, 2, True), (2, 2, False), (2, 3, False), (3, 4, True)])
 @connected
-async def test_only_the_first_commit_of_each_change_delays_an_append(sender, in_thread, stored, commit, waits):
+async def test_only_the_first_commit_of_a_conf_change_delays_an_append_until_saved(
+    sender, in_thread, stored, commit, waits
+):
     kinds = [EntryType.EntryNormal, EntryType.EntryConfChange, EntryType.EntryNormal, EntryType.EntryConfChangeV2]
     entries = [Entry(term=1, index=index, type=kind) for index, kind in enumerate(kinds, 1)]
     sender.storage.save(Ready(hard_state=HardState(1, 0, stored), entries=entries))

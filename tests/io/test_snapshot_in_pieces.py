@@ -82,7 +82,7 @@ def test_pieces_may_share_one_buffer(start):
 
 
 @pytest.mark.parametrize(("size", "files"), [(100_000, 0), (400_000, 1)])
-def test_piece_of_wide_items_is_measured_in_bytes(start, tmp_path, size, files):
+def test_memoryview_piece_is_measured_in_bytes_not_items(start, tmp_path, size, files):
     node, storage = start()
     storage.make_snapshot(node, iter([memoryview(bytes(size)).cast("Q")]))
     assert (storage.snapshot().data, len(list(tmp_path.glob("*snapshot*")))) == (bytes(size), files)
@@ -90,7 +90,7 @@ def test_piece_of_wide_items_is_measured_in_bytes(start, tmp_path, size, files):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "is_due"), [(0, True), (8, False)])
-def test_snapshot_that_is_only_on_the_disk_counts_with_its_size(start, count, is_due):
+def test_needs_snapshot_accounts_for_the_size_of_an_on_disk_snapshot(start, count, is_due):
     node, storage = start()
     storage.make_snapshot(node, pieces(count))
     for _ in range(10_000):
@@ -142,7 +142,7 @@ def test_backup_of_the_old_snapshot_stays_whole(start, tmp_path, monkeypatch, ho
 
 
 @pytest.mark.slow
-def test_log_grows_with_the_snapshot_that_a_subclass_keeps_elsewhere(start, monkeypatch):
+def test_needs_snapshot_uses_the_size_from_an_overridden_snapshot_method(start, monkeypatch):
     node, storage = start(":memory:")
     storage.make_snapshot(node, b"reference")
     whole = Snapshot(bytes(5 << 20), storage.snapshot().metadata)
@@ -220,7 +220,7 @@ def test_snapshot_is_synced_to_its_last_byte(start, tmp_path, monkeypatch, size,
     assert durable == {"log-snapshot-1": size}
 
 
-def test_writes_follow_the_bytes_and_not_the_pieces(start, monkeypatch):
+def test_small_snapshot_pieces_are_batched_into_few_writes(start, monkeypatch):
     node, storage = start()
     checks = []
     monkeypatch.setattr(DiskFiles, "free", lambda _: checks.append(1) or 1 << 40)  # One comes before each write.
@@ -261,7 +261,7 @@ def test_damaged_file_is_reported_and_replaced_by_the_next_snapshot(start, tmp_p
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("options", "mebibytes"), [({}, 68), ({"log_per_snapshot": 1.5}, 26)])
-def test_log_grows_to_a_multiple_of_the_snapshot(start, options, mebibytes):
+def test_snapshot_is_due_when_the_log_reaches_a_multiple_of_the_snapshot_size(start, options, mebibytes):
     node, storage = start(":memory:", **options)
     storage.make_snapshot(node, iter([bytes(17 << 20)]))
     written = 0

@@ -78,7 +78,7 @@ def open_without_sync(directory):
 
 
 @pytest.mark.slow
-def test_the_core_reads_what_was_written():
+def test_sqlite_storage_passes_the_storage_conformance_check():
     with ExitStack() as stack:
         options = settings(max_examples=10, deadline=None, database=None, derandomize=True)
         check_storage(lambda: stack.enter_context(Keeping(":memory:")), options)
@@ -86,7 +86,7 @@ def test_the_core_reads_what_was_written():
 
 @pytest.mark.long
 @needs_recorder
-def test_it_survives_power_failures_and_a_missing_sync_is_found():
+def test_storage_survives_power_failures_and_a_missing_sync_is_detected():
     assert check_crashes(open_keeping, states=300).states == 300
     assert check_crashes(open_keeping_in_files, states=150, seed=1).states == 150
     with pytest.raises(CrashError, match="were not synced, and were lost"):
@@ -98,7 +98,7 @@ def test_it_survives_power_failures_and_a_missing_sync_is_found():
 @needs_recorder
 @pytest.mark.parametrize("seed", range(2, 5))
 @pytest.mark.parametrize("open_storage", [open_keeping, open_keeping_in_files])
-def test_it_survives_many_power_failures(open_storage, seed):
+def test_storage_survives_many_power_failures(open_storage, seed):
     assert check_crashes(open_storage, states=2000, seed=seed).states == 2000
 
 
@@ -123,12 +123,12 @@ class IgnoresSize(WrongOnceReopened):
 @pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize(("wrong", "text"), [(RaisesKeyError, "expected UnavailableError"), (IgnoresSize, "0 bytes")])
-def test_reads_that_are_wrong_only_after_a_reopening_are_found(wrong, text):
+def test_crash_check_detects_wrong_reads_after_reopening(wrong, text):
     with pytest.raises(CrashError, match=text):
         check_crashes(wrong)
 
 
-def test_it_syncs_only_when_asked(tmp_path):
+def test_save_uses_full_sync_only_with_must_sync(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         for must_sync, level in ((False, 1), (True, 2)):
             log.save(Ready(hard_state=HardState(1, 0, 0), must_sync=must_sync))
@@ -176,7 +176,7 @@ def test_damage_in_the_write_ahead_log_is_found(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_file_has_one_owner(tmp_path):
+def test_open_storage_file_is_locked_against_a_second_open(tmp_path):
     with SqliteStorage(tmp_path / "log"):
         with pytest.raises(StorageLockedError):
             SqliteStorage(tmp_path / "log")
@@ -189,7 +189,7 @@ def test_a_file_has_one_owner(tmp_path):
 
 @pytest.mark.posix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_forked_child_cannot_use_it(tmp_path):
+def test_forked_child_cannot_use_the_parents_storage(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         if (child := os.fork()) == 0:
             try:
@@ -203,7 +203,7 @@ def test_a_forked_child_cannot_use_it(tmp_path):
         fill(log)
 
 
-def test_a_failed_write_ends_all_use(tmp_path):
+def test_failed_write_makes_reads_and_saves_fail_until_reopened(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)
         log._file._log._connection.execute("PRAGMA max_page_count = 1")
@@ -319,7 +319,7 @@ def test_a_snapshot_has_the_index_and_the_members_that_were_applied():
             assert log.snapshot() == received
 
 
-def test_it_serves_a_ready_loop():
+def test_storage_saves_and_snapshots_a_node_driven_by_a_ready_loop():
     class Saving(Duties):
         def persist(self, write):
             log.save(write)
@@ -350,7 +350,7 @@ def test_nothing_is_saved_to_a_file_that_was_deleted(suffix, tmp_path):
             log.save(Ready(entries=entries(6, 6)))
 
 
-def test_a_lost_file_is_not_taken_for_a_new_one(tmp_path):
+def test_missing_file_is_refused_when_create_is_false(tmp_path):
     with pytest.raises(StorageError, match="one with a new id"):
         SqliteStorage(tmp_path / "log", create=False)
     assert list(tmp_path.iterdir()) == []
@@ -358,7 +358,7 @@ def test_a_lost_file_is_not_taken_for_a_new_one(tmp_path):
     SqliteStorage(tmp_path / "log", create=False).close()
 
 
-def test_a_snapshot_of_what_was_not_saved_names_the_forgotten_call():
+def test_snapshot_of_unsaved_entries_raises_an_error_naming_save():
     with SqliteStorage(":memory:") as log:
         node = RawNode(Config(id=1, storage=log))
         node.bootstrap([Peer(1)])

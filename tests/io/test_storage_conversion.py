@@ -79,14 +79,14 @@ def change(path, statement):
 @pytest.mark.parametrize("size", [10, INLINE_BYTES + 1])
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("format", [0, 1])
-def test_it_is_converted_once(format, is_killed, size, tmp_path, caplog):
+def test_old_format_file_is_converted_once_without_data_loss(format, is_killed, size, tmp_path, caplog):
     path = write_old(tmp_path, format, size, is_killed=is_killed)
     for _ in range(2):
         assert_whole(path, format, size)
     assert caplog.text.count("is converted to format 3") == 1
 
 
-def test_tables_of_the_application_stay(tmp_path):
+def test_conversion_preserves_application_tables(tmp_path):
     path = write_old(tmp_path, 0)
     change(path, "CREATE TABLE mine AS SELECT 7 AS number")
     for _ in range(2):
@@ -94,7 +94,7 @@ def test_tables_of_the_application_stay(tmp_path):
     assert change(path, "SELECT number FROM mine") == [(7,)]
 
 
-def test_the_earlier_example_cannot_take_a_converted_file_for_an_empty_one(tmp_path):
+def test_old_format_entry_query_fails_on_a_converted_file(tmp_path):
     assert_whole(path := write_old(tmp_path, 0), 0)
     change(path, "CREATE TABLE IF NOT EXISTS entry (idx, term, type, data)")
     with pytest.raises(sqlite3.OperationalError):
@@ -121,7 +121,7 @@ def test_a_damaged_file_is_refused_and_not_converted(damage, error, text, tmp_pa
     assert change(path, "PRAGMA user_version") == [(1,)]
 
 
-def test_a_conversion_that_does_not_fit_leaves_the_old_file(tmp_path, monkeypatch):
+def test_conversion_on_a_full_disk_leaves_the_old_file_intact(tmp_path, monkeypatch):
     path, connect = write_old(tmp_path, 1, is_killed=True), sqlite3.connect
 
     def connect_without_space(*args, **options):
@@ -147,7 +147,7 @@ def test_a_file_that_an_older_release_has_open_is_left_alone(tmp_path):
     assert (tmp_path / "log-synced").read_bytes() == mark
 
 
-def test_an_old_copy_is_not_put_in_the_place_of_a_converted_file(tmp_path):
+def test_converted_file_overwritten_by_an_old_copy_is_refused(tmp_path):
     path = write_old(tmp_path, 1)
     old = path.read_bytes()
     assert_whole(path, 1)

@@ -41,7 +41,7 @@ def snapshot_files(folder):
 @pytest.mark.slow
 @pytest.mark.parametrize("data", [b"small", LARGE], ids=["small", "large"])
 @pytest.mark.parametrize("is_closed", [False, True], ids=["killed", "closed"])
-def test_any_part_of_the_files_opens_whole_or_is_refused_by_name(is_closed, data, tmp_path):
+def test_subset_of_files_opens_intact_or_the_error_names_a_missing_file(is_closed, data, tmp_path):
     SqliteStorage(tmp_path / "live" / "log").close()
     with SqliteStorage(tmp_path / "live" / "log") as log:
         save(log, 1, 5)
@@ -82,7 +82,7 @@ def test_a_refused_file_opens_once_its_side_files_are_back(tmp_path):
 
 
 @pytest.mark.parametrize("changed", [LARGE[:-1], LARGE[:-1] + b"?"], ids=["shorter", "other"])
-def test_a_changed_snapshot_is_refused(changed, tmp_path):
+def test_corrupted_snapshot_file_is_refused_on_open(changed, tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
         log.keep_snapshot(3, MEMBERS, LARGE)
@@ -138,7 +138,7 @@ def test_logs_with_similar_names_share_a_directory(pair, tmp_path):
 
 
 @pytest.mark.posix
-def test_a_snapshot_is_as_private_as_its_database(tmp_path):
+def test_snapshot_file_inherits_the_database_file_mode(tmp_path):
     (tmp_path / "log").touch(0o600)
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
@@ -193,7 +193,7 @@ def test_entries_are_saved_while_a_snapshot_is_written(tmp_path, monkeypatch):
         assert log.snapshot().data == LARGE
 
 
-def test_a_snapshot_of_the_leader_overtakes_one_that_is_written(tmp_path, monkeypatch):
+def test_received_snapshot_supersedes_a_local_snapshot_being_written(tmp_path, monkeypatch):
     newer = Snapshot(LARGE + b"newer", SnapshotMetadata(MEMBERS, 9, 1))
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
@@ -229,7 +229,7 @@ def test_a_small_snapshot_that_does_not_fit_leaves_the_log_usable(tmp_path):
 
 
 @pytest.mark.parametrize(("free", "text"), [(0, "the disk is full"), (1 << 30, "disk I/O error")])
-def test_opening_names_a_full_disk(free, text, tmp_path, monkeypatch):
+def test_open_error_reports_a_full_disk_when_space_is_exhausted(free, text, tmp_path, monkeypatch):
     def connect(*_, **__):
         error = sqlite3.OperationalError("disk I/O error")
         error.sqlite_errorcode = sqlite3.SQLITE_IOERR_SHMSIZE
@@ -246,7 +246,7 @@ def test_opening_names_a_full_disk(free, text, tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "write", [lambda log: save(log, 6, 6), lambda log: log.keep_snapshot(3, MEMBERS, b"")], ids=["save", "snapshot"]
 )
-def test_it_closes_after_an_interrupt_at_any_call(write):
+def test_storage_closes_after_a_keyboard_interrupt_anywhere_in_a_write(write):
     calls_left = 0
 
     def interrupt(frame, event, _):

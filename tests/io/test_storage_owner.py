@@ -15,7 +15,7 @@ def path(tmp_path):
 
 
 @OTHERS
-def test_another_node_is_logged_at_every_start(path, other, caplog):
+def test_claim_by_another_node_logs_an_error_at_every_start(path, other, caplog):
     for claimant in (other, other, (3, "users")):
         with SqliteStorage(path) as log:
             log.claim(*claimant)
@@ -39,7 +39,7 @@ def test_a_strict_storage_refuses_another_node_until_it_is_handed_over(path, oth
 
 
 @pytest.mark.parametrize("claimant", [(0, "users"), (-1, "users"), ("3", "users"), (3, ""), (3, b"x"), (3, "\ud800")])
-def test_a_bad_claim_changes_nothing(path, claimant):
+def test_invalid_claim_is_refused_and_keeps_the_owner(path, claimant):
     with SqliteStorage(path, strict=True) as log:
         with pytest.raises((TypeError, ValueError)):
             log.claim(*claimant, replace=True)

@@ -76,7 +76,7 @@ def test_a_snapshot_is_due_by_size_unless_a_count_is_given(state_bytes, count, s
 
 
 @pytest.mark.slow
-def test_the_entries_from_before_a_restart_count(tmp_path):
+def test_entries_from_before_a_restart_count_toward_the_next_snapshot(tmp_path):
     leader = Leader(path=tmp_path / "log")
     leader.write(10, MIB)
     leader.log.close()
@@ -88,7 +88,7 @@ def test_the_entries_from_before_a_restart_count(tmp_path):
         assert leader.writes_until_due(1, MIB) == 6
 
 
-def test_a_host_keeps_as_much_for_a_slow_follower_as_a_storage():
+def test_host_and_storage_share_the_default_slow_follower_bytes():
     assert GroupOptions().slow_follower_bytes == followers.SLOW_FOLLOWER_BYTES
 
 
@@ -104,7 +104,7 @@ def test_a_snapshot_with_the_members_of_an_earlier_index_is_refused():
 
 
 @pytest.mark.parametrize("is_kept_later", [False, True])
-def test_the_entries_after_a_snapshot_in_flight_stay(is_kept_later):
+def test_entries_after_an_in_flight_snapshot_are_not_compacted(is_kept_later):
     leader = Leader()
     in_flight = leader.begin_to_send_a_snapshot()
     for _ in range(2):
@@ -117,7 +117,7 @@ def test_the_entries_after_a_snapshot_in_flight_stay(is_kept_later):
 
 
 @pytest.mark.parametrize("snapshots_before_it_has_left", [0, 2])
-def test_they_stay_while_its_receiver_is_silent_after_it_has_left(snapshots_before_it_has_left):
+def test_entries_after_a_sent_snapshot_are_retained_while_the_follower_is_silent(snapshots_before_it_has_left):
     leader = Leader()
     in_flight = leader.begin_to_send_a_snapshot()
     for number in range(4):
@@ -132,7 +132,7 @@ def test_they_stay_while_its_receiver_is_silent_after_it_has_left(snapshots_befo
 
 
 @pytest.mark.parametrize(("state_bytes", "kept"), [(0, 3), (6500, 6)])
-def test_what_stays_for_a_follower_is_bounded(state_bytes, kept, monkeypatch):
+def test_entries_retained_for_a_slow_follower_are_bounded(state_bytes, kept, monkeypatch):
     monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 3500)
     leader = Leader()
     leader.begin_to_send_a_snapshot()
@@ -179,7 +179,7 @@ def test_frequent_snapshots_retain_no_more_for_a_member_that_never_answered(monk
     assert retained_after_each(leader, 3) == [11, 10, 0]
 
 
-def test_a_snapshot_has_the_index_and_the_members_of_its_beginning():
+def test_snapshot_keeps_the_index_and_members_captured_by_begin_snapshot():
     leader = Leader()
     leader.write(5, 1)
     index, members = leader.log.last_index(), leader.members

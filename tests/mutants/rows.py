@@ -75,7 +75,7 @@ CANARY: Final = Row(
     edits=(
         Edit("pyraft/core/quorum.py", "VOTE_WON: Final = VoteResult.VoteWon", "VOTE_WON: Final = VoteResult.VoteLost"),
     ),
-    tests=("core/test_quorum.py::test_joint_vote_result",),
+    tests=("core/test_quorum.py::test_joint_vote_needs_a_majority_of_both_halves",),
 )
 """Planted before all others."""
 

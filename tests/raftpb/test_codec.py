@@ -63,9 +63,7 @@ def test_values_survive_the_wire_and_protobuf_reads_and_writes_the_same_bytes(ki
 @pytest.mark.slow
 @each_kind
 @given(data=st.data())
-def test_objects_of_protobuf_are_read_whatever_is_set_and_written_without_zeros(
-    kind: Kind, data: st.DataObject
-) -> None:
+def test_protobuf_bytes_decode_correctly_and_reencode_without_zero_fields(kind: Kind, data: st.DataObject) -> None:
     pb = data.draw(pb_objects(kind.descriptor))
     value = kind.decode(pb.SerializeToString())
     assert value == kind.value_of(pb)
@@ -105,11 +103,11 @@ def _v2(text: str) -> ConfChangeV2:
         pytest.param(Entry(term=128, index=2**14, data=bytes(128)), 3 + 4 + 3 + 128, id="larger numbers"),
     ],
 )
-def test_sizes_of_entries(entry: Entry, size: int) -> None:
+def test_entries_encode_to_the_expected_sizes(entry: Entry, size: int) -> None:
     assert entry.encoded_size() == len(codec.encode_entry(entry)) == size
 
 
-def test_a_message_field_by_field() -> None:
+def test_message_with_every_field_set_round_trips_through_the_expected_bytes() -> None:
     message = Message(
         type=MessageType.MsgStorageAppend,
         to=1,
@@ -156,7 +154,7 @@ def test_a_membership_change_always_carries_its_types_ids_and_transition(change:
 
 
 @each_kind
-def test_no_bytes_are_the_value_of_defaults(kind: Kind) -> None:
+def test_empty_input_decodes_to_default_values(kind: Kind) -> None:
     assert kind.decode(b"") == kind.value_of(kind.pb())
 
 
@@ -167,7 +165,7 @@ def test_a_message_without_a_type_is_a_hup_and_shares_the_empty_lists() -> None:
     assert message.responses is NO_MESSAGES
 
 
-def test_an_empty_snapshot_is_not_an_absent_one() -> None:
+def test_encoding_distinguishes_an_empty_snapshot_from_none() -> None:
     message = Message(MessageType.MsgApp, snapshot=Snapshot())
     encoded = codec.encode_message(message)
     assert encoded == bytes.fromhex("0803 4a00")
@@ -249,7 +247,7 @@ def test_unknown_enum_numbers_are_refused(name: str, prefix: str, first_unknown:
 
 
 @pytest.mark.parametrize("number", [4, 128, 2**64 - 1])
-def test_unknown_types_of_a_step_are_refused(number: int) -> None:
+def test_unknown_conf_change_single_type_raises_decode_error(number: int) -> None:
     with pytest.raises(DecodeError, match="ConfChangeType"):
         codec.decode_conf_change_v2(delimited(2, tag(1, 0) + varint(number)))
 
@@ -258,7 +256,7 @@ def test_unknown_types_of_a_step_are_refused(number: int) -> None:
 @each_kind
 @settings(max_examples=20)
 @given(data=st.data())
-def test_cut_short_at_every_byte(kind: Kind, data: st.DataObject) -> None:
+def test_truncated_input_is_rejected_or_decoded_as_by_protobuf(kind: Kind, data: st.DataObject) -> None:
     encoded = kind.encode(data.draw(kind.values))
     for size in range(len(encoded)):
         agree(kind, encoded[:size])
@@ -287,26 +285,26 @@ def test_two_encodings_in_a_row_are_merged_as_protobuf_does(kind: Kind, data: st
 @pytest.mark.slow
 @each_kind
 @given(data=st.data())
-def test_corrupted_bytes(kind: Kind, data: st.DataObject) -> None:
+def test_corrupted_bytes_are_rejected_or_decoded_as_by_protobuf(kind: Kind, data: st.DataObject) -> None:
     agree(kind, data.draw(corrupted(kind.values.map(kind.encode))))
 
 
 @each_kind
 @given(data=st.binary(max_size=60))
-def test_random_bytes(kind: Kind, data: bytes) -> None:
+def test_random_bytes_are_rejected_or_decoded_as_by_protobuf(kind: Kind, data: bytes) -> None:
     agree(kind, data)
 
 
 @pytest.mark.long
 @each_kind
 @given(data=field_soup)
-def test_fields_that_are_not_what_the_schema_says(kind: Kind, data: bytes) -> None:
+def test_fields_violating_the_schema_are_rejected_or_decoded_as_by_protobuf(kind: Kind, data: bytes) -> None:
     agree(kind, data)
 
 
 @each_kind
 @pytest.mark.parametrize("data", [bytearray(b""), memoryview(b""), "", None], ids=lambda data: type(data).__name__)
-def test_only_bytes_are_read(kind: Kind, data: bytes) -> None:
+def test_decoding_non_bytes_raises_type_error(kind: Kind, data: bytes) -> None:
     with pytest.raises(TypeError, match="bytes"):
         kind.decode(data)
 
@@ -328,7 +326,7 @@ def test_an_invalid_message_error_can_be_pickled() -> None:
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 1 << 62], ids=["none", "one", "7 bits", "8 bits", "63 bits"])
 @pytest.mark.parametrize("field", ["to", "from_", "term"])
-def test_a_message_begins_with_short_fields_or_not(field: str, number: int) -> None:
+def test_message_header_matches_protobuf_for_short_and_long_varints(field: str, number: int) -> None:
     """Four short fields are written and read at once."""
     message = Message(MessageType.MsgAppResp, 2, 3, 4, index=5)
     setattr(message, field, number)

@@ -67,7 +67,7 @@ def test_entries_are_written_as_protobuf_writes_them(entries: list[Entry]) -> No
 
 @pytest.mark.parametrize("border", [1 << 7, 1 << 14, 1 << 21])
 @pytest.mark.parametrize("step", [1, -1], ids=["rising", "falling"])
-def test_a_run_over_a_border(border: int, step: int) -> None:
+def test_indexes_crossing_a_varint_boundary_encode_as_in_protobuf(border: int, step: int) -> None:
     entries = [Entry(term=5, index=border + step * at, data=b"same length") for at in range(-3, 4)]
     assert encode_message(Message(MSG_APP, entries=entries)) == as_protobuf(entries)
 
@@ -83,7 +83,7 @@ def test_a_run_over_a_border(border: int, step: int) -> None:
         pytest.param([Entry(term=5, index=300, data=d) for d in (b"x", b"", b"y")], id="no data in between"),
     ],
 )
-def test_what_is_alike_but_for_one_thing(entries: list[Entry]) -> None:
+def test_nearly_identical_adjacent_entries_encode_as_in_protobuf(entries: list[Entry]) -> None:
     assert encode_message(Message(MSG_APP, entries=entries)) == as_protobuf(entries)
 
 
@@ -112,7 +112,7 @@ def _field(field: Any) -> st.SearchStrategy[bytes]:
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
-def test_of_a_field_that_is_given_twice_the_last_counts(kind: Kind, data: st.DataObject) -> None:
+def test_duplicate_fields_decode_as_in_protobuf(kind: Kind, data: st.DataObject) -> None:
     agree(kind, data.draw(given_again(kind)))
 
 
@@ -126,7 +126,7 @@ LAST_IS_EMPTY = {
 
 
 @pytest.mark.parametrize(("pb", "field"), LAST_IS_EMPTY.values(), ids=LAST_IS_EMPTY)
-def test_the_last_counts_also_if_it_is_empty(pb: Any, field: int) -> None:
+def test_last_duplicate_bytes_field_wins_even_if_empty(pb: Any, field: int) -> None:
     (kind,) = [one for one in KINDS if one.pb is pb]
     agree(kind, delimited(field, b"first") + delimited(field, b""))
     agree(kind, delimited(field, b"") + delimited(field, b"last"))

@@ -29,14 +29,16 @@ UPDATE = ConfChangeType.ConfChangeUpdateNode
         ("v9223372036854775807", [(ADD, 2**63 - 1)]),
     ],
 )
-def test_text_and_steps_say_the_same(text: str, changes: list[tuple[ConfChangeType, int]]) -> None:
+def test_parse_and_format_convert_between_text_and_changes(
+    text: str, changes: list[tuple[ConfChangeType, int]]
+) -> None:
     as_steps = [ConfChangeSingle(change_type, node_id) for change_type, node_id in changes]
     assert parse_changes(text) == as_steps
     assert format_changes(as_steps) == text
 
 
 @given(st.lists(steps))
-def test_every_list_of_steps_survives(changes: list[ConfChangeSingle]) -> None:
+def test_any_change_list_round_trips_through_text(changes: list[ConfChangeSingle]) -> None:
     assert parse_changes(format_changes(changes)) == changes
 
 
@@ -60,7 +62,7 @@ def test_space_around_and_leading_zeros_do_not_matter() -> None:
         ("v9223372036854775808", 'strconv.ParseUint: parsing "9223372036854775808": value out of range'),
     ],
 )
-def test_refused_text(text: str, error: str) -> None:
+def test_malformed_text_raises_value_error_with_the_exact_message(text: str, error: str) -> None:
     with pytest.raises(ValueError) as caught:  # noqa: PT011 - the text is compared in full
         parse_changes(text)
     assert str(caught.value) == error

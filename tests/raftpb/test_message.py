@@ -115,14 +115,14 @@ each_value = pytest.mark.parametrize(("build", "fields", "text"), VALUES.values(
 
 
 @each_value
-def test_fields_are_kept(build: Callable[..., Any], fields: dict[str, object], text: str) -> None:
+def test_constructors_store_every_given_field(build: Callable[..., Any], fields: dict[str, object], text: str) -> None:
     value = build(**fields)
     for name, given_value in fields.items():
         assert getattr(value, name) == given_value
 
 
 @each_value
-def test_equal_when_every_field_is_and_only_then(
+def test_values_are_equal_only_if_all_fields_are_equal(
     build: Callable[..., Any], fields: dict[str, object], text: str
 ) -> None:
     value = build(**fields)
@@ -135,7 +135,9 @@ def test_equal_when_every_field_is_and_only_then(
 
 
 @each_value
-def test_text(build: Callable[..., Any], fields: dict[str, object], text: str) -> None:
+def test_repr_shows_the_type_and_all_set_fields(
+    build: Callable[..., Any], fields: dict[str, object], text: str
+) -> None:
     assert repr(build(**fields)) == text
 
 
@@ -154,7 +156,7 @@ def test_pickles_and_copies_are_equal(build: Callable[..., Any], fields: dict[st
         assert copy.deepcopy(value) == value
 
 
-def test_the_shortest_text_of_a_message() -> None:
+def test_message_repr_omits_default_fields() -> None:
     assert repr(Message(APP)) == "Message(MsgApp)"
 
 
@@ -164,7 +166,7 @@ def test_any_value_survives_a_pickle(value: object) -> None:
 
 
 @given(numbers)
-def test_varint_size(number: int) -> None:
+def test_varint_size_equals_the_encoded_length(number: int) -> None:
     assert varint_size(number) == len(varint(number))
 
 
@@ -185,7 +187,7 @@ def test_the_shared_empty_lists_refuse_to_grow(shared: list[Any], grow: Callable
     assert shared == []
 
 
-def test_messages_share_the_empty_lists_also_after_a_mistake() -> None:
+def test_rejected_append_leaves_the_shared_empty_entry_list_intact() -> None:
     message = Message(APP)
     with pytest.raises(TypeError):
         message.entries.append(Entry())
@@ -225,7 +227,7 @@ def test_a_configuration_takes_any_iterable_and_keeps_its_order() -> None:
     assert ConfState(iter([3, 1, 2])).voters == (3, 1, 2)
 
 
-def test_only_the_index_makes_a_snapshot() -> None:
+def test_snapshot_is_empty_exactly_when_its_index_is_zero() -> None:
     assert Snapshot().is_empty()
     assert Snapshot(b"x", SnapshotMetadata(ConfState([1]), 0, 1)).is_empty()
     assert not Snapshot(b"", SnapshotMetadata(index=1)).is_empty()
@@ -237,7 +239,7 @@ def test_a_hard_state_with_any_field_is_not_empty(state: HardState) -> None:
     assert not state.is_empty()
 
 
-def test_a_change_of_one_step_is_also_one_of_the_newer_form() -> None:
+def test_as_v2_converts_a_conf_change_and_returns_a_v2_unchanged() -> None:
     change = ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 3, b"x", 9)
     assert change.as_v2() == ConfChangeV2([ConfChangeSingle(ConfChangeType.ConfChangeAddLearnerNode, 3)], context=b"x")
     newer = ConfChangeV2([ConfChangeSingle()])
@@ -261,7 +263,7 @@ EXPLICIT: Final = ConfChangeTransition.ConfChangeTransitionJointExplicit
         ("v1 r2", AUTO, False, True),
     ],
 )
-def test_which_changes_leave_and_which_enter_a_joint_configuration(
+def test_transition_and_change_count_decide_entering_or_leaving_joint(
     text: str, transition: ConfChangeTransition, leaves: bool, enters: bool
 ) -> None:
     change = ConfChangeV2(parse_changes(text), transition)

@@ -28,7 +28,7 @@ each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
 @pytest.mark.long
 @each_kind
 @given(data=st.data())
-def test_values_become_objects_and_come_back(kind: Kind, data: st.DataObject) -> None:
+def test_values_round_trip_through_to_pb_and_from_pb(kind: Kind, data: st.DataObject) -> None:
     value = data.draw(kind.values)
     pb = to_pb(value)
     assert kind.value_of(pb) == value
@@ -39,13 +39,13 @@ def test_values_become_objects_and_come_back(kind: Kind, data: st.DataObject) ->
 @pytest.mark.slow
 @each_kind
 @given(data=st.data())
-def test_objects_become_values(kind: Kind, data: st.DataObject) -> None:
+def test_from_pb_preserves_every_field(kind: Kind, data: st.DataObject) -> None:
     pb: Any = data.draw(pb_objects(kind.descriptor))
     assert from_pb(pb) == kind.value_of(pb)
 
 
 @given(steps)
-def test_single_steps_become_objects_and_come_back(step: ConfChangeSingle) -> None:
+def test_conf_change_single_round_trips_through_to_pb_and_from_pb(step: ConfChangeSingle) -> None:
     pb = to_pb(step)
     assert step_of(pb) == step
     assert pb.HasField("type")
@@ -66,7 +66,7 @@ def test_an_absent_snapshot_stays_absent_and_an_empty_one_present() -> None:
 
 
 @pytest.mark.parametrize("number", [-1, -(2**63)])
-def test_values_with_numbers_that_cannot_be_written_are_refused(number: int) -> None:
+def test_to_pb_rejects_negative_numbers(number: int) -> None:
     for value in (Message(MessageType.MsgApp, to=number), HardState(vote=number)):
         with pytest.raises(EncodeError):
             to_pb(value)
@@ -84,7 +84,7 @@ def test_objects_with_numbers_above_the_limit_are_refused() -> None:
         from_pb(raft_pb2.ConfChangeSingle(node_id=2**63))
 
 
-def test_an_unknown_enum_number_is_refused_unless_it_was_thrown_away() -> None:
+def test_from_pb_rejects_an_unknown_enum_unless_unknown_fields_are_discarded() -> None:
     pb = raft_pb2.Message.FromString(b"\x08\x63\x10\x01")
     assert not pb.HasField("type")
     with pytest.raises(DecodeError, match="MessageType"):
@@ -93,7 +93,7 @@ def test_an_unknown_enum_number_is_refused_unless_it_was_thrown_away() -> None:
     assert from_pb(pb) == Message(MessageType.MsgHup, to=1)
 
 
-def test_other_objects_are_refused() -> None:
+def test_to_pb_and_from_pb_reject_non_raft_types() -> None:
     stranger: Any = FileDescriptorProto()
     with pytest.raises(TypeError, match="FileDescriptorProto"):
         to_pb(stranger)
@@ -101,7 +101,7 @@ def test_other_objects_are_refused() -> None:
         from_pb(stranger)
 
 
-def test_a_schema_of_ones_own_embeds_raft_messages() -> None:
+def test_custom_protobuf_schema_can_embed_raft_messages() -> None:
     """As protoc would generate it for `message Envelope { optional raftpb.Message message = 1; }`."""
     schema = FileDescriptorProto(
         name="envelope.proto", package="envelope", syntax="proto2", dependency=["raftpb/raft.proto"]
@@ -117,6 +117,6 @@ def test_a_schema_of_ones_own_embeds_raft_messages() -> None:
 
 
 @pytest.mark.slow
-def test_only_this_module_imports_protobuf() -> None:
+def test_importing_raftpb_does_not_import_protobuf() -> None:
     program = "import sys, raftpb; sys.exit(any(name.startswith('google.protobuf') for name in sys.modules))"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

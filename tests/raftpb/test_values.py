@@ -54,7 +54,7 @@ VALUES: list[tuple[object, str, list[object]]] = [
 
 
 @pytest.mark.parametrize(("value", "text", "others"), VALUES, ids=[type(value).__name__ for value, _, _ in VALUES])
-def test_small_values(value: object, text: str, others: list[object]) -> None:
+def test_small_types_have_value_semantics_and_the_expected_repr(value: object, text: str, others: list[object]) -> None:
     assert repr(value) == text
     check_value(value, others)
 
@@ -98,12 +98,12 @@ def ready(*names: str) -> Ready:
     return Ready(**{name: FULL[name] for name in names})  # type: ignore[arg-type]
 
 
-def test_a_ready_is_a_value() -> None:
+def test_ready_has_value_semantics_over_all_fields() -> None:
     check_value(ready(*FULL), [ready(*(FULL.keys() - {name})) for name in FULL])
     check_value(Ready(), [ready(name) for name in FULL])
 
 
-def test_a_ready_shows_what_is_in_it() -> None:
+def test_ready_repr_lists_only_set_fields_in_order() -> None:
     assert repr(Ready()) == "Ready()"
     assert repr(ready("must_sync", "hard_state")) == (
         "Ready(hard_state=HardState(term=2, vote=1, commit=3), must_sync=True)"
@@ -120,7 +120,7 @@ def test_a_ready_is_empty_if_there_is_nothing_to_do(name: str) -> None:
     assert Ready().is_empty()
 
 
-def test_an_empty_ready_refuses_to_be_filled() -> None:
+def test_lists_of_an_empty_ready_reject_append() -> None:
     """All of them share their empty lists."""
     with pytest.raises(TypeError, match="messages are values"):
         Ready().entries.append(Entry())
@@ -138,7 +138,7 @@ def led() -> RandomCluster:
     return cluster
 
 
-def test_the_status_of_a_leader() -> None:
+def test_leader_status_reports_role_indexes_config_and_progress() -> None:
     status = led().members[0].raw.status()
     assert (status.id, status.term, status.commit) == (1, status.hard_state.term, status.hard_state.commit)
     assert status.soft_state == SoftState(1, Role.StateLeader)
@@ -164,19 +164,19 @@ def test_the_status_of_a_follower_has_no_progress() -> None:
     assert str(status.config) == "voters=(1 2 3)"
 
 
-def test_only_a_leader_counts_who_is_active() -> None:
+def test_quorum_recently_active_is_false_on_a_bootstrapped_follower() -> None:
     """New members count as active, which says nothing on a node that hears from nobody."""
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     node.bootstrap([Peer(1)])
     assert not node.status().quorum_recently_active
 
 
-def test_the_status_of_a_stranger() -> None:
+def test_non_member_status_reports_no_membership_and_an_empty_log() -> None:
     status = led().members[4].raw.status()
     assert (status.is_member, status.is_learner, status.last_index) == (False, False, 0)
 
 
-def test_the_status_shows_what_waits() -> None:
+def test_status_reports_pending_reads_uncommitted_size_and_transferee() -> None:
     cluster = led()
     leader = cluster.members[0].raw
     leader.propose(b"12345")
@@ -186,7 +186,7 @@ def test_the_status_shows_what_waits() -> None:
     assert (status.pending_reads, status.uncommitted_size, status.lead_transferee) == (1, 5, 2)
 
 
-def test_a_leader_without_a_commit_in_its_term_is_told_apart() -> None:
+def test_committed_in_term_is_false_until_the_new_leader_commits() -> None:
     cluster = RandomCluster("reference", 1)
     cluster.play([("lead", 0, 11), ("lead", 1, 1)])
     leader = cluster.members[1].raw
@@ -198,7 +198,7 @@ def test_a_leader_without_a_commit_in_its_term_is_told_apart() -> None:
     assert leader.status().committed_in_term
 
 
-def test_suspicions_are_in_the_status() -> None:
+def test_status_reports_term_jump_and_suspected_log_loss() -> None:
     node = led().members[1].raw
     with pytest.raises(InvalidMessageError):
         node.step(Message(MSG_HEARTBEAT, 2, 1, node.basic_status().term + 2**33))
@@ -226,7 +226,7 @@ def test_a_status_is_a_copy() -> None:
     assert leader.status() != before
 
 
-def test_a_status_travels() -> None:
+def test_status_survives_copy_and_pickle() -> None:
     node = led().members[0].raw
     status, basic = node.status(), node.basic_status()
     for value in (status, basic):
@@ -238,7 +238,7 @@ def test_a_status_travels() -> None:
     assert {field.name for field in fields(BasicStatus)} < {field.name for field in fields(Status)}
 
 
-def test_the_json_form_is_the_references() -> None:
+def test_status_json_matches_the_etcd_format() -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((10,), (11,)), 300, 20)))
     storage.set_hard_state(HardState(20, 0, 300))

@@ -59,7 +59,7 @@ HUP: Final = Message(MessageType.MsgHup)
         pytest.param("7200", Message(MessageType.MsgHup, responses=[HUP]), id="empty response"),
     ],
 )
-def test_read_as_protobuf_reads_it(data: str, value: Message) -> None:
+def test_message_decoding_agrees_with_protobuf(data: str, value: Message) -> None:
     assert codec.decode_message(bytes.fromhex(data)) == value
     agree(MESSAGE, bytes.fromhex(data))
 
@@ -110,7 +110,7 @@ def test_read_as_protobuf_reads_it(data: str, value: Message) -> None:
         pytest.param("4a 02 0a 01 61", "cut short", id="data beyond the end of its snapshot"),
     ],
 )
-def test_refused_as_protobuf_does_or_more(data: str, reason: str) -> None:
+def test_malformed_message_raises_decode_error_with_the_reason(data: str, reason: str) -> None:
     with pytest.raises(DecodeError, match=reason.replace("^", r"\^")):
         codec.decode_message(bytes.fromhex(data))
     agree(MESSAGE, bytes.fromhex(data))
@@ -125,13 +125,13 @@ def test_refused_as_protobuf_does_or_more(data: str, reason: str) -> None:
         pytest.param("0d 00000000", ConfState(), id="four bytes are unknown"),
     ],
 )
-def test_lists_of_numbers(data: str, value: ConfState) -> None:
+def test_conf_state_id_lists_decode_as_in_protobuf(data: str, value: ConfState) -> None:
     assert codec.decode_conf_state(bytes.fromhex(data)) == value
     agree(KIND_OF["conf_state"], bytes.fromhex(data))
 
 
 @pytest.mark.parametrize("data", ["0a 01 80", "0a 02 01 80 01", "0a 0a 80808080808080808001", "0a 03 01 02"])
-def test_lists_of_numbers_that_are_refused(data: str) -> None:
+def test_malformed_conf_state_id_lists_raise_decode_error(data: str) -> None:
     with pytest.raises(DecodeError):
         codec.decode_conf_state(bytes.fromhex(data))
     agree(KIND_OF["conf_state"], bytes.fromhex(data))
@@ -156,7 +156,7 @@ GROUP_END: Final = tag(15, 4)
         pytest.param(lambda depth: nested(50, GROUP_BEGIN * (depth - 50) + GROUP_END * (depth - 50)), 0, id="both"),
     ],
 )
-def test_nesting_up_to_the_limit_and_no_deeper(deepest: Callable[[int], bytes], below: int) -> None:
+def test_decoder_rejects_nesting_only_beyond_the_depth_limit(deepest: Callable[[int], bytes], below: int) -> None:
     limit = MAX_DEPTH - below
     codec.decode_message(deepest(limit))
     agree(MESSAGE, deepest(limit))
@@ -174,7 +174,7 @@ def _responses(depth: int) -> Message:
     return message
 
 
-def test_what_is_written_can_be_read_however_deep() -> None:
+def test_nested_messages_round_trip_or_fail_to_encode_when_too_deep() -> None:
     for depth in (1, 2, MAX_DEPTH - 3):
         message = _responses(depth)
         assert codec.decode_message(codec.encode_message(message)) == message
@@ -224,7 +224,7 @@ SHAPES: Final[dict[str, Callable[[int], bytes]]] = {
 
 
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
-def test_twice_the_bytes_are_twice_the_calls(shape: Callable[[int], bytes]) -> None:
+def test_decoder_call_count_is_linear_in_input_size(shape: Callable[[int], bytes]) -> None:
     once, twice = (_calls(shape(count)) for count in (1000, 2000))
     assert twice <= 2 * once
 
@@ -249,13 +249,13 @@ def _calls(data: bytes) -> int:
 
 
 @pytest.mark.long
-def test_a_snapshot_in_very_many_pieces_is_put_together_once() -> None:
+def test_snapshot_field_repeated_100000_times_decodes_to_one_merged_snapshot() -> None:
     """Were each piece merged by copying what there is already, five thousand million ids would be copied."""
     message = codec.decode_message(_pieces(100_000))
     assert message.snapshot == Snapshot(b"", SnapshotMetadata(ConfState([7] * 100_000)))
 
 
-def test_very_many_small_entries() -> None:
+def test_message_with_100000_empty_entries_decodes() -> None:
     assert len(codec.decode_message(delimited(7, b"") * 100_000).entries) == 100_000
 
 
@@ -267,5 +267,5 @@ def test_very_many_small_entries() -> None:
     ],
     ids=["hard state", "entry"],
 )
-def test_fields_in_any_order(kind: Kind, data: str, value: object) -> None:
+def test_fields_decode_in_any_order(kind: Kind, data: str, value: object) -> None:
     assert kind.decode(bytes.fromhex(data)) == value

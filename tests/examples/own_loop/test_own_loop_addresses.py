@@ -34,11 +34,11 @@ def test_moved_nodes_find_each_other(serve):
     serve("xy", "xy")
 
 
-def test_nodes_in_place_ignore_wrong_addresses_of_their_peers(serve):
+def test_unmoved_nodes_ignore_wrong_peer_addresses_given_at_restart(serve):
     serve("ab", "ab")
     serve("ay", "xb")
 
 
-def test_a_moved_node_with_join_ignores_its_placeholders(serve):
+def test_moved_node_with_join_ignores_placeholder_peer_addresses(serve):
     serve("ab", "ab")
     serve("ab", "xy", join=True)

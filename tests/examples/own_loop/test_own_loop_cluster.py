@@ -24,7 +24,7 @@ pytestmark = pytest.mark.long
 DONE = (204, b"")
 
 
-def test_the_steps_of_gos_example(tmp_path):
+def test_cluster_keeps_its_data_through_restarts_and_membership_changes(tmp_path):
     with Processes(tmp_path, 3, "--snapshot-entries", 5) as nodes:
 
         def assert_all_read(value):

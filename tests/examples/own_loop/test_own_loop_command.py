@@ -19,7 +19,7 @@ from examples.own_loop.__main__ import parse_flags
         "--cluster=127.0.0.1:1,http://127.0.0.1:1/",
     ],
 )
-def test_a_bad_flag_is_named(flag, monkeypatch, capsys):
+def test_invalid_flag_exits_2_and_is_named_in_the_error(flag, monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["own_loop", flag])
     with pytest.raises(SystemExit, match=r"^2$"):
         parse_flags()
@@ -28,7 +28,7 @@ def test_a_bad_flag_is_named(flag, monkeypatch, capsys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ports", ["http_ports", "raft_ports"])
-def test_a_used_port_is_named(tmp_path, ports):
+def test_port_in_use_exits_1_and_is_named_in_the_error(tmp_path, ports):
     with Processes(tmp_path, 1) as nodes:
         port = getattr(nodes, ports)[1]
         with socket.create_server(("127.0.0.1", port)):
@@ -63,7 +63,7 @@ def test_a_signal_ends_the_node_without_an_error(tmp_path, number):
 
 
 @pytest.mark.long
-def test_a_copy_under_another_name_runs(tmp_path):
+def test_example_copied_under_another_package_name_serves_requests(tmp_path):
     shutil.copytree(SOURCE, tmp_path / "my_store")
     (tmp_path / "examples.py").write_text("raise ImportError('the copy must not need the original')")
     with Processes(tmp_path, 1) as nodes:
@@ -74,7 +74,7 @@ def test_a_copy_under_another_name_runs(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flag", ["--data-dir", "--record"])
-def test_a_file_in_place_of_a_directory_is_named(tmp_path, flag):
+def test_file_in_place_of_a_directory_exits_1_and_is_named_in_the_error(tmp_path, flag):
     (tmp_path / "a-file").touch()
     with Processes(tmp_path, 1) as nodes:
         nodes.spawn(1, flag, tmp_path / "a-file")

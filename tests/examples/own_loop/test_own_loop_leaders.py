@@ -92,7 +92,7 @@ def test_a_write_with_a_request_id_rides_out_the_loss_of_the_leader(play, seed):
     play(scenario, seed=seed)
 
 
-def test_another_write_fails_as_soon_as_a_new_leader_has_begun_and_is_not_repeated(play):
+def test_write_without_a_request_id_fails_on_leader_change_and_is_not_retried(play):
     async def scenario(group):
         follower = group.followers[0]
         group.kill(group.leader)
@@ -105,7 +105,7 @@ def test_another_write_fails_as_soon_as_a_new_leader_has_begun_and_is_not_repeat
     play(scenario)
 
 
-def test_a_write_ends_in_time_if_no_leader_follows(play):
+def test_write_times_out_after_five_seconds_if_no_leader_is_elected(play):
     async def scenario(group):
         follower, other = group.followers
         for id in (group.leader, other):
@@ -180,7 +180,7 @@ def test_a_leader_does_not_wait_for_followers_that_have_stopped(play):
     play(scenario)
 
 
-def test_a_member_that_never_starts_takes_no_quorum_and_can_be_removed(play):
+def test_member_that_never_starts_does_not_block_writes_and_can_be_removed(play):
     async def scenario(group):
         leader = group.leader
         group.kill(group.followers[0])
@@ -210,7 +210,7 @@ def test_a_learner_is_promoted_although_the_leader_is_always_ahead(play):
     play(scenario, size=1)
 
 
-def test_a_single_node_moves(play):
+def test_replacing_the_only_member_keeps_the_data(play):
     async def scenario(group):
         await group.timed(1, lambda node: node.put(b"key", b"value"))
         await group.timed(1, lambda node: node.add_member(2, address_of(2)))
@@ -223,7 +223,7 @@ def test_a_single_node_moves(play):
     play(scenario, size=1)
 
 
-def test_the_last_voter_is_refused_after_five_seconds(play):
+def test_removing_the_last_voter_is_refused_after_five_seconds(play):
     async def scenario(group):
         await group.timed(1, lambda node: node.add_member(2, address_of(2)))
         seconds, result = await group.timed(1, lambda node: node.remove_member(1))

@@ -27,7 +27,7 @@ def first_violation():
     return next(result.violation for result in results if not result)
 
 
-def test_a_copy_runs_its_test_under_its_new_name(tmp_path):
+def test_example_copied_under_another_package_name_passes_its_test(tmp_path):
     shutil.copytree(Path(own_loop.__file__).parent, tmp_path / "my_store")
     line = [sys.executable, "-m", "pytest", "-W", "error", "my_store", "-k", "1"]
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -62,7 +62,7 @@ def test_a_retry_that_is_applied_twice_is_found(monkeypatch):
     assert first_violation().invariant == "linearizable"
 
 
-def test_a_refused_write_that_happens_is_found(monkeypatch):
+def test_simulation_detects_a_refused_write_that_takes_effect(monkeypatch):
     put = Node.put
 
     async def put_and_deny(node, key, value, request_id):
@@ -74,7 +74,7 @@ def test_a_refused_write_that_happens_is_found(monkeypatch):
     assert "although has_no_effect was true" in first_violation().detail
 
 
-def test_a_snapshot_without_a_copy_is_found(monkeypatch):
+def test_simulation_detects_a_snapshot_that_shares_the_live_state(monkeypatch):
     copy = Store.copy
     monkeypatch.setattr(Store, "copy", lambda store: (store.values, *copy(store)[1:]))
     assert "restarted from index" in first_violation().detail

@@ -101,7 +101,7 @@ def test_an_impossible_host_is_refused(host):
         parse_address(f"{host}:1")
 
 
-def test_an_address_has_one_spelling():
+def test_parse_address_normalizes_host_and_port():
     assert parse_address("HTTP://Node-1.example:080/\n") == "node-1.example:80"
     assert parse_address("[0:0::1]:80") == "[::1]:80"
 
@@ -153,7 +153,7 @@ def test_the_oldest_request_id_is_forgotten():
     assert store.values == {b"key": b"forgotten"}
 
 
-def test_without_a_quorum_a_request_says_whether_it_may_still_happen(tmp_path, monkeypatch):
+def test_without_a_quorum_accepted_requests_get_504_and_refused_requests_503(tmp_path, monkeypatch):
     cluster = addresses(2)
     monkeypatch.setattr("examples.own_loop.node.TICK_SECONDS", 0.1)  # The leader must last until the first write.
 

@@ -36,19 +36,21 @@ class TestRegister:
             pytest.param(b"\xff", 3, "never written", id="garbage"),
         ],
     )
-    def test_which_versions_a_read_may_return(self, value: bytes | None, oldest: int, wrong: str | None) -> None:
+    def test_read_check_accepts_only_versions_from_last_acknowledged_to_last_begun(
+        self, value: bytes | None, oldest: int, wrong: str | None
+    ) -> None:
         made = register()
         made.never[4] = "no leader"
         said = made.check(value, oldest)
         assert (said is None) if wrong is None else (said is not None and wrong in said)
 
-    def test_a_later_read_must_not_go_back(self) -> None:
+    def test_read_of_an_older_version_than_an_earlier_read_is_reported_as_stale(self) -> None:
         made = register()
         assert made.check(made.value(5), made.oldest_allowed) is None
         assert made.oldest_allowed == 5
         assert "stale" in (made.check(made.value(3), made.oldest_allowed) or "")
 
-    def test_a_read_that_overlaps_may(self) -> None:
+    def test_overlapping_reads_may_return_versions_out_of_order(self) -> None:
         made = register()
         before = made.oldest_allowed
         assert made.check(made.value(5), before) is None
@@ -110,14 +112,14 @@ def loaded(fault: str) -> Load:
 
 class TestLoad:
     @pytest.mark.parametrize("fault", ["none", "refuses and means it", "fails late"])
-    def test_an_honest_store_is_cleared(self, fault: str) -> None:
+    def test_load_reports_no_violations_for_a_correct_store(self, fault: str) -> None:
         load = loaded(fault)
         assert load.violations == []
         assert (load.counts.refused > 0) == (fault == "refuses and means it")
         assert (load.counts.unknown > 0) == (fault == "fails late")
 
     @pytest.mark.parametrize("fault", ["loses writes", "refuses and does it", "lags behind"])
-    def test_a_store_that_breaks_its_word_is_convicted(self, fault: str) -> None:
+    def test_load_reports_violations_for_a_faulty_store(self, fault: str) -> None:
         assert loaded(fault).violations
 
     def test_a_client_that_crashes_is_noticed(self) -> None:
@@ -132,7 +134,7 @@ class TestLoad:
         asyncio.run(work())
 
     @pytest.mark.parametrize("fault", ["loses writes", "refuses and does it", "lags behind"])
-    def test_what_lies_there_in_the_end_convicts_too(self, fault: str) -> None:
+    def test_final_check_detects_a_faulty_store_without_readers(self, fault: str) -> None:
         async def work() -> Load:
             rng = random.Random(7)
             load = Load(MemoryStore(fault, rng), lambda: [1, 2], rng)
@@ -176,7 +178,9 @@ class TestBookkeeping:
             ("a change that no watch brought", r"the copy made by watches differs in \[b'other'\]"),
         ],
     )
-    def test_what_does_not_add_up_is_found(self, tmp_path: Path, fault: str, found: str) -> None:
+    def test_bookkeeping_detects_double_adds_and_missed_watch_events(
+        self, tmp_path: Path, fault: str, found: str
+    ) -> None:
         async def scenario() -> None:
             async with (
                 serving(tmp_path) as ask,
@@ -208,14 +212,16 @@ class TestBookkeeping:
     ],
     ids=" ".join,
 )
-def test_what_makes_no_sense_is_a_usage_error(arguments: list[str]) -> None:
+def test_invalid_arguments_are_a_usage_error(arguments: list[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         chaos.main(arguments)
     assert ended.value.code == 2
 
 
 @pytest.mark.long
-def test_a_node_that_ends_by_itself_is_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unexpected_node_exit_fails_the_run_and_prints_the_node_log(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert chaos.main(["--kills", "1", "--tick-ms", "0", "--directory", str(tmp_path)]) == 1
     said = capsys.readouterr().out
     assert "NOT SO" in said

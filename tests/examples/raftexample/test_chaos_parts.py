@@ -70,7 +70,7 @@ async def talking(lane: Lane) -> AsyncIterator[Talk]:
 
 
 class TestLinks:
-    def test_what_is_sent_while_a_way_is_cut_arrives_later_and_the_way_back_stays_open(self) -> None:
+    def test_cut_link_delays_data_in_one_direction_only(self) -> None:
         async def scenario() -> None:
             async with talking(Lane.MESSAGES) as talk:
                 with talk.links.cut([(1, 2)]):
@@ -83,7 +83,7 @@ class TestLinks:
         run(scenario())
 
     @pytest.mark.parametrize("how", ["goes on", "breaks off"])
-    def test_a_snapshot_is_stopped_before_a_piece(self, how: str) -> None:
+    def test_trap_holds_a_snapshot_transfer_before_the_chosen_piece(self, how: str) -> None:
         piece = encode_frame(Kind.PIECE, bytes(5000))
         offer = encode_frame(Kind.OFFER, bytes(300))
 
@@ -143,12 +143,12 @@ class TestRivals:
             ),
         ],
     )
-    def test_what_could_have_happened(self, contest: Contest, is_right: bool) -> None:
+    def test_check_contest_accepts_only_linearizable_histories(self, contest: Contest, is_right: bool) -> None:
         assert (check_contest(contest) == "") == is_right
 
 
 class TestTimeline:
-    def test_the_picture_has_each_node_in_each_state_and_the_writes(self) -> None:
+    def test_timeline_svg_shows_node_states_faults_and_write_counts(self) -> None:
         now = 100.0
         timeline = Timeline(lambda: now)
         for writes, states, marks in [
@@ -175,5 +175,5 @@ class TestTimeline:
         texts = [one.text for one in picture.iter("{http://www.w3.org/2000/svg}text")]
         assert {"a <title>", *COLOURS} <= set(texts)
 
-    def test_a_run_that_has_not_begun_has_a_picture_too(self) -> None:
+    def test_empty_timeline_draws_well_formed_svg(self) -> None:
         ElementTree.fromstring(Timeline().draw("nothing"))

@@ -72,7 +72,7 @@ def ctl(endpoints: str, capsys: pytest.CaptureFixture[str]) -> Shell:
 
 
 @pytest.mark.slow
-def test_keys(ctl: Shell) -> None:
+def test_put_get_cas_delete_and_txn_exit_0_on_success_and_1_on_a_miss(ctl: Shell) -> None:
     assert ctl("put", "colour", "green")[0] == 0
     assert ctl("get", "colour") == (0, "green\n")
     assert ctl("get", "colour", "--max-age", "60") == (0, "green\n")
@@ -123,7 +123,7 @@ def test_txn_reads_a_dash_from_the_standard_input(ctl, monkeypatch, encoding):
 
 
 @pytest.mark.parametrize("command", ["scan", "watch"])
-def test_cut_data_causes_one_warning_and_only_in_a_pipe(ctl, monkeypatch, command):
+def test_truncated_output_warns_once_and_only_in_a_pipe(ctl, monkeypatch, command):
     def warnings(key, value, *flags):
         revision = json.loads(ctl("--json", "put", key, value)[1])["revision"]
         span = ["--from", str(revision), "--count", "1"] if command == "watch" else []
@@ -199,7 +199,7 @@ def test_local_records_into_the_users_directory_and_imports_nothing_from_it(tmp_
     assert list(tmp_path.glob("recordings/*.rec"))
 
 
-def test_tables_and_json(ctl: Shell) -> None:
+def test_scan_and_watch_print_escaped_rows_and_json_keeps_exact_values(ctl: Shell) -> None:
     revision = json.loads(ctl("--json", "put", "list/a", "two\nlines")[1])["revision"]
     ctl("put", "list/long name", "x" * 100)
     code, said = ctl("scan", "list/")
@@ -253,7 +253,7 @@ def revision_of(ctl: Shell) -> int:
     return max(int(state["revision"]) for state in json.loads(ctl("--json", "status")[1]).values())
 
 
-def test_members(ctl: Shell) -> None:
+def test_members_transfer_snapshot_and_status_succeed_on_a_healthy_cluster(ctl: Shell) -> None:
     said = json.loads(ctl("--json", "members")[1])
     assert [member["role"] for member in said["members"]] == ["voter"] * 3
     assert ctl("members")[1].splitlines()[-1] == f"version {said['version']}"
@@ -270,7 +270,7 @@ def test_members(ctl: Shell) -> None:
     assert [state["problems"] for state in json.loads(ctl("--json", "status")[1]).values()] == [[]] * 3
 
 
-def test_what_cannot_be_done_has_an_exit_code(ctl: Shell) -> None:
+def test_refused_request_or_unreachable_node_exits_with_code_3(ctl: Shell) -> None:
     assert ctl("remove", "9") == (3, "ctl: 9: not a member\n")
     code, said = ctl("txn", "[]")
     assert (code, said.startswith("ctl: expected a transaction")) == (3, True)
@@ -288,7 +288,7 @@ def test_what_cannot_be_done_has_an_exit_code(ctl: Shell) -> None:
 
 
 @pytest.mark.long
-def test_a_node_whose_port_is_taken_is_not_among_those_that_serve(tmp_path: Path) -> None:
+def test_local_omits_a_node_whose_port_is_taken_from_the_endpoints(tmp_path: Path) -> None:
     first, peers = free_ports(3)[0], free_ports(3)[0]
     command = [sys.executable, "-m", "examples.raftexample", "local", "--port", str(first), "--peer-port", str(peers)]
     command += ["--data-dir", str(tmp_path), "--tick-ms", "50"]
@@ -310,7 +310,7 @@ def test_a_node_whose_port_is_taken_is_not_among_those_that_serve(tmp_path: Path
 
 
 @pytest.mark.long
-def test_a_cluster_on_this_machine_may_have_certificates_and_tokens(
+def test_secure_local_cluster_serves_only_clients_with_a_token(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--secure", "--data-dir", "my data"]
@@ -359,7 +359,7 @@ def test_a_cluster_on_this_machine_may_have_certificates_and_tokens(
     ],
     ids=str,
 )
-def test_a_command_line_that_makes_no_sense(
+def test_invalid_command_line_exits_2_with_an_explanation(
     arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -368,7 +368,7 @@ def test_a_command_line_that_makes_no_sense(
     assert words in capsys.readouterr().err
 
 
-def test_some_commands_need_no_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_certs_and_recover_run_without_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     certs = tmp_path / "certs"
     assert main(["--json", "certs", str(certs), "--nodes", "1"]) == 0
     assert f"--peer-trusted-ca-file {certs}/ca.pem" in capsys.readouterr().out
@@ -379,13 +379,13 @@ def test_some_commands_need_no_cluster(tmp_path: Path, capsys: pytest.CaptureFix
 
 
 @pytest.mark.slow
-def test_an_unknown_command_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_command_exits_2_and_is_named_in_the_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert raftexample(["loacl"]) == 2
     assert capsys.readouterr().err.startswith("raftexample: there is no command loacl: expected one of serve, local, ")
 
 
 @pytest.mark.long
-def test_a_second_local_does_not_take_the_first_for_its_own(endpoints, tmp_path):
+def test_local_fails_when_another_cluster_serves_on_its_port(endpoints, tmp_path):
     port = endpoints.partition(",")[0].rpartition(":")[2]
     command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--port", port]
     command += ["--peer-port", str(free_ports(1)[0]), "--data-dir", str(tmp_path)]

@@ -54,7 +54,9 @@ ENDS: dict[str, tuple[Effect, list[Exception], type[Exception]]] = {
 
 
 @pytest.mark.parametrize(("effect", "answers", "expected"), ENDS.values(), ids=ENDS)
-def test_no_more_is_said_than_is_known(effect: Effect, answers: list[Exception], expected: type[Exception]) -> None:
+def test_error_after_failed_attempts_reflects_whether_the_outcome_is_known(
+    effect: Effect, answers: list[Exception], expected: type[Exception]
+) -> None:
     async def scenario() -> None:
         async def ask(node: int) -> None:
             raise answers[node]
@@ -78,7 +80,7 @@ def test_a_write_whose_answer_cannot_be_printed_is_not_called_refused(tmp_path, 
     assert "the store was changed" in capsys.readouterr().err
 
 
-def test_each_write_has_a_number_of_its_own() -> None:
+def test_writes_of_a_session_get_consecutive_sequence_numbers() -> None:
     async def scenario() -> None:
         async with Cluster(["http://a:1"], 0) as cluster:
 
@@ -94,7 +96,7 @@ def test_each_write_has_a_number_of_its_own() -> None:
     asyncio.run(scenario())
 
 
-def test_a_backup_that_the_store_has_outrun_begins_again(tmp_path: Path) -> None:
+def test_backup_starts_over_after_history_lost_error(tmp_path: Path) -> None:
     async def scenario() -> None:
         answers: list[tuple[int, dict[bytes, bytes]] | Exception] = [HistoryLostError("", 9), (12, {b"a": b"1"})]
 
@@ -116,7 +118,7 @@ def test_a_backup_that_the_store_has_outrun_begins_again(tmp_path: Path) -> None
     assert backup_file.read(tmp_path / "file") == ([(b"a", b"1")], 12)
 
 
-def test_a_watch_without_changes_survives_its_node(capsys: pytest.CaptureFixture[str]) -> None:
+def test_idle_watch_resumes_at_its_revision_after_its_node_fails(capsys: pytest.CaptureFixture[str]) -> None:
     """It has seen nothing but its position when the node dies; then nobody serves for a moment."""
 
     async def scenario() -> None:
@@ -165,7 +167,7 @@ def status_of(changes, *, behind=()):
     return asyncio.run(scenario())
 
 
-def test_learners_and_silent_members_are_shown_as_such(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_labels_learners_and_members_that_do_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
     """Raft itself calls a learner a follower."""
     assert not status_of({3: None})
     rows = [line.split("http://")[0].split(maxsplit=1) for line in capsys.readouterr().out.splitlines()[1:]]
@@ -193,7 +195,7 @@ def problem(code, bars_stopping=True):
         ({1: {"members": []}}, (), "has not joined yet"),
     ],
 )
-def test_status_fails_unless_the_others_can_count_on_each_member(changes, behind, words, capsys):
+def test_status_fails_if_a_member_is_unreachable_leaderless_or_behind(changes, behind, words, capsys):
     assert status_of({3: {"applied": 0}}), "under writes the indexes always differ"
     assert not status_of(changes, behind=behind)
     (line,) = capsys.readouterr().err.splitlines()
@@ -201,7 +203,7 @@ def test_status_fails_unless_the_others_can_count_on_each_member(changes, behind
 
 
 @pytest.mark.parametrize("has_quorum", [True, False])
-def test_the_members_are_not_those_that_a_removed_endpoint_remembers(capsys, has_quorum):
+def test_members_prints_the_newest_membership_and_warns_without_a_quorum(capsys, has_quorum):
     async def members(node):
         return {"leader": 2, "version": 5 + node, "members": []}
 

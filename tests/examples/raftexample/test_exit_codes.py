@@ -33,7 +33,7 @@ def exit_code(arguments):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_starting", [True, False], ids=["at the start", "later"])
 @pytest.mark.parametrize(("cause", "code"), CAUSES.values(), ids=CAUSES)
-def test_a_cause_has_one_code_whenever_it_comes(tmp_path, monkeypatch, capsys, cause, code, is_starting):
+def test_failure_has_the_same_exit_code_at_startup_and_later(tmp_path, monkeypatch, capsys, cause, code, is_starting):
     start, codes, started = node.Node.start, [], []
 
     async def fail(*_, **__):
@@ -59,7 +59,7 @@ def test_a_cause_has_one_code_whenever_it_comes(tmp_path, monkeypatch, capsys, c
 
 
 @pytest.mark.parametrize("option", ["--port", "--stream-port", "--listen"])
-def test_a_port_that_is_taken_may_be_free_later(tmp_path, capsys, option):
+def test_port_in_use_exits_with_temporary_failure_code_75(tmp_path, capsys, option):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert exit_code(alone(tmp_path, option, f"127.0.0.1:{port}" if option == "--listen" else str(port))) == 75
@@ -74,7 +74,7 @@ def test_an_error_at_the_start_escapes_the_name_of_the_directory(tmp_path, capsy
     assert "\x1b" not in said
 
 
-def test_a_name_that_is_unknown_may_be_known_later(tmp_path, monkeypatch):
+def test_unresolved_host_name_exits_with_temporary_failure_code_75(tmp_path, monkeypatch):
     def unknown(*_, **__):
         raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 

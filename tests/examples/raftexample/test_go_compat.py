@@ -23,14 +23,14 @@ THREE = "http://127.0.0.1:1,http://127.0.0.1:2,http://127.0.0.1:3"
     ],
 )
 @pytest.mark.parametrize("more", [[], ["--go-compat"]])
-def test_a_bare_join_takes_its_addresses_from_the_list(line, more, caplog):
+def test_bare_join_flag_takes_its_addresses_from_the_cluster_flag(line, more, caplog):
     settings = parse([*line.split(), *more], {})
     assert (settings.id, settings.port, settings.cluster) == (3, 7, {})
     assert (settings.advertise, settings.join) == ("127.0.0.1:3", ["127.0.0.1:1", "127.0.0.1:2"])
     assert ("deprecated" in caplog.text) == (not more)
 
 
-def test_join_may_be_false():
+def test_join_false_keeps_the_cluster_flag_as_the_initial_members():
     settings = parse(["--cluster", THREE, "--join=false"], {})
     assert (list(settings.join), sorted(settings.cluster)) == ([], [1, 2, 3])
 
@@ -66,7 +66,7 @@ class Readme:
 
 
 @pytest.mark.long
-def test_a_single_node(tmp_path):
+def test_single_node_serves_put_and_get_as_in_the_go_readme(tmp_path):
     with ClusterProcesses(tmp_path, 1) as cluster:
         go = Readme(cluster)
         go.start(1, 1)
@@ -76,7 +76,7 @@ def test_a_single_node(tmp_path):
 
 
 @pytest.mark.long
-def test_three_nodes_lose_one_and_change_their_members(tmp_path):
+def test_cluster_serves_through_a_node_failure_and_membership_changes(tmp_path):
     with ClusterProcesses(tmp_path, 4) as cluster:
         go = Readme(cluster)
         for id in (1, 2, 3):

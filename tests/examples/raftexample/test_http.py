@@ -25,7 +25,7 @@ from pyraft.host import LogError
 
 
 @pytest.mark.slow
-def test_keys_come_and_go(tmp_path: Path) -> None:
+def test_get_returns_the_value_after_put_and_404_after_delete(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             assert (await ask("GET", "/key"))[0] == 404
@@ -102,7 +102,9 @@ def test_a_key_is_the_path_byte_for_byte(tmp_path: Path, one: str, other: str, s
         ("POST", "/-/members", 400, "expected JSON"),
     ],
 )
-def test_what_makes_no_sense_is_told_so(tmp_path: Path, method: str, path: str, status: int, words: str) -> None:
+def test_invalid_request_gets_an_error_status_and_a_json_explanation(
+    tmp_path: Path, method: str, path: str, status: int, words: str
+) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             told, body, headers = await ask(method, path)
@@ -129,7 +131,7 @@ def test_what_makes_no_sense_is_told_so(tmp_path: Path, method: str, path: str, 
     ],
     ids=repr,
 )
-def test_a_member_that_is_none_is_refused(tmp_path: Path, body: bytes) -> None:
+def test_adding_a_member_with_a_malformed_body_gets_400(tmp_path: Path, body: bytes) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             assert (await ask("POST", "/-/members", body))[0] == 400
@@ -140,7 +142,7 @@ def test_a_member_that_is_none_is_refused(tmp_path: Path, body: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_members_and_status_tell_what_there_is(tmp_path: Path) -> None:
+def test_members_and_status_report_the_leader_and_an_added_learner(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             member = {"id": 4, "url": "HTTP://LocalHost:2/", "learner": True}
@@ -191,7 +193,7 @@ def test_without_go_compat_a_number_is_a_key_and_a_post_gets_a_hint(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_bare_numbers_are_members_if_so_asked(tmp_path: Path) -> None:
+def test_with_go_compat_post_and_delete_of_a_numeric_path_change_members(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--go-compat") as ask:
             assert (await ask("POST", "/4", b"http://127.0.0.1:9\n"))[0] == 204
@@ -227,7 +229,7 @@ CHANGES = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("body", CHANGES.values(), ids=CHANGES)
-def test_a_change_that_is_none_is_refused(tmp_path: Path, body: bytes) -> None:
+def test_malformed_membership_change_gets_400(tmp_path: Path, body: bytes) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             assert (await ask("PATCH", "/-/members", body))[0] == 400
@@ -242,7 +244,9 @@ async def chunks(size: int, piece: int = 1 << 16) -> AsyncIterator[bytes]:
 
 
 @pytest.mark.slow
-def test_bodies_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_or_compressed_bodies_and_oversized_keys_are_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     unzipped: list[object] = []
     monkeypatch.setattr(DeflateBuffer, "feed_data", lambda *data: unzipped.append(data))
 
@@ -301,7 +305,7 @@ def test_an_aborted_upload_is_no_failure_of_the_node(
 
 
 @pytest.mark.slow
-def test_a_full_store_says_so(tmp_path: Path) -> None:
+def test_put_to_a_full_store_gets_507_until_space_is_freed(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, store=Store(4 * MAX_VALUE_BYTES)) as ask:
             value = b"x" * MAX_VALUE_BYTES
@@ -313,7 +317,7 @@ def test_a_full_store_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_bodies_that_dawdle_do_not_keep_others_out(tmp_path: Path) -> None:
+def test_slow_uploads_do_not_block_requests_that_arrive_whole(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             port = ask.node.client_port
@@ -378,7 +382,7 @@ def test_while_closing_requests_are_turned_away(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_what_goes_wrong_inside_is_told(
+def test_fatal_error_is_printed_and_mapped_to_its_exit_code(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], error: Exception, code: int, words: list[str]
 ) -> None:
     async def scenario() -> None:
@@ -425,7 +429,7 @@ NO_REQUESTS = {
 
 
 @pytest.mark.slow
-def test_what_is_no_request_costs_a_line_now_and_then(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_malformed_http_gets_400_and_rate_limited_log_lines(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     server_log = logging.getLogger("aiohttp.server")
     one_line = OneLine()
     server_log.addFilter(one_line)
@@ -448,7 +452,7 @@ def test_what_is_no_request_costs_a_line_now_and_then(tmp_path: Path, caplog: py
 
 
 @pytest.mark.slow
-def test_silent_clients_make_way_for_others(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_idle_clients_are_disconnected_at_the_client_limit(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--max-clients", "4") as ask:
             silent = [await asyncio.open_connection("127.0.0.1", ask.node.client_port) for _ in range(20)]
@@ -464,7 +468,7 @@ def test_silent_clients_make_way_for_others(tmp_path: Path, caplog: pytest.LogCa
 
 
 @pytest.mark.slow
-def test_the_client_that_was_silent_for_longest_makes_way(tmp_path: Path) -> None:
+def test_longest_idle_client_is_disconnected_at_the_client_limit(tmp_path: Path) -> None:
     """Not the one that came first."""
 
     async def scenario() -> None:
@@ -507,7 +511,7 @@ def test_a_body_that_still_arrives_is_answered_when_the_node_stops(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_a_client_that_is_being_served_does_not_make_way(tmp_path: Path) -> None:
+def test_client_in_mid_request_is_not_disconnected_at_the_client_limit(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--max-clients", "2") as ask:
             reader, writer = await asyncio.open_connection("127.0.0.1", ask.node.client_port)
@@ -532,7 +536,9 @@ def test_a_client_that_is_being_served_does_not_make_way(tmp_path: Path) -> None
         ),
     ],
 )
-def test_silent_clients_make_way_at_once(tmp_path: Path, first: str, status: bytes, is_given_up: bool) -> None:
+def test_stalled_clients_at_the_client_limit_do_not_delay_a_new_client(
+    tmp_path: Path, first: str, status: bytes, is_given_up: bool
+) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--max-clients", "2") as ask:
             assert (await ask("PUT", "/large", b"x" * MAX_VALUE_BYTES, {"Connection": "close"}))[0] == 204

@@ -57,7 +57,9 @@ FOR_AIOHTTP: Final = {
 
 
 @pytest.mark.slow
-def test_both_ways_answer_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_path_takes_only_usual_requests_and_answers_like_aiohttp(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     taken: list[bool] = []
     begin = HttpApi.begin
 
@@ -110,7 +112,7 @@ async def answer_to(wire: Wire, *pieces: bytes) -> bytes:
 
 
 @pytest.mark.slow
-def test_a_body_in_several_reads_goes_the_short_way(tmp_path: Path, steps: list[str]) -> None:
+def test_body_split_across_reads_takes_the_fast_path(tmp_path: Path, steps: list[str]) -> None:
     value = "".join(f"{number:8}" for number in range(MAX_VALUE_BYTES // 8))
     whole = request("PUT /a", value)
 
@@ -133,7 +135,7 @@ def test_a_body_in_several_reads_goes_the_short_way(tmp_path: Path, steps: list[
 
 
 @pytest.mark.slow
-def test_both_ways_answer_the_same_to_split_bodies(tmp_path: Path) -> None:
+def test_fast_path_answers_split_bodies_like_aiohttp(tmp_path: Path) -> None:
     puts = [one for one in (USUAL | FOR_AIOHTTP).values() if one.endswith(b"value")]
     puts += [request("PUT /new", "value", one) for one in ("Content-Range: x\r\n", 'If-Match: "1", "2"\r\n')]
     puts += [request("PUT /new", "x" * (MAX_VALUE_BYTES + 1)), b"\r\n" + puts[0], b"\r\n\r\n" + puts[0]]
@@ -151,7 +153,7 @@ def test_both_ways_answer_the_same_to_split_bodies(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("event", "status"), [("refused", 403), ("late", 408), ("closing", 204), ("given up", 503), ("too many", 503)]
 )
-def test_both_ways_end_an_upload_the_same(
+def test_fast_path_ends_refused_or_interrupted_uploads_like_aiohttp(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, event: str, status: int
 ) -> None:
     monkeypatch.setattr(asked, "_BODY_SECONDS", 0.1 if event == "late" else 60)
@@ -188,7 +190,7 @@ def test_both_ways_end_an_upload_the_same(
 
 
 @pytest.mark.slow
-def test_a_late_upload_gets_no_more_time_from_aiohttp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upload_deadline_is_not_reset_on_fallback_to_aiohttp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             wire = Wire(ask.node._clients._make())
@@ -202,7 +204,7 @@ def test_a_late_upload_gets_no_more_time_from_aiohttp(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.slow
-def test_an_abandoned_upload_leaves_nothing(tmp_path: Path) -> None:
+def test_abandoned_upload_frees_its_slot_and_writes_no_key(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             wire = Wire(ask.node._clients._make())
@@ -241,7 +243,7 @@ def test_headers_are_parsed_again_only_if_more_than_the_length_differs(tmp_path:
 
 
 @pytest.mark.slow
-def test_both_ways_answer_the_same_after_known_headers(tmp_path: Path) -> None:
+def test_fast_path_answers_like_aiohttp_after_caching_headers(tmp_path: Path) -> None:
     write, read = request("PUT /a", "value"), request("GET /a")
     lengths = (b"05", b"0000005", b"00000005", b"5 ", b" 5", b"+5", b"-5", b"5,5", b"0x5", b"", b"4", b"6", b"0")
     lengths += (b"5\r\nContent-Length: 5", b"5\r\nTransfer-Encoding: chunked", b"5\r\n 5", b"5\n", b"5_0", b"\xb2")
@@ -307,7 +309,7 @@ DANGEROUS: Final[dict[str, Stream]] = {
 
 
 @pytest.mark.long
-def test_a_request_is_neither_hidden_in_another_one_nor_the_end_of_a_node(tmp_path: Path) -> None:
+def test_malformed_requests_neither_smuggle_a_request_nor_crash_the_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with two_ways(tmp_path) as ways:
             for stream in DANGEROUS.values():
@@ -341,7 +343,7 @@ def test_requests_are_answered_in_their_order_wherever_they_are_cut(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_random_streams_are_answered_the_same(tmp_path: Path) -> None:
+def test_fast_path_answers_random_streams_like_aiohttp(tmp_path: Path) -> None:
     async def scenario() -> None:
         assert await compare(tmp_path, seed=1, most=150, seconds=10)
 
@@ -349,7 +351,7 @@ def test_random_streams_are_answered_the_same(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_client_that_does_not_read_gets_no_more_answers_in_the_short_way(
+def test_fast_path_is_skipped_while_a_client_has_unread_responses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
@@ -366,7 +368,7 @@ def test_a_client_that_does_not_read_gets_no_more_answers_in_the_short_way(
 
 
 @pytest.mark.slow
-def test_an_answer_under_way_is_the_last_one_when_clients_have_to_leave(tmp_path: Path) -> None:
+def test_draining_connection_closes_after_the_response_in_flight(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             clients = ask.node._clients
@@ -384,7 +386,7 @@ def test_an_answer_under_way_is_the_last_one_when_clients_have_to_leave(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("owner", "name"), [(connections, "as_bytes"), (HttpApi, "begin")], ids=["answer", "next"])
-def test_an_error_in_an_answer_or_behind_it_ends_the_connection_alone(
+def test_error_in_a_response_or_the_next_request_closes_only_the_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, name: str
 ) -> None:
     def fail(*_: object) -> None:
@@ -405,7 +407,7 @@ def test_an_error_in_an_answer_or_behind_it_ends_the_connection_alone(
 
 
 @pytest.mark.slow
-def test_an_answer_that_nobody_waits_for_any_more_does_no_harm(tmp_path: Path) -> None:
+def test_node_keeps_serving_after_clients_disconnect_before_the_response(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             for number in range(20):
@@ -425,7 +427,7 @@ def test_an_answer_is_written_with_its_length() -> None:
 
 
 @pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
-def test_a_header_is_one_line(end: str) -> None:
+def test_response_header_with_a_line_break_is_rejected(end: str) -> None:
     response = web.Response(headers={"Location": f"/{end}Set-Cookie: a=b"})
     with pytest.raises(ValueError, match="headers of one line each"):
         connections.as_bytes(response)

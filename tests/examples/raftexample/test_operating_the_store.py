@@ -32,7 +32,7 @@ def script() -> str:
 
 
 @pytest.mark.long
-def test_the_guides_do_what_they_say(tmp_path: Path) -> None:
+def test_commands_of_the_operations_guides_succeed_and_keep_the_data(tmp_path: Path) -> None:
     with (tmp_path / "output").open("wb") as output, (tmp_path / "log").open("wb") as log:
         shell = subprocess.Popen(
             ["bash", "-exc", script()],

@@ -43,7 +43,7 @@ def test_any_node_takes_any_request_and_nothing_is_lost_when_all_are_killed(tmp_
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_fourth_node_joins_and_another_leaves(tmp_path: Path) -> None:
+def test_added_node_serves_requests_and_removed_node_answers_410(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             await at.client.put(1, "key", b"value")
@@ -76,7 +76,7 @@ def test_a_fourth_node_joins_and_another_leaves(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_members_as_in_the_go_app(tmp_path: Path) -> None:
+def test_go_compat_adds_members_by_post_and_removes_them_by_delete(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 3, "--go-compat") as at:
             node = at.cluster.add(4)
@@ -91,7 +91,7 @@ def test_members_as_in_the_go_app(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_without_a_quorum_requests_end_with_what_is_known(tmp_path: Path) -> None:
+def test_requests_without_a_quorum_fail_as_refused_or_unknown_outcome(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             await at.client.put(at.leader, "before", b"")  # registers the node's session
@@ -114,7 +114,7 @@ def test_without_a_quorum_requests_end_with_what_is_known(tmp_path: Path) -> Non
 
 
 @pytest.mark.long
-def test_endless_writes_to_few_keys_need_little_room(tmp_path: Path) -> None:
+def test_snapshots_bound_disk_use_and_catch_up_a_lagging_follower(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 3, "--snapshot-count", "100") as at:
             behind = 1 + at.leader % 3
@@ -175,7 +175,7 @@ def refused(directory: Path, *arguments: str, status: int = 1) -> str:
 
 
 @pytest.mark.long
-def test_a_directory_that_is_not_this_nodes_is_refused(tmp_path: Path) -> None:
+def test_locked_data_directory_or_wrong_cluster_name_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
             data = str(at.cluster.nodes[1].data)
@@ -191,7 +191,7 @@ def test_a_directory_that_is_not_this_nodes_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("option", ["--port", "--listen"])
-def test_a_port_that_is_taken_is_told(tmp_path: Path, option: str) -> None:
+def test_port_in_use_fails_startup_with_an_error_naming_the_port(tmp_path: Path, option: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         told = refused(tmp_path, option, str(port) if option == "--port" else f"http://127.0.0.1:{port}", status=75)
@@ -200,7 +200,7 @@ def test_a_port_that_is_taken_is_told(tmp_path: Path, option: str) -> None:
 
 
 @pytest.mark.long
-def test_programs_use_the_store_by_its_stream(tmp_path: Path) -> None:
+def test_stream_client_can_write_and_read_keys(tmp_path: Path) -> None:
     async def scenario() -> None:
         port = free_ports(1)[0]
         async with running(tmp_path, 1, "--stream-port", str(port)) as cluster:

@@ -125,7 +125,7 @@ def test_a_node_stops_at_the_first_error_and_acknowledges_nothing_after_it(
 
 @pytest.mark.long
 @pytest.mark.parametrize("cluster", [3], indirect=True)
-def test_the_others_go_on_when_the_leaders_disk_fails(library: Path, cluster: ClusterProcesses) -> None:
+def test_cluster_keeps_serving_when_the_leaders_disk_fails(library: Path, cluster: ClusterProcesses) -> None:
     disks = {
         id: FaultyDisk(library, cluster.directory / f"faults-{id}", node.data) for id, node in cluster.nodes.items()
     }
@@ -153,7 +153,7 @@ def test_the_others_go_on_when_the_leaders_disk_fails(library: Path, cluster: Cl
 
 @pytest.mark.long
 @pytest.mark.parametrize("cluster", [3], indirect=True)
-def test_a_leader_whose_disk_hangs_goes_on_thinking_and_is_replaced(library: Path, cluster: ClusterProcesses) -> None:
+def test_leader_with_a_hung_disk_still_answers_status_and_is_replaced(library: Path, cluster: ClusterProcesses) -> None:
     disks = {
         id: FaultyDisk(library, cluster.directory / f"faults-{id}", node.data) for id, node in cluster.nodes.items()
     }
@@ -183,7 +183,7 @@ def test_a_leader_whose_disk_hangs_goes_on_thinking_and_is_replaced(library: Pat
 
 @pytest.mark.long
 @pytest.mark.parametrize(("mode", "number"), [("sync", 0), ("full", 0), ("full", 20)])
-def test_a_node_that_cannot_create_its_directory_says_so_and_can_be_started_later(
+def test_disk_error_on_first_start_is_reported_and_a_later_start_succeeds(
     library: Path, cluster: ClusterProcesses, mode: str, number: int
 ) -> None:
     disk = FaultyDisk(library, cluster.directory, cluster.nodes[1].data)
@@ -271,7 +271,7 @@ DAMAGES: dict[str, tuple[bool, str, Callable[[Path], None]]] = {
 
 @pytest.mark.long
 @pytest.mark.parametrize(("stopped", "problem", "damage"), DAMAGES.values(), ids=DAMAGES)
-def test_a_damaged_disk_is_refused_with_the_files_name_and_the_way_out(
+def test_damaged_database_is_refused_with_its_path_and_recovery_advice(
     cluster: ClusterProcesses,
     left_behind: dict[bool, Path],
     stopped: bool,
@@ -291,7 +291,7 @@ def test_a_damaged_disk_is_refused_with_the_files_name_and_the_way_out(
 
 @pytest.mark.long
 @pytest.mark.parametrize("torn", [False, True], ids=["whole", "with a torn write at its end"])
-def test_what_a_killed_node_acknowledged_is_there_again(
+def test_acknowledged_writes_survive_a_kill_and_restart(
     cluster: ClusterProcesses, left_behind: dict[bool, Path], torn: bool
 ) -> None:
     shutil.copytree(left_behind[False], cluster.nodes[1].data)
@@ -320,7 +320,7 @@ def test_a_node_that_waits_for_others_while_it_starts_can_be_stopped(
     assert asyncio.run(asyncio.wait_for(node.run(alone(tmp_path)), 60)) == 0
 
 
-def test_a_node_that_fails_while_it_starts_says_why(
+def test_startup_failure_prints_its_cause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def fail(*_: object, **__: object) -> None:

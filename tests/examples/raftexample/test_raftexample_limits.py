@@ -14,7 +14,7 @@ from examples.raftexample.cluster_processes import ClusterProcesses
 
 
 @pytest.mark.long
-def test_idle_clients_cost_neither_descriptors_nor_lines(tmp_path: Path) -> None:
+def test_idle_clients_neither_exhaust_descriptors_nor_flood_the_log(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 1, ["--tick-ms", "50"]) as cluster:
             cluster.start(1, ["sh", "-c", 'ulimit -n 64; exec "$@"', "sh", *cluster.command(1)])
@@ -43,7 +43,9 @@ socket.getaddrinfo = getaddrinfo
 
 
 @pytest.mark.long
-def test_names_that_take_long_to_look_up_hold_up_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_dns_lookups_do_not_block_writes_snapshots_or_restarts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "sitecustomize.py").write_text(SLOW_NAMES)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
 

@@ -25,7 +25,7 @@ def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) ->
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_all_nodes_come_back_at_other_addresses(tmp_path: Path) -> None:
+def test_cluster_recovers_when_all_nodes_restart_at_new_addresses(tmp_path: Path) -> None:
     """By `--cluster`; the guide of tests/examples/raftexample/test_operating_the_store.py has `--join`."""
 
     async def scenario() -> None:
@@ -67,7 +67,7 @@ def test_founders_may_spell_the_addresses_differently(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> None:
+def test_node_with_different_initial_members_stays_out_and_logs_the_mismatch(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
             urls = [node.peer_url for node in cluster.nodes.values()]
@@ -87,7 +87,7 @@ def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> N
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_joiner_that_was_started_as_a_founder_is_told_what_to_do(tmp_path: Path) -> None:
+def test_joiner_started_as_an_initial_member_logs_how_to_rejoin(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
             await at.client.put(1, "key", b"value")
@@ -140,7 +140,7 @@ def test_a_member_that_was_away_and_a_newcomer_follow_a_leader_they_have_not_hea
 
 
 @pytest.mark.long
-def test_a_new_id_at_the_address_of_a_node_whose_disk_was_lost(tmp_path: Path) -> None:
+def test_new_member_can_reuse_the_address_of_a_removed_member(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             await at.client.put(1, "key", b"value")
@@ -162,7 +162,7 @@ def test_a_new_id_at_the_address_of_a_node_whose_disk_was_lost(tmp_path: Path) -
 
 
 @pytest.mark.long
-def test_roles_change_or_the_change_is_refused(tmp_path: Path) -> None:
+def test_promotion_and_demotion_succeed_and_invalid_changes_get_409(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
             url = at.cluster.add(2).peer_url
@@ -204,7 +204,7 @@ def test_several_members_are_replaced_at_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_wrong_node_names_the_leader_to_clients_that_ask_for_it(tmp_path: Path) -> None:
+def test_follower_redirects_to_the_leader_when_forward_is_false(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             other = 1 + at.leader % 3
@@ -222,7 +222,7 @@ def test_the_wrong_node_names_the_leader_to_clients_that_ask_for_it(tmp_path: Pa
 
 
 @pytest.mark.long
-def test_strangers_at_the_port_for_nodes_cost_few_lines(tmp_path: Path) -> None:
+def test_foreign_protocols_on_the_peer_port_do_not_flood_the_log(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
             for number in range(40):

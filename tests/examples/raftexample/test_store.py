@@ -93,7 +93,7 @@ def encoded(conditions: list[tuple[str, bytes, int, bytes]], writes: dict[bytes,
 
 
 @given(COMMANDS, st.integers(0, 30), KEYS, st.integers(1, 4))
-def test_it_does_as_the_model(
+def test_store_matches_the_model_on_random_commands_across_a_snapshot(
     commands: list[tuple[list[tuple[str, bytes, int, bytes]], dict[bytes, bytes | None]]],
     moved_at: int,
     prefix: bytes,
@@ -137,7 +137,7 @@ def test_equal_stores_have_equal_digests(
     assert store.digest() == digest
 
 
-def test_a_scan_and_the_changes_since_give_all() -> None:
+def test_paged_scan_plus_later_changes_equals_the_current_state() -> None:
     """Each page is of another moment; what changed in between is in the history."""
     store = Store()
     apply(store, *(command(put(b"%03d" % number, b"old")) for number in range(100)))
@@ -158,14 +158,14 @@ def test_a_scan_and_the_changes_since_give_all() -> None:
     assert seen == {key: value for key, value, _ in everything(store)}
 
 
-def test_a_page_ends_after_so_many_bytes() -> None:
+def test_scan_page_ends_at_the_byte_limit() -> None:
     store = Store()
     apply(store, *(command(put(b"%d" % number, b"x" * 99)) for number in range(5)))
     page = store.scan(b"", None, 1000, 150)
     assert ([found.key for found in page.found], page.is_last) == ([b"0", b"1"], False)
 
 
-def test_the_history_is_bounded_and_says_where_it_begins(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_is_bounded_and_reports_its_oldest_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(history, "MAX_BYTES", 100)
     store = Store()
@@ -199,7 +199,7 @@ NONSENSE = {
 
 
 @pytest.mark.parametrize("data", NONSENSE.values(), ids=NONSENSE)
-def test_what_is_no_command_changes_nothing(data: bytes) -> None:
+def test_malformed_command_is_rejected_and_changes_nothing(data: bytes) -> None:
     store = Store()
     apply(store, command(put(b"key", b"value")))
     digest = store.digest()
@@ -208,11 +208,11 @@ def test_what_is_no_command_changes_nothing(data: bytes) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_get_a_reply(data: bytes) -> None:
+def test_apply_returns_a_reply_for_arbitrary_command_bytes(data: bytes) -> None:
     assert len(Store().apply([Request(1, 1, data), Request(1, 1, command() + data)])) == 2
 
 
-def test_a_full_store_takes_no_more_but_lets_go() -> None:
+def test_full_store_refuses_growth_but_allows_overwrites_and_deletes() -> None:
     store = Store(max_bytes=3 * (PAIR_BYTES + 1 + 10))
     x = b"x" * 10
     steps = [
@@ -232,7 +232,7 @@ def test_a_full_store_takes_no_more_but_lets_go() -> None:
     [b"", b"kv3\n", b"kv2\n", b"kv1\n\0\0\0", b"kv1\n\0\0\0\1\0\0\0\1k", b"kv2\n" + struct.pack(">QQQ", 2, 2, 1)],
     ids=["empty", "a later format", "no head", "old, cut in a head", "old, cut in a pair", "without its pairs"],
 )
-def test_what_is_no_snapshot_is_refused_and_changes_nothing(data: bytes) -> None:
+def test_malformed_snapshot_is_refused_and_changes_nothing(data: bytes) -> None:
     store = Store()
     apply(store, command(put(b"key", b"value")))
     with pytest.raises(ValueError, match="snapshot"):
@@ -240,7 +240,7 @@ def test_what_is_no_snapshot_is_refused_and_changes_nothing(data: bytes) -> None
     assert store.get(b"key") == (b"key", b"value", 2)
 
 
-def test_a_directory_of_the_first_version_gives_the_same_wherever_its_snapshot_was_made() -> None:
+def test_version_1_log_gives_the_same_state_from_any_snapshot_index() -> None:
     def old(operation: int, key: bytes, value: bytes = b"") -> bytes:
         return struct.pack(">BI", operation, len(key)) + key + value
 
@@ -275,7 +275,7 @@ def test_a_directory_of_the_first_version_gives_the_same_wherever_its_snapshot_w
         pytest.param(b"", False, id="nothing"),
     ],
 )
-def test_clients_of_the_stream_may_send_what_http_makes(data: bytes, is_allowed: bool) -> None:
+def test_check_command_accepts_only_valid_client_writes(data: bytes, is_allowed: bool) -> None:
     if is_allowed:
         check_command(data)
     else:

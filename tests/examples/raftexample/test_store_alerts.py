@@ -24,7 +24,7 @@ if not DEPLOY.exists():
     ],
     ids=["probes page nobody", "probes hide no failure"],
 )
-def test_only_requests_of_clients_count_as_failed(tmp_path, each_minute, share):
+def test_failed_requests_alert_ignores_health_and_metrics_probes(tmp_path, each_minute, share):
     series = [
         {"series": f'raftexample_http_requests_total{{job="j",path="{path}",code="{code}"}}', "values": f"0+{count}x15"}
         for (path, code), count in each_minute.items()
@@ -37,7 +37,7 @@ def test_only_requests_of_clients_count_as_failed(tmp_path, each_minute, share):
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="there is no promtool")
 @pytest.mark.parametrize("free_mib", [10, 64])
-def test_less_free_space_than_a_node_needs_pages(tmp_path, free_mib):
+def test_disk_alert_fires_only_when_free_space_is_below_the_needed_space(tmp_path, free_mib):
     series = [
         {"series": f'raftexample_disk_{name}_bytes{{instance="a"}}', "values": f"{mib << 20}+0x5"}
         for name, mib in (("free", free_mib), ("needed", 64))

@@ -42,7 +42,7 @@ def client_of(ask: Client) -> StoreClient:
 
 
 @pytest.mark.slow
-def test_conditions_of_http(tmp_path: Path) -> None:
+def test_requests_honour_if_match_and_if_none_match(tmp_path: Path) -> None:
     """Each row: the request, its condition, the status, the revision of the key or of the store after it."""
     steps: list[tuple[str, str, int, str]] = [
         ("PUT", "If-None-Match: *", 204, '"2"'),
@@ -96,7 +96,7 @@ NO_TRANSACTIONS: dict[str, object] = {
 
 
 @pytest.mark.slow
-def test_transactions(tmp_path: Path) -> None:
+def test_transaction_applies_only_if_well_formed_and_its_conditions_hold(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
 
@@ -143,7 +143,7 @@ def test_any_body_is_a_transaction_or_refused(conditions: object, writes: object
 
 
 @pytest.mark.slow
-def test_pages(tmp_path: Path) -> None:
+def test_key_listing_paginates_by_prefix_and_rejects_bad_parameters(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
             await client.transact(1, write_all({b"a/%d" % number: b"%d" % number for number in range(5)}))
@@ -188,7 +188,9 @@ def test_a_write_that_is_sent_again_counts_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_streams_changes_in_range_and_reports_lost_history_and_shutdown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watches, "_QUIET_SECONDS", 0.05)
     monkeypatch.setattr(history, "MAX_EVENTS", 8)
 
@@ -225,7 +227,9 @@ def test_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_there_are_only_so_many_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_beyond_the_limit_is_refused_until_another_closes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(node, "MAX_WATCHES", 1)
 
     async def scenario() -> None:
@@ -241,7 +245,7 @@ def test_there_are_only_so_many_watches(tmp_path: Path, monkeypatch: pytest.Monk
     run(scenario())
 
 
-def test_watches_whose_clients_have_left_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disconnected_watches_do_not_count_towards_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node, "MAX_WATCHES", 2)
     monkeypatch.setattr(watches, "_QUIET_SECONDS", 3600.0)
 
@@ -279,7 +283,7 @@ def test_a_watch_whose_client_does_not_read_is_ended(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.slow
-def test_a_node_that_cannot_be_reached_has_done_nothing() -> None:
+def test_client_raises_unavailable_error_for_an_unreachable_node() -> None:
     """Neither one whose machine is switched off, where no packet is answered, nor one whose URL is none."""
 
     async def scenario() -> None:
@@ -301,7 +305,7 @@ def test_a_node_that_cannot_be_reached_has_done_nothing() -> None:
 
 
 @pytest.mark.long
-def test_a_page_may_have_the_longest_keys(tmp_path: Path) -> None:
+def test_pagination_works_with_keys_of_maximum_length(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
             prefix = b"\xff" * (MAX_KEY_BYTES - 1)
@@ -314,7 +318,7 @@ def test_a_page_may_have_the_longest_keys(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_reads_by_lease(tmp_path: Path) -> None:
+def test_lease_reads_return_the_latest_write(tmp_path: Path) -> None:
     """The leader need not ask; what it answers is as new."""
 
     async def scenario() -> None:
@@ -329,7 +333,7 @@ def test_reads_by_lease(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("path", ["/key", "/key?forward=true"], ids=["usual", "with a query"])
-def test_writes_compare_tags_as_http_does(tmp_path, path):
+def test_conditional_writes_follow_http_etag_comparison_rules(tmp_path, path):
     """Each row: the headers, in which N stands for the present revision, and the status."""
     rows = [
         ([("If-Match", '"1", "N"')], 204),
@@ -361,7 +365,7 @@ def test_writes_compare_tags_as_http_does(tmp_path, path):
 
 
 @pytest.mark.slow
-def test_a_write_with_several_tags_counts_once(tmp_path):
+def test_write_with_several_if_match_etags_is_applied_once(tmp_path):
     async def scenario():
         async with serving(tmp_path) as ask, client_of(ask) as client:
             await client.put(1, "key", b"old")
@@ -379,7 +383,7 @@ def test_a_write_with_several_tags_counts_once(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
-def test_only_its_own_keys_can_overrun_a_watch(tmp_path, monkeypatch, own, is_ended):
+def test_watch_loses_history_only_when_its_watched_keys_overflow(tmp_path, monkeypatch, own, is_ended):
     """All writes are applied at once, so the watch has no turn before the history drops them."""
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(watches, "MAX_EVENTS", 10)

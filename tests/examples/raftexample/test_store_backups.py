@@ -50,7 +50,7 @@ def ask(cluster, method, path, headers=None):
 
 
 @pytest.mark.slow
-def test_a_damaged_file_is_refused_or_says_the_same(file):
+def test_damaged_backup_is_refused_or_yields_the_original_data(file):
     whole, rng = file.read_bytes(), random.Random(1)
     lines = whole.splitlines(keepends=True)
     damaged = [whole[:end] for end in range(1, len(whole), 3)]
@@ -68,23 +68,23 @@ def test_a_damaged_file_is_refused_or_says_the_same(file):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_file_that_an_editor_has_saved_is_still_checked(file, encoding):
+def test_backup_saved_with_another_encoding_and_crlf_still_verifies(file, encoding):
     lines = [json.dumps(json.loads(line), ensure_ascii=False) for line in file.read_text().splitlines()]
     file.write_bytes("\r\n".join([*lines, "", " "]).encode(encoding))
     assert backup_file.read(file) == (sorted(VALUES.items()), 18)
 
 
-def test_each_line_is_a_key_as_in_the_first_version(file):
+def test_backup_lines_keep_the_key_and_value_fields_of_version_1(file):
     lines = map(json.loads, file.read_text().splitlines())
     assert [(line["key"], line["value"]) for line in lines][::2] == [("a", "pay 1000"), ("d", "")]
 
 
-def test_an_empty_store_has_a_backup_that_is_checked(file):
+def test_backup_of_an_empty_store_reads_back_with_its_revision(file):
     backup_file.write(file, 7, {})
     assert backup_file.read(file) == ([], 7)
 
 
-def test_a_failed_backup_leaves_the_one_before(file, monkeypatch):
+def test_failed_backup_keeps_the_previous_backup_file(file, monkeypatch):
     def fail(_):
         raise OSError(28, "No space left on device")
 
@@ -126,7 +126,7 @@ def test_an_empty_file_succeeds_and_warns_that_nothing_was_restored(tmp_path, fi
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_first_version", [False, True])
-def test_revisions_of_the_old_store_mean_nothing_in_the_new_one(tmp_path, ctl, is_first_version):
+def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_first_version):
     """Neither those in the backup, nor those that followed it, nor those of a store that was restored before."""
     file = tmp_path / "backup"
     with StoreCluster(tmp_path / "old", 1) as old:
@@ -149,7 +149,7 @@ def test_revisions_of_the_old_store_mean_nothing_in_the_new_one(tmp_path, ctl, i
 
 
 @pytest.mark.long
-def test_a_store_that_cannot_skip_revisions_says_so_and_names_the_way_out(tmp_path, file, ctl):
+def test_restore_with_a_member_down_fails_and_suggests_reuse_revisions(tmp_path, file, ctl):
     with StoreCluster(tmp_path, 3) as cluster:
         cluster.stop(3)
         code, said = ctl(cluster, "restore", file)
@@ -160,7 +160,7 @@ def test_a_store_that_cannot_skip_revisions_says_so_and_names_the_way_out(tmp_pa
 
 
 @pytest.mark.slow
-def test_revisions_can_be_skipped_after_a_recovery(tmp_path, ctl):
+def test_advance_revision_skips_ahead_and_keeps_the_revisions_of_keys(tmp_path, ctl):
     with StoreCluster(tmp_path, 1) as cluster:
         assert ctl(cluster, "put", "a", "1") == (0, "revision 2\n")
         assert ctl(cluster, "advance-revision")[0] == 0
@@ -194,7 +194,7 @@ def test_a_recovered_node_skips_the_lost_revisions_by_itself_and_only_once(tmp_p
 
 
 @pytest.mark.parametrize(("cluster_id", "founding"), [("first", 1), ("first", 2), ("second", 1)])
-def test_a_recovery_of_the_node_or_of_its_group_alone_is_noticed(tmp_path, cluster_id, founding):
+def test_was_recovered_detects_a_changed_cluster_id_or_a_recreated_group(tmp_path, cluster_id, founding):
     before = SimpleNamespace(cluster_id="first", founding_of=lambda name: 1)
     after = SimpleNamespace(cluster_id=cluster_id, founding_of=lambda name: founding)
     asyncio.run(note_origin(tmp_path, before, "store"))
@@ -202,7 +202,7 @@ def test_a_recovery_of_the_node_or_of_its_group_alone_is_noticed(tmp_path, clust
 
 
 @pytest.mark.slow
-def test_the_backup_of_an_empty_store_also_leaves_its_revisions_behind(tmp_path, ctl):
+def test_restoring_an_empty_backup_invalidates_old_revisions(tmp_path, ctl):
     backup_file.write(tmp_path / "backup", 1, {})
     with StoreCluster(tmp_path / "new", 1) as cluster:
         assert ctl(cluster, "restore", tmp_path / "backup")[0] == 0
@@ -211,7 +211,7 @@ def test_the_backup_of_an_empty_store_also_leaves_its_revisions_behind(tmp_path,
 
 @pytest.mark.parametrize("seconds", [5, 1_700_000_000, 1_900_000_000, 300_000_000_000])
 @pytest.mark.parametrize("known", [18, 1_800_000_000 * 10**6])
-def test_a_later_restore_of_one_file_begins_higher_by_any_clock(monkeypatch, known, seconds):
+def test_later_restore_starts_at_a_higher_revision_at_any_clock_value(monkeypatch, known, seconds):
     clock = iter([seconds * 10**9, (seconds + 10) * 10**9])
     monkeypatch.setattr("examples.raftexample.revisions.time_ns", lambda: next(clock))
     first, second = revision_beyond(known), revision_beyond(known)
@@ -234,7 +234,7 @@ def test_an_export_has_one_revision_whatever_is_written_meanwhile(tmp_path, ctl,
 
 
 @pytest.mark.slow
-def test_a_backup_needs_no_pages_and_takes_no_part_for_the_whole(tmp_path, ctl, file, monkeypatch):
+def test_backup_needs_no_paging_and_a_truncated_export_is_rejected(tmp_path, ctl, file, monkeypatch):
     async def export(cluster):
         async with Client(cluster.urls()) as client:
             await client.export(1)

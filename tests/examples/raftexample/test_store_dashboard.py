@@ -66,7 +66,7 @@ def row(id: int, part: str) -> str:
     return text(f"tr[data-id='{id}'] {part}")
 
 
-def test_every_member_is_shown_as_it_is(page: Browser, cluster: StoreCluster) -> None:
+def test_dashboard_shows_the_role_and_lag_of_members(page: Browser, cluster: StoreCluster) -> None:
     cluster.lead(2)
     until(page, text("#leader"), "Node 2")
     until(page, text("#health"), "Node 4 does not answer. One more loss would stop the cluster")
@@ -77,7 +77,7 @@ def test_every_member_is_shown_as_it_is(page: Browser, cluster: StoreCluster) ->
     assert page.run(row(4, ".term")) == "\N{EN DASH}"
 
 
-def test_what_cannot_be_done_is_not_offered(page: Browser, cluster: StoreCluster) -> None:
+def test_member_rows_offer_only_applicable_actions(page: Browser, cluster: StoreCluster) -> None:
     cluster.lead(2)
     until(page, text("#leader"), "Node 2")
     shown = "[...document.querySelectorAll(`tr[data-id='%d'] button:not([hidden])`)].map((one) => one.textContent)"
@@ -87,7 +87,7 @@ def test_what_cannot_be_done_is_not_offered(page: Browser, cluster: StoreCluster
     until(page, shown % 5, ["Make voter", "Remove"])
 
 
-def test_plots_show_the_load_and_the_keys_move_along_them(page: Browser, cluster: StoreCluster) -> None:
+def test_plots_show_the_load_and_arrow_keys_select_samples(page: Browser, cluster: StoreCluster) -> None:
     async def load() -> None:
         async with Client(cluster.urls()) as client:
             for number in range(30):
@@ -107,7 +107,7 @@ def test_plots_show_the_load_and_the_keys_move_along_them(page: Browser, cluster
     until(page, f"{text('#time-said')}.startsWith('Now: ')", True)
 
 
-def test_leadership_moves_by_keyboard_after_a_question(page: Browser, cluster: StoreCluster) -> None:
+def test_leadership_can_be_transferred_by_keyboard_after_confirmation(page: Browser, cluster: StoreCluster) -> None:
     cluster.lead(2)
     until(page, text("#leader"), "Node 2")
     page.run("document.querySelector(`tr[data-id='3'] .lead`).focus()")
@@ -119,7 +119,7 @@ def test_leadership_moves_by_keyboard_after_a_question(page: Browser, cluster: S
     until(page, text("#notice"), "Node 3 leads.")
 
 
-def test_a_learner_gets_a_vote_and_a_dead_node_is_removed(page: Browser, cluster: StoreCluster) -> None:
+def test_dashboard_can_promote_a_learner_and_remove_a_dead_node(page: Browser, cluster: StoreCluster) -> None:
     until(page, "document.querySelectorAll('#members tr').length", 5)
     page.click("tr[data-id='5'] .vote")
     page.click("#confirm-go")
@@ -132,7 +132,7 @@ def test_a_learner_gets_a_vote_and_a_dead_node_is_removed(page: Browser, cluster
     assert cluster.nodes[1].group.members.voters == {1, 2, 3, 5}
 
 
-def test_what_is_refused_is_said(page: Browser) -> None:
+def test_refused_membership_change_shows_a_notice(page: Browser) -> None:
     page.click("#add-open")
     page.run("document.querySelector('#add-id').focus()")
     page.type("4")
@@ -152,7 +152,7 @@ def test_versions_are_shown_while_they_differ(page: Browser) -> None:
     assert str(page.run(f"{draw}; {place}")).endswith(", version 9.9")
 
 
-def test_colours_are_those_of_the_system_or_chosen(page: Browser) -> None:
+def test_theme_follows_the_system_until_the_user_selects_a_theme(page: Browser) -> None:
     back = "getComputedStyle(document.body).backgroundColor"
     light = page.run(back)
     page.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])
@@ -164,14 +164,14 @@ def test_colours_are_those_of_the_system_or_chosen(page: Browser) -> None:
     assert (page.run(text("#theme")), page.run(back)) == ("Dark", dark)
 
 
-def test_the_page_speaks_to_its_node_alone_and_breaks_no_rule(page: Browser, cluster: StoreCluster) -> None:
+def test_page_contacts_only_its_node_and_causes_no_browser_errors(page: Browser, cluster: StoreCluster) -> None:
     """All that it did in the tests above."""
     until(page, text("#by"), "seen by node 1")
     assert [one for one in page.complaints if "409 (Conflict)" not in one] == []
     assert {url.split("/")[2] for url in page.requests if url.startswith("http")} == {cluster.url(1)[7:]}
 
 
-def test_a_node_that_was_removed_says_so(tmp_path: Path, browser: Browser) -> None:
+def test_removed_node_shows_a_warning_and_links_to_another_member(tmp_path: Path, browser: Browser) -> None:
     page = browser
     with StoreCluster(tmp_path, 2) as cluster:
         cluster.lead(2)
@@ -183,7 +183,9 @@ def test_a_node_that_was_removed_says_so(tmp_path: Path, browser: Browser) -> No
         assert page.run("document.querySelector('#others a').href") == f"{cluster.url(2)}/-/dashboard"
 
 
-def test_without_a_leader_nothing_is_offered_and_without_the_node_all_is_old(tmp_path: Path, browser: Browser) -> None:
+def test_page_hides_actions_without_quorum_and_is_marked_stale_when_its_node_is_down(
+    tmp_path: Path, browser: Browser
+) -> None:
     page = browser
     shown = "document.querySelectorAll('main button:not([hidden])').length"
     with StoreCluster(tmp_path, 2) as cluster:

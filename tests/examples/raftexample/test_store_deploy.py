@@ -61,7 +61,7 @@ def test_compose_runs_three_nodes() -> None:
 
 
 @pytest.mark.checkout
-def test_the_image_copies_what_there_is() -> None:
+def test_dockerfile_copies_the_required_sources_and_only_existing_paths() -> None:
     text = (DEPLOY / "Dockerfile").read_text()
     copied = " ".join(re.findall(r"^COPY (?!--from)(.+) \S+$", text, re.MULTILINE)).split()
     assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "c_passes.py", "pyproject.toml"} <= set(copied)
@@ -99,21 +99,21 @@ def links_of(service: str, protocol: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("protocol", ["tcp", "udp"])
 @pytest.mark.parametrize("suffix", ["", "_CLIENTS", "_SECRET"])
-def test_the_variables_of_a_service_with_the_programs_name_change_nothing(suffix: str, protocol: str) -> None:
+def test_kubernetes_service_link_variables_do_not_change_settings(suffix: str, protocol: str) -> None:
     assert parse([], links_of(f"RAFTEXAMPLE{suffix}", protocol)) == parse([], {})
     assert ServiceSettings.from_env(links_of(f"PYRAFT{suffix}", protocol)) == ServiceSettings.from_env({})
     assert parse([], links_of(f"RAFTEXAMPLE{suffix}", protocol) | {"RAFTEXAMPLE_PORT": "7"}).port == 7
 
 
 @pytest.mark.long
-def test_kubernetes_knows_the_manifest() -> None:
+def test_kubernetes_manifest_passes_strict_validation() -> None:
     pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
     validate = importlib.import_module("kubernetes_validate").validate
     for resource in read("kubernetes.yaml"):
         validate(resource, "1.28", strict=True)
 
 
-def test_the_service_runs_a_node_with_settings_that_it_takes() -> None:
+def test_systemd_unit_uses_a_valid_node_config() -> None:
     text = (DEPLOY / "raftexample.service").read_text()
     assert "=/opt/raftexample/bin/raftexample --config /etc/raftexample/node.toml\n" in text
     settings = parse(["--config", str(DEPLOY / "node.toml")], {})
@@ -122,7 +122,7 @@ def test_the_service_runs_a_node_with_settings_that_it_takes() -> None:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
-def test_systemd_knows_the_service(tmp_path: Path) -> None:
+def test_systemd_unit_passes_systemd_analyze_verify(tmp_path: Path) -> None:
     text = (DEPLOY / "raftexample.service").read_text().replace("/opt/raftexample/bin/raftexample", sys.executable)
     (tmp_path / "raftexample.service").write_text(text)
     command = ["systemd-analyze", "verify", "--man=no", str(tmp_path / "raftexample.service")]

@@ -25,7 +25,7 @@ def saved(text, encoding="utf-8"):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
-def test_files_of_windows(encoding):
+def test_config_and_token_files_in_windows_encodings_are_read(encoding):
     saved('data-dir = "grün"\n\n', encoding)
     assert parse([], {"RAFTEXAMPLE_CONFIG": "~/file\r"}).data_dir == Path("grün")
     assert Tokens.read(saved(f"ann Read {TOKEN}\n\n", encoding)).caller(TOKEN).name == "ann"
@@ -34,7 +34,7 @@ def test_files_of_windows(encoding):
 
 
 @pytest.mark.parametrize("form", ["{}\r", " {} ", '"{}"'])
-def test_values_of_an_env_file(form):
+def test_environment_values_tolerate_quotes_whitespace_and_case(form):
     clean = {
         "ID": "2",
         "CLUSTER": "127.0.0.1:1,127.0.0.1:2",
@@ -51,7 +51,7 @@ def test_values_of_an_env_file(form):
     assert parse([], {f"RAFTEXAMPLE_{name}": form.format(text) for name, text in typed.items()}) == expected
 
 
-def test_a_node_finds_its_data_and_its_name_again(tmp_path, caplog):
+def test_existing_literal_tilde_directory_and_padded_cluster_name_are_kept(tmp_path, caplog):
     assert parse(["--data-dir=~/raft"], {}).data_dir == tmp_path / "raft"
     Path("~/raft/snapshots").mkdir(parents=True)
     settings = parse(["--data-dir=~/raft", "--cluster-name=ours \r"], {})
@@ -77,7 +77,7 @@ def test_refused_settings_name_the_cause(capsys, text, encoding, cause):
     assert cause in capsys.readouterr().err
 
 
-def test_lists_of_ctl(capsys):
+def test_ctl_parses_comma_lists_and_rejects_bad_endpoints_and_token_files(capsys):
     options = parse_ctl(["--endpoints", "a:1, HTTPS://b:2/ \r", "replace", "2, 3", "4 = c:1, 5=d:1"])
     assert options.endpoints == ["http://a:1", "https://b:2"]
     assert (options.ids, options.joining) == ([2, 3], {4: "c:1", 5: "d:1"})

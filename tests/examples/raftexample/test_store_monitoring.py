@@ -78,14 +78,14 @@ def documented() -> set[str]:
 
 
 @pytest.mark.long
-def test_the_documents_list_what_is_served(cluster: StoreCluster) -> None:
+def test_documented_metrics_equal_the_exported_metrics(cluster: StoreCluster) -> None:
     families = cluster.nodes[cluster.leader()].operation.metrics.registry.collect()
     served = {family.name + "_total" * (family.type == "counter") for family in families}
     assert {name for name in served if name.startswith("raftexample_")} == documented()
 
 
 @pytest.mark.slow
-def test_figures_are_those_of_the_node(cluster: StoreCluster) -> None:
+def test_metrics_match_the_state_and_requests_of_the_node(cluster: StoreCluster) -> None:
     leader = cluster.leader()
     follower = next(id for id in cluster.nodes if id != leader)
     found = scrape(cluster, leader)
@@ -101,7 +101,7 @@ def test_figures_are_those_of_the_node(cluster: StoreCluster) -> None:
 
 
 @pytest.mark.slow
-def test_clients_cannot_make_labels(cluster: StoreCluster) -> None:
+def test_arbitrary_request_paths_do_not_become_metric_labels(cluster: StoreCluster) -> None:
     get(cluster, 1, "/-/invented")
     get(cluster, 1, "/-/members/17")
     paths = {one.labels["path"] for one in scrape(cluster, 1)["raftexample_http_requests"]}
@@ -109,7 +109,7 @@ def test_clients_cannot_make_labels(cluster: StoreCluster) -> None:
     assert not any("invented" in path or "17" in path for path in paths)
 
 
-def test_alerts_name_metrics_that_there_are() -> None:
+def test_alert_rules_use_only_documented_metrics() -> None:
     groups = yaml.safe_load((DEPLOY / "alerts.yml").read_text())["groups"]
     rules = [rule for group in groups for rule in group["rules"]]
     assert all(rule.keys() >= {"alert", "expr", "for", "labels", "annotations"} for rule in rules)
@@ -124,7 +124,9 @@ def test_alerts_name_metrics_that_there_are() -> None:
 
 
 @pytest.mark.long
-def test_a_node_is_ready_while_it_serves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_readiness_fails_without_a_quorum_while_health_stays_ok(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(endpoints, "MAX_AGE_SECONDS", 0.2)
     with StoreCluster(tmp_path, 2) as cluster:
         cluster.leader()
@@ -184,7 +186,7 @@ def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.long
-def test_a_node_that_is_stopping_asks_no_others(tmp_path: Path) -> None:
+def test_stopping_node_answers_cluster_overview_with_503(tmp_path: Path) -> None:
     """A dashboard that is open asks on, until the very end."""
     with StoreCluster(tmp_path, 2) as cluster:
         assert get(cluster, 1, "/-/overview?all=true")[0] == 200
@@ -195,7 +197,7 @@ def test_a_node_that_is_stopping_asks_no_others(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("address", ["http://[::1]@", "http://xn--a", "http://a:b", "http://127.0.0.1:9"])
-def test_an_address_that_is_none_ends_no_overview(tmp_path: Path, address: str) -> None:
+def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, address: str) -> None:
     """What a member says of itself reaches the library that is to ask it."""
 
     async def scenario() -> None:

@@ -154,13 +154,13 @@ async def is_let_in(cluster: StoreCluster, folder: Path, who: Who, caplog: pytes
         return False
 
 
-def test_the_table_names_all_who_are_tried() -> None:
+def test_permission_table_lists_exactly_the_tested_callers_and_requests() -> None:
     assert [row[0] for row in ROWS] == list(WHO)
     assert HEAD[1:] == [*REQUESTS, AS_NODE]
 
 
 @pytest.mark.parametrize(("who", "what", "cell"), CELLS, ids=[f"{who}: {what}" for who, what, _ in CELLS])
-def test_each_may_do_what_the_table_says(
+def test_access_of_each_caller_matches_the_permission_table(
     secured: StoreCluster, folder: Path, who: str, what: str, cell: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert cell in ("yes", "no")
@@ -172,7 +172,7 @@ def test_each_may_do_what_the_table_says(
     assert may == (cell == "yes")
 
 
-def test_what_is_refused_has_no_effect_and_logs_have_no_secret(
+def test_refused_requests_have_no_effect_and_tokens_are_not_logged(
     secured: StoreCluster, folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -192,7 +192,7 @@ def test_what_is_refused_has_no_effect_and_logs_have_no_secret(
         assert token(folder, Who(name)) not in caplog.text
 
 
-def test_the_shell_and_programs_show_their_token(
+def test_ctl_needs_a_token_with_a_sufficient_role(
     secured: StoreCluster, folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     certs = folder / "certs"
@@ -206,7 +206,7 @@ def test_the_shell_and_programs_show_their_token(
 
 
 @pytest.mark.long
-def test_nodes_ask_each_other_with_the_token_of_whoever_asks(folder: Path, tmp_path: Path) -> None:
+def test_callers_token_is_forwarded_for_overview_and_leader_transfer(folder: Path, tmp_path: Path) -> None:
     async def transfer() -> None:
         """By way of a follower, which sends the client to the leader."""
         operator, authority = token(folder, Who("operator")), folder / "certs" / "ca.pem"
@@ -221,7 +221,7 @@ def test_nodes_ask_each_other_with_the_token_of_whoever_asks(folder: Path, tmp_p
     assert [member["node"]["id"] for member in json.loads(body)["members"]] == [1, 2]
 
 
-def test_a_token_that_came_encrypted_goes_on_encrypted_or_not_at_all(
+def test_token_used_over_tls_is_never_forwarded_over_plain_http(
     secured: StoreCluster, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Node 2 says that clients reach it at http: neither node 1 nor a client tells it there who they are."""
@@ -251,7 +251,7 @@ def test_a_token_that_came_encrypted_goes_on_encrypted_or_not_at_all(
 
 
 @pytest.mark.slow
-def test_whoever_begins_no_handshake_holds_up_nobody(secured: StoreCluster, folder: Path) -> None:
+def test_connections_without_a_tls_handshake_do_not_block_other_clients(secured: StoreCluster, folder: Path) -> None:
     port = secured.nodes[1].client_port
     silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(200)]
     assert secured.run(ask(secured, folder, Who("reader"), "GET", "/key"))[0] == 200
@@ -260,7 +260,7 @@ def test_whoever_begins_no_handshake_holds_up_nobody(secured: StoreCluster, fold
 
 
 @pytest.mark.slow
-def test_what_waits_for_a_client_is_counted_with_tls(folder: Path) -> None:
+def test_unread_bytes_counts_buffered_output_under_tls(folder: Path) -> None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(folder / "certs" / "node-1.pem", folder / "certs" / "node-1.key")
     trusting = ssl.create_default_context(cafile=folder / "certs" / "ca.pem")
@@ -293,7 +293,7 @@ def test_what_waits_for_a_client_is_counted_with_tls(folder: Path) -> None:
 # -- files
 
 
-def test_hosts_that_are_called_like_nodes_are_in_no_other_certificate(tmp_path: Path) -> None:
+def test_node_certificate_omits_the_names_of_other_nodes(tmp_path: Path) -> None:
     make(tmp_path, [1, 2], ["localhost", "node-1", "node-2", "node-3"])
     for id in (1, 2):
         certificate = x509.load_pem_x509_certificate((tmp_path / f"node-{id}.pem").read_bytes())
@@ -302,7 +302,7 @@ def test_hosts_that_are_called_like_nodes_are_in_no_other_certificate(tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_removed_node_learns_from_secured_voters_that_it_may_exit(folder: Path, tmp_path: Path) -> None:
+def test_removed_node_detects_its_removal_with_tls_and_tokens_enabled(folder: Path, tmp_path: Path) -> None:
     with StoreCluster(tmp_path, 2, *options(folder), "--go-compat") as cluster:
         cluster.lead(1)
         assert cluster.run(ask(cluster, folder, Who("operator"), "DELETE", "/2", None))[0] == 204
@@ -312,7 +312,7 @@ def test_a_removed_node_learns_from_secured_voters_that_it_may_exit(folder: Path
 
 
 @pytest.mark.parametrize(("more", "expected"), [("", ""), ("cy Read third # of Cy\n", "third")])
-def test_a_node_borrows_only_the_token_of_a_reader(tmp_path: Path, more: str, expected: str) -> None:
+def test_reader_token_returns_only_a_token_with_the_read_role(tmp_path: Path, more: str, expected: str) -> None:
     write_secret(tmp_path / "tokens", f"#old read zeroth\nann admin first\nbo write second\n{more}".encode())
     assert reader_token(tmp_path / "tokens") == expected
 
@@ -324,7 +324,7 @@ def test_the_command_that_certs_prints_can_be_pasted(tmp_path: Path, capsys: pyt
     assert words[words.index("--ca-file") + 1] == str(directory / "ca.pem")
 
 
-def test_make_refuses_to_overwrite(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctl_certs_refuses_to_overwrite_existing_certificates(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = (folder / "certs" / "ca.key").read_bytes()
     assert ctl(["certs", str(folder / "certs")]) == 1
     assert "is there already" in capsys.readouterr().err
@@ -341,7 +341,7 @@ def test_make_refuses_to_overwrite(folder: Path, capsys: pytest.CaptureFixture[s
         ("me read 0123456789abcde", "line 1: expected a token of 16 characters at least"),
     ],
 )
-def test_a_file_of_tokens_that_makes_no_sense(tmp_path: Path, text: str, words: str) -> None:
+def test_malformed_tokens_file_is_refused_without_revealing_tokens(tmp_path: Path, text: str, words: str) -> None:
     file = tmp_path / "tokens"
     file.write_text(text)
     file.chmod(0o600)
@@ -377,7 +377,9 @@ def test_secrets_that_anybody_may_change_are_refused(
         ("trusted-ca-file", "nothing", "nothing: No such file or directory"),
     ],
 )
-def test_files_that_do_not_fit_are_named(folder: Path, option: str, file: str, words: str) -> None:
+def test_missing_or_mismatched_tls_files_are_refused_with_the_cause(
+    folder: Path, option: str, file: str, words: str
+) -> None:
     certs = folder / "certs"
     files = {"cert-file": "node-1.pem", "key-file": "node-1.key", option: file}
     with pytest.raises(ValueError, match=words):
@@ -448,14 +450,14 @@ def exchange(port: int, data: bytes) -> bytes:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", HOSTILE)
-def test_hostile_clients_get_nothing(plain: StoreCluster, name: str) -> None:
+def test_hostile_http_requests_are_rejected_and_the_node_keeps_serving(plain: StoreCluster, name: str) -> None:
     data, status = HOSTILE[name]
     assert exchange(plain.nodes[1].client_port, data)[9:12] == status
     plain.run(write(plain))
 
 
 @pytest.mark.slow
-def test_an_error_of_the_http_server_ends_no_node(plain: StoreCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_http_server_exception_does_not_stop_the_node(plain: StoreCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def explode(*_: object) -> None:
         raise ZeroDivisionError
 
@@ -472,7 +474,7 @@ def test_an_error_of_the_http_server_ends_no_node(plain: StoreCluster, monkeypat
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_noise_at_the_port_for_nodes_does_no_harm(plain: StoreCluster, seed: int) -> None:
+def test_node_keeps_serving_after_random_bytes_on_the_peer_port(plain: StoreCluster, seed: int) -> None:
     port = int(plain.nodes[1].host.address.rpartition(":")[2])
     exchange(port, random.Random(seed).randbytes(100_000))
     plain.run(write(plain))
@@ -482,7 +484,9 @@ def test_noise_at_the_port_for_nodes_does_no_harm(plain: StoreCluster, seed: int
 @pytest.mark.parametrize(
     "path", ["/../../outside", "/%2e%2e%2f%2e%2e%2foutside", "/..%5coutside", "//etc/passwd", "/%00"]
 )
-def test_keys_are_no_files(plain: StoreCluster, tmp_path_factory: pytest.TempPathFactory, path: str) -> None:
+def test_path_traversal_keys_are_stored_as_ordinary_keys(
+    plain: StoreCluster, tmp_path_factory: pytest.TempPathFactory, path: str
+) -> None:
     async def scenario() -> None:
         url = URL(plain.url(1) + path, encoded=True)
         async with aiohttp.ClientSession() as session:
@@ -522,7 +526,9 @@ async def write(cluster: StoreCluster) -> None:
     ],
     ids=str,
 )
-def test_pages_of_other_sites_are_not_this_machine(headers: dict[str, str], is_public: bool, status: int) -> None:
+def test_cross_origin_and_dns_rebinding_requests_are_refused(
+    headers: dict[str, str], is_public: bool, status: int
+) -> None:
     access = Access(None, "http://store.example:9121", is_public=is_public)
     if not status:
         access.check(headers, Role.ADMIN)

@@ -34,7 +34,7 @@ def refused(capsys: pytest.CaptureFixture[str], arguments: list[str], environmen
     ],
     ids=["the command line", "the environment", "the file", "the default"],
 )
-def test_the_first_source_that_says_something_counts(
+def test_precedence_is_flag_then_environment_then_file_then_default(
     tmp_path: Path, flag: str | None, variable: str | None, key: str | None, counts: int | None
 ) -> None:
     file = tmp_path / "node.toml"
@@ -43,7 +43,9 @@ def test_the_first_source_that_says_something_counts(
     assert parse(["--snapshot-count", flag] if flag else [], environment).snapshot_count == counts
 
 
-def test_every_setting_is_known_to_all_three_sources(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_settings_are_validated_from_flags_environment_and_file(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A value that makes no sense is refused by its name in each, which shows that each takes it from there."""
     for field in fields(Settings):
         name = field.name.replace("_", "-")
@@ -56,7 +58,7 @@ def test_every_setting_is_known_to_all_three_sources(tmp_path: Path, capsys: pyt
         assert f"node.toml: {name}: " in refused(capsys, ["--config", str(tmp_path / "node.toml")])
 
 
-def test_a_file_has_numbers_lists_and_truths(tmp_path: Path) -> None:
+def test_config_file_accepts_numbers_lists_and_booleans(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('id = 2\ncluster = ["127.0.0.1:1", "127.0.0.1:2"]\ngo-compat = true\ndata-dir = "/tmp/d"\n')
     settings = parse(["--config", str(file)], {})
@@ -76,7 +78,7 @@ def test_a_file_has_numbers_lists_and_truths(tmp_path: Path) -> None:
     ],
     ids=["flag", "flag like none", "variable", "key", "no TOML"],
 )
-def test_an_unknown_name_is_refused_with_the_nearest(
+def test_unknown_setting_is_refused_and_the_closest_name_suggested(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], variable: str, line: str, words: str
 ) -> None:
     (tmp_path / "node.toml").write_text(line)
@@ -84,7 +86,7 @@ def test_an_unknown_name_is_refused_with_the_nearest(
     assert words in refused(capsys, arguments, environment)
 
 
-def test_variables_of_others_are_let_be() -> None:
+def test_unrelated_environment_variables_are_ignored() -> None:
     assert parse([], {"RAFTEXAMPLE_ENDPOINTS": "http://127.0.0.1:9121", "HOME": "/"}).id == 1
 
 
@@ -116,7 +118,7 @@ def test_variables_of_others_are_let_be() -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_command_line_that_makes_no_sense(
+def test_invalid_command_line_is_refused_with_the_reason(
     arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert words in refused(capsys, arguments)
@@ -148,7 +150,7 @@ PEER_FILES = ["--peer-cert-file", "c", "--peer-key-file", "k", "--peer-trusted-c
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_port_that_knows_nobody_stays_on_this_machine(
+def test_unauthenticated_port_must_be_loopback_unless_insecure_is_set(
     arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if words:
@@ -167,13 +169,15 @@ def test_a_port_that_knows_nobody_stays_on_this_machine(
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_who_founds_the_cluster(arguments: list[str], founders: dict[int, str]) -> None:
+def test_initial_members_come_from_cluster_flag_and_are_empty_with_join(
+    arguments: list[str], founders: dict[int, str]
+) -> None:
     settings = parse([*arguments, "--insecure"], {})
     assert settings.cluster == founders
     assert settings.join == ([] if founders else ["a:1", "b:2"])
 
 
-def test_clients_are_sent_where_the_certificate_is() -> None:
+def test_default_client_url_uses_https_only_with_a_certificate() -> None:
     assert parse([], {}).client_url == "http://127.0.0.1:9121"
     assert parse([*CLIENT_FILES, "--bind", "::1"], {}).client_url == "https://[::1]:9121"
 
@@ -181,7 +185,7 @@ def test_clients_are_sent_where_the_certificate_is() -> None:
 @pytest.mark.parametrize(
     ("said", "url"), [("https://store.example/", "https://store.example"), ("a:1", "http://a:1"), ("", "")]
 )
-def test_a_path_can_follow_the_url_for_clients(said: str, url: str) -> None:
+def test_client_url_gains_a_scheme_and_loses_its_trailing_slash(said: str, url: str) -> None:
     """A slash too many would make it another key."""
     assert parse(["--client-url", said], {}).client_url == url
 
@@ -221,7 +225,7 @@ def test_logs_may_be_json(root_logger: logging.Logger, capsys: pytest.CaptureFix
 
 
 @pytest.mark.parametrize(("level", "core"), [("debug", True), ("info", False)])
-def test_the_core_tells_its_steps_at_debug(root_logger: logging.Logger, level: str, core: bool) -> None:
+def test_core_debug_logging_is_enabled_only_at_debug_level(root_logger: logging.Logger, level: str, core: bool) -> None:
     root_logger.handlers = []
     logs.begin(level, "text", 1)
     assert logging.getLogger("pyraft").isEnabledFor(logging.DEBUG) == core

@@ -87,12 +87,12 @@ def follow(page, terminal):
             terminal.wait_for_all_nodes()
 
 
-def test_the_tutorial_prints_what_it_shows(tmp_path):
+def test_tutorial_commands_print_the_documented_output(tmp_path):
     with closing(Terminal(tmp_path)) as terminal:
         follow((DOCS / "guide" / "key-value-store.md").read_text(), terminal)
 
 
-def test_the_requests_of_the_guide_print_what_it_shows(tmp_path):
+def test_guide_requests_print_the_documented_output(tmp_path):
     page = (DOCS / "raftexample.md").read_text()
     program = code_of(DOCS / "raftexample.md", "store_client.py")
     cluster = ",".join(f"http://127.0.0.1:902{node}" for node in "123")

@@ -58,7 +58,7 @@ def reply(store: Store, data: bytes) -> Reply:
 
 
 class TestFormat:
-    def test_a_newer_one_lifts_the_limit_and_is_in_the_snapshot(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_raised_format_lifts_the_size_limit_and_survives_a_snapshot(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(formats, "MAX_BYTES", LIMITS)
         store = Store()
         write = command(put(b"a", VALUE), put(b"b", VALUE))
@@ -72,7 +72,7 @@ class TestFormat:
         copy.install(store.capture()())
         assert (copy.format, copy.digest(), copy.max_bytes) == (4, store.digest(), LIMITS[4])
 
-    def test_the_revision_advances_from_format_5_on(self):
+    def test_advance_revision_command_requires_format_5(self):
         store, copy = Store(), Store()
         reply(store, raise_format(4))
         reply(store, command(put(b"a", b"")))
@@ -85,23 +85,23 @@ class TestFormat:
         assert (copy.digest(), copy.oldest_change) == (store.digest(), 101)
         assert reply(copy, command(put(b"b", b""))).revision == 101
 
-    def test_it_never_goes_back(self) -> None:
+    def test_store_format_never_decreases(self) -> None:
         store = Store()
         for to in (4, 3, 4):
             assert reply(store, raise_format(to)).outcome == Outcome.DONE
             assert store.format == 4
 
     @pytest.mark.parametrize("to", [0, 2])
-    def test_one_that_never_was_changes_nothing(self, to: int) -> None:
+    def test_raising_to_a_nonexistent_old_format_changes_nothing(self, to: int) -> None:
         store = Store()
         assert reply(store, raise_format(to)).outcome == Outcome.NONSENSE
         assert (store.format, store.digest()) == (3, Store().digest())
 
-    def test_a_later_one_stops_the_node(self) -> None:
+    def test_unsupported_newer_format_raises_newer_version_error(self) -> None:
         with pytest.raises(NewerVersionError, match=f"format {NEWEST_FORMAT} or before, got {NEWEST_FORMAT + 1}"):
             reply(Store(), raise_format(NEWEST_FORMAT + 1))
 
-    def test_a_snapshot_of_a_later_one_is_refused(self) -> None:
+    def test_snapshot_in_an_unsupported_newer_format_is_refused(self) -> None:
         store = Store()
         reply(store, raise_format(4))
         data = bytearray(store.capture()())
@@ -140,11 +140,11 @@ class TestDigest:
             (6, "53bbaac6752c2741c1f025538248a136"),
         ],
     )
-    def test_that_of_a_format_never_changes(self, format: int, digest: str) -> None:
+    def test_digest_of_each_format_matches_its_pinned_value(self, format: int, digest: str) -> None:
         assert self.filled(format).digest().hex() == digest
 
     @pytest.mark.parametrize("before", [3, 5, 6])
-    def test_it_is_the_same_after_an_upgrade_and_from_a_snapshot(self, before: int) -> None:
+    def test_upgraded_restored_and_new_stores_have_equal_digests(self, before: int) -> None:
         store, new, copy = self.filled(before), self.filled(6), Store()
         encode, digest = store.capture(), store.digest()
         reply(store, raise_format(6))
@@ -156,7 +156,7 @@ class TestDigest:
                 reply(one, command(change))
             assert store.digest() == new.digest() == copy.digest()
 
-    def test_it_shows_any_difference_in_a_large_pair(self) -> None:
+    def test_digest_detects_small_differences_in_a_large_key_value_pair(self) -> None:
         digests = set()
         for key, value in ((b"a", VALUE), (b"b", VALUE), (b"a", VALUE + b"\0"), (b"a", VALUE[:-1] + b"\1")):
             store = self.filled(6)
@@ -166,7 +166,7 @@ class TestDigest:
 
 
 @pytest.mark.parametrize(("count", "size"), [(256, 10), (700, 10), (300, 5000)])
-def test_a_snapshot_of_several_slices_has_everything(count: int, size: int) -> None:
+def test_multi_slice_snapshot_restores_all_keys_and_history(count: int, size: int) -> None:
     store, copy = Store(), Store()
     for number in range(count):
         reply(store, command(put(b"%d" % number, random.randbytes(size))))
@@ -187,7 +187,7 @@ def test_a_new_store_gets_the_newest_format(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("format", [3, 4])
-def test_an_existing_store_does_not_even_if_it_is_empty(
+def test_existing_empty_store_keeps_its_format_on_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
 ) -> None:
     async def scenario() -> None:
@@ -207,7 +207,9 @@ def test_an_existing_store_does_not_even_if_it_is_empty(
 
 @pytest.mark.long
 @pytest.mark.parametrize("third", ["late", "announces 5", "announces nothing", "late in an old store"])
-def test_the_founders_decide_the_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, third: str) -> None:
+def test_newest_format_is_adopted_only_in_a_new_store_if_all_initial_members_support_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, third: str
+) -> None:
     ports = ClusterProcesses(tmp_path, 3)
     urls = [one.peer_url for one in ports.nodes.values()]
     nodes: dict[int, node.Node] = {}

@@ -49,7 +49,7 @@ def test_a_watch_sends_its_position_after_each_eighth_of_the_history(tmp_path, v
 
 
 @pytest.mark.slow
-def test_a_watch_adds_up_changes_that_it_reads_one_at_a_time(tmp_path, monkeypatch):
+def test_watch_counts_changes_across_reads_to_send_periodic_positions(tmp_path, monkeypatch):
     monkeypatch.setattr(watches, "MAX_CHANGES", 1)
 
     async def scenario():
@@ -78,7 +78,7 @@ def test_a_watch_that_the_history_has_overtaken_sends_a_position_to_resume_from(
 
 
 @pytest.mark.slow
-def test_a_closed_watch_wakes_no_other(tmp_path, monkeypatch):
+def test_closing_a_watch_does_not_wake_other_watches(tmp_path, monkeypatch):
     async def scenario():
         async with serving(tmp_path) as ask, Client({1: ask.base}) as client, aclosing(client.watch(1)) as staying:
             await anext(staying)

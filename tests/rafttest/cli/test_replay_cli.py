@@ -84,7 +84,7 @@ def shell(capsys: pytest.CaptureFixture[str]) -> Shell:
         ),
     ],
 )
-def test_malformed_traces(here: Path, shell: Shell, text: str, complaint: str) -> None:
+def test_malformed_trace_exits_2_with_file_line_and_reason(here: Path, shell: Shell, text: str, complaint: str) -> None:
     path = write(here / "a.txt", text)
     with pytest.raises(MalformedTraceError) as raised:
         run_trace(path)
@@ -99,7 +99,7 @@ def test_malformed_traces(here: Path, shell: Shell, text: str, complaint: str) -
 
 
 @pytest.mark.long
-def test_the_exit_code_and_the_last_line_tell_how_it_went(here: Path) -> None:
+def test_exit_code_and_summary_report_matching_differing_and_malformed_traces(here: Path) -> None:
     write(here / "good.txt", GOOD)
     write(here / "bad.txt", BAD)
     write(here / "malformed.txt", "fly\n")
@@ -139,12 +139,12 @@ def test_folders_are_searched_in_the_order_of_names(here: Path, shell: Shell) ->
     assert heads == ["./a.txt", "./b/1", "./b/2.txt", "./c.trace"]
 
 
-def test_a_file_named_itself_runs_whatever_its_name(here: Path, shell: Shell) -> None:
+def test_explicitly_given_file_is_replayed_regardless_of_its_name(here: Path, shell: Shell) -> None:
     write(here / "README.md", GOOD)
     assert shell.run("replay", "README.md").code == 0
 
 
-def test_what_cannot_be_replayed_gets_a_sentence(here: Path, shell: Shell) -> None:
+def test_missing_path_empty_folder_or_bad_encoding_exits_2_with_an_error(here: Path, shell: Shell) -> None:
     (here / "empty").mkdir()
     write(here / "good.txt", GOOD)
     assert shell.run("replay", "good.txt", "gone.txt") == Finished(
@@ -157,7 +157,7 @@ def test_what_cannot_be_replayed_gets_a_sentence(here: Path, shell: Shell) -> No
 
 
 @pytest.mark.skipif(os.name != "posix", reason="needs POSIX permissions")
-def test_a_file_that_may_not_be_read_gets_a_sentence(here: Path, shell: Shell) -> None:
+def test_unreadable_file_exits_2_with_a_permission_error(here: Path, shell: Shell) -> None:
     write(here / "secret.txt", GOOD).chmod(0)
     user = os.geteuid()
     if user == 0:  # root may read everything
@@ -172,14 +172,14 @@ def test_a_file_that_may_not_be_read_gets_a_sentence(here: Path, shell: Shell) -
 
 
 @pytest.mark.long
-def test_nothing_to_replay_is_a_wrong_call(here: Path) -> None:
+def test_missing_arguments_or_unknown_subcommand_exit_2_with_usage(here: Path) -> None:
     for arguments in (["replay"], [], ["dance"]):
         finished = in_process(*arguments)
         assert finished.code == 2
         assert finished.err.startswith("usage: rafttest")
 
 
-def test_what_a_terminal_would_obey_is_escaped(here: Path, shell: Shell) -> None:
+def test_terminal_control_characters_are_escaped_in_output(here: Path, shell: Shell) -> None:
     write(here / "a.txt", "log-level \x1b[2J\n----\n\x1b]0;title\x07\n")
     out = shell.run("replay", "a.txt").out
     assert "\x1b" not in out
@@ -188,7 +188,7 @@ def test_what_a_terminal_would_obey_is_escaped(here: Path, shell: Shell) -> None
 
 
 @pytest.mark.slow
-def test_whoever_stops_reading_ends_the_command(here: Path) -> None:
+def test_closed_stdout_pipe_exits_1_without_a_traceback(here: Path) -> None:
     write(here / "bad.txt", "vote\n----\nVoteLost\n\n" * 5000)
     environment = {**os.environ, "PYTHONPATH": str(Path(rafttest.__file__).parents[1])}
     with subprocess.Popen(
@@ -219,7 +219,7 @@ def test_rewriting_makes_traces_match_and_changes_nothing_else(here: Path, shell
     assert shell.run("replay", "sub").code == 0
 
 
-def test_a_new_script_gets_its_outputs(here: Path, shell: Shell) -> None:
+def test_rewrite_fills_in_empty_expected_blocks(here: Path, shell: Shell) -> None:
     path = write(here / "new.txt", "simple\nv1\n----\n\n# next\nsimple\nr1\n----")
     assert shell.run("replay", "--rewrite", "new.txt").code == 0
     assert path.read_text() == (
@@ -260,7 +260,7 @@ def test_rewriting_deletes_no_command(here, shell, tool, rest):
 
 
 @pytest.mark.parametrize(("tool", "flag"), [("replay", "--state-trace"), ("view", "-o"), ("view", "--screenshot")])
-def test_no_output_replaces_the_input(here, shell, tool, flag):
+def test_output_path_equal_to_the_input_is_refused(here, shell, tool, flag):
     path = write(here / "a.txt", GOOD)
     assert shell.run(tool, "a.txt", flag, str(path)).code == 2
     assert path.read_text() == GOOD
@@ -304,7 +304,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_a_terminal_sees_how_far_it_is() -> None:
+def test_progress_bar_is_drawn_and_cleared_on_a_terminal() -> None:
     terminal = Terminal()
     bar = ProgressBar(2, terminal)
     bar.show("first")
@@ -318,7 +318,7 @@ def test_a_terminal_sees_how_far_it_is() -> None:
     )
 
 
-def test_a_pipe_gets_a_line_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_prints_one_line_per_minute_to_a_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
     seconds = 0.0
     monkeypatch.setattr(time, "monotonic", lambda: seconds)
     pipe = io.StringIO()

@@ -25,7 +25,7 @@ def calls(work):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_trace_of_windows_at_a_typed_path(tmp_path, monkeypatch, capsys, encoding):
+def test_windows_encoded_trace_at_a_tilde_path_can_be_replayed_and_viewed(tmp_path, monkeypatch, capsys, encoding):
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "trace.txt").write_text(trace(START).replace("\n", " \r\n"), encoding=encoding)
     assert main(["replay", "~/trace.txt\r"]) == 0
@@ -51,7 +51,7 @@ def test_a_refusal_has_no_control_characters():
 
 
 @pytest.mark.long
-def test_the_work_of_a_view_grows_with_the_trace(tmp_path):
+def test_view_cost_grows_at_most_linearly_with_trace_length(tmp_path):
     def work(count):
         (tmp_path / "trace.txt").write_text(trace(START + ["propose 1 v", "stabilize"] * count))
         return calls(lambda: page(timeline_of_trace(tmp_path / "trace.txt")))
@@ -67,7 +67,7 @@ def test_of_long_outputs_the_first_difference_is_shown():
 
 
 @pytest.mark.slow
-def test_results_that_were_saved_again_are_kept_and_other_files_are_not_touched(tmp_path, capsys):
+def test_sim_keeps_reencoded_results_and_refuses_to_overwrite_other_files(tmp_path, capsys):
     file = tmp_path / "results.jsonl"
     command = ["sim", "--runs=1", "--until=5", f"--results={file}"]
     assert main(command) == 0

@@ -40,7 +40,7 @@ def _empty_folder(tmp_path, monkeypatch):
         ("leave-joint\nv1", "takes no input"),
     ],
 )
-def test_a_typo_is_shown_and_not_stored(tool, commands, error, capsys):
+def test_rewrite_reports_a_typo_and_leaves_the_trace_unchanged(tool, commands, error, capsys):
     TRACE.write_text(text := f"{commands}\n----\n")
     assert main([tool, "--rewrite", "a.txt"]) == 1
     assert TRACE.read_text() == text
@@ -75,7 +75,7 @@ def test_an_expected_error_stays_while_the_rest_is_rewritten(tool):
         ("leave-joint", "can't leave a non-joint config"),
     ],
 )
-def test_a_refusal_by_the_core_is_stored(commands, refusal):
+def test_rewrite_stores_a_raft_error_as_expected_output(commands, refusal):
     TRACE.write_text(f"{commands}\n----\n")
     assert main(["replay", "--rewrite", "a.txt"]) == 0
     assert TRACE.read_text().endswith(f"----\n{refusal}\n")

@@ -55,12 +55,14 @@ from rafttest.record.values import LARGE_BYTES, Cursor
 
 @pytest.mark.long
 @pytest.mark.parametrize("setting", SETTINGS)
-def test_a_recorded_node_does_and_says_the_same(setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recording_does_not_change_the_outputs_of_a_node(
+    setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     said, _ = recorded_history(monkeypatch, tmp_path, setting, 3, segment_bytes=4096)
     assert said == long_history(setting, 3).said
 
 
-def test_it_has_every_method_of_a_raw_node() -> None:
+def test_recording_node_has_every_method_of_raw_node() -> None:
     for name in dir(RawNode):
         if name.startswith("_") or name == "from_state":
             continue
@@ -72,7 +74,7 @@ def test_it_has_every_method_of_a_raw_node() -> None:
         ), name
 
 
-def test_it_can_begin_with_an_exported_state(tmp_path: Path) -> None:
+def test_recording_node_can_start_from_an_exported_state(tmp_path: Path) -> None:
     state = long_history("safe", 2).members[0].raw.export_state()
     node = RecordingNode.from_state(Config(id=1, storage=MemoryStorage(), logger=NullLogger()), state, tmp_path)
     assert node.export_state() == state
@@ -81,7 +83,7 @@ def test_it_can_begin_with_an_exported_state(tmp_path: Path) -> None:
     assert play_all(tmp_path / "node-1-00000001.rec").node.export_state() == node.export_state()
 
 
-def test_segments_have_a_least_length(tmp_path: Path) -> None:
+def test_segment_bytes_below_the_minimum_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="1023 bytes"):
         RecordingNode(Config(id=1, storage=MemoryStorage()), tmp_path, segment_bytes=1023)
 
@@ -97,7 +99,7 @@ def test_the_same_history_gives_the_same_bytes(tmp_path: Path, monkeypatch: pyte
     assert [path.read_bytes() for path in one] == [path.read_bytes() for path in other]
 
 
-def test_when_ready_returns_all_that_led_to_it_is_in_the_file(tmp_path: Path) -> None:
+def test_ready_flushes_all_earlier_inputs_to_the_file(tmp_path: Path) -> None:
     alone = Alone(tmp_path)
     alone.lead()
     alone.node.propose(b"value")
@@ -110,7 +112,7 @@ def test_when_ready_returns_all_that_led_to_it_is_in_the_file(tmp_path: Path) ->
     assert after.inputs == before.inputs + 3  # advance, propose, ready
 
 
-def test_ticks_without_a_ready_do_not_wait_for_ever(tmp_path: Path) -> None:
+def test_recording_is_flushed_after_16_ticks_without_a_ready(tmp_path: Path) -> None:
     node = RecordingNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()), tmp_path)
     for _ in range(20):
         node.tick()
@@ -120,7 +122,7 @@ def test_ticks_without_a_ready_do_not_wait_for_ever(tmp_path: Path) -> None:
     assert play_all(tmp_path / "node-1-00000001.rec").inputs == 20
 
 
-def test_much_without_a_ready_does_not_stay_in_memory(tmp_path: Path) -> None:
+def test_large_inputs_are_flushed_without_waiting_for_a_ready(tmp_path: Path) -> None:
     alone = Alone(tmp_path)
     alone.lead()
     for _ in range(3):
@@ -152,7 +154,7 @@ def test_a_ring_of_segments_stays_within_its_size(tmp_path: Path) -> None:
     assert [player.opening.first_input for player in ends[1:]] == [player.inputs for player in ends[:-1]]
 
 
-def test_the_next_life_goes_on_in_the_same_folder(tmp_path: Path) -> None:
+def test_restarted_node_records_a_new_segment_in_the_same_folder(tmp_path: Path) -> None:
     first = Alone(tmp_path)
     first.lead()
     second = Alone(tmp_path, total_bytes=1 << 20)
@@ -163,7 +165,7 @@ def test_the_next_life_goes_on_in_the_same_folder(tmp_path: Path) -> None:
     assert [play_all(file).end for file in second.files()] == [None, None]
 
 
-def test_the_clock_is_for_people_only(tmp_path: Path) -> None:
+def test_player_reads_back_the_recorded_time_and_notes(tmp_path: Path) -> None:
     node = RecordingNode(
         Config(id=1, storage=MemoryStorage(), logger=NullLogger()), tmp_path, clock=lambda: 1_700_000_000.5
     )
@@ -195,7 +197,9 @@ def test_large_snapshots_are_not_copied(tmp_path: Path) -> None:
         assert player.state_differs(following.opening) == []
 
 
-def test_what_a_storage_thread_answers_is_written_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_most_storage_responses_are_recorded_by_number_not_in_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     _, files = recorded_history(monkeypatch, tmp_path, "asynchronous", 1)
     kinds = [record.kind for file in files for record in read_segment(file).records]
     assert kinds.count(RecordKind.STEP_STORAGE_BY_NUMBER) > 100
@@ -243,7 +247,7 @@ def test_a_full_disk_ends_the_recording_and_not_the_node(
             play_all(file)
 
 
-def test_without_a_folder_nothing_is_recorded(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_unusable_folder_stops_the_recording_but_not_the_node(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "taken").write_bytes(b"")
     alone = Alone(tmp_path / "taken")
     alone.lead()
@@ -348,7 +352,7 @@ class GoneError(CompactedError):
 
 
 @pytest.mark.parametrize("error", [CompactedError, GoneError])
-def test_what_a_storage_refuses_is_an_everyday_answer(tmp_path: Path, error: type[Exception]) -> None:
+def test_compacted_error_from_storage_is_recorded_and_replays(tmp_path: Path, error: type[Exception]) -> None:
     storage, node = weak_node(tmp_path)
     storage.error = error()
     ask(node)
@@ -359,7 +363,7 @@ def test_what_a_storage_refuses_is_an_everyday_answer(tmp_path: Path, error: typ
     assert play_all(tmp_path / "node-1-00000001.rec").node.export_state() == node.export_state()
 
 
-def test_an_answer_that_is_none_is_the_cores_to_refuse(tmp_path: Path) -> None:
+def test_storage_result_of_a_wrong_type_raises_and_stops_the_recording(tmp_path: Path) -> None:
     storage, node = weak_node(tmp_path)
     storage.lie = "three"
     with pytest.raises((StorageError, TypeError)):
@@ -368,7 +372,7 @@ def test_an_answer_that_is_none_is_the_cores_to_refuse(tmp_path: Path) -> None:
     assert play_all(tmp_path / "node-1-00000001.rec").inputs == 0
 
 
-def test_looking_at_a_node_may_ask_the_storage_and_is_recorded_then(tmp_path: Path) -> None:
+def test_status_call_that_reads_the_storage_is_recorded(tmp_path: Path) -> None:
     _, node = weak_node(tmp_path)
     node.status()
     node.basic_status()
@@ -388,7 +392,7 @@ class Loudspeaker(NullLogger):
             raise CarelessError(msg % args)
 
 
-def test_a_logger_that_raises_stops_the_node_and_so_it_does_again(tmp_path: Path) -> None:
+def test_logger_exception_fails_the_node_in_the_replay_too(tmp_path: Path) -> None:
     loudspeaker = Loudspeaker()
     node = RecordingNode(Config(id=1, storage=MemoryStorage(), logger=loudspeaker), tmp_path)
     node.bootstrap([Peer(1), Peer(2)])
@@ -439,7 +443,7 @@ def test_refused_arguments_are_noted_and_change_nothing(tmp_path: Path) -> None:
     assert player.node.export_state() == node.export_state()
 
 
-def test_what_cannot_be_written_down_begins_a_new_segment(tmp_path: Path) -> None:
+def test_unencodable_message_begins_a_new_segment(tmp_path: Path) -> None:
     """A message that no network could carry is refused, and counted: the next segment begins after it."""
     alone = Alone(tmp_path)
     alone.lead()
@@ -470,7 +474,7 @@ def cursor_of(values: dict[str, bytes]) -> Cursor:
 
 @pytest.mark.long
 @pytest.mark.parametrize("setting", SETTINGS)
-def test_a_state_comes_back_as_it_was(setting: str) -> None:
+def test_core_state_round_trips_through_its_encoding(setting: str) -> None:
     for seed in range(2):
         for state in long_history(setting, seed).said[::9]:
             if isinstance(state, CoreState):
@@ -479,7 +483,7 @@ def test_a_state_comes_back_as_it_was(setting: str) -> None:
                 fields.finish()
 
 
-def test_a_state_whose_log_has_another_end_is_refused() -> None:
+def test_decoding_a_state_with_an_inconsistent_last_index_is_refused() -> None:
     """A core would look for entries that are not there."""
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     values = encode_state(node.export_state()) | {"log.unstable.last": codecs.NUMBER.encode(9)}
@@ -493,7 +497,7 @@ def around() -> Surroundings:
     return Surroundings(ReplayedStorage(script), ReplayedRandom(script), silent, silent)
 
 
-def test_a_configuration_comes_back_as_it_was() -> None:
+def test_config_round_trips_through_its_encoding() -> None:
     """With another value in every field."""
     other: dict[str, object] = {"id": 7, "conf_state": ConfState((1, 2), (3,)), "election_tick": 51}
     for knob in dataclasses.fields(Config):
@@ -526,7 +530,7 @@ def test_a_configuration_comes_back_as_it_was() -> None:
         pytest.param({"conf_state": b"\1\xff"}, "no configuration", id="members"),
     ],
 )
-def test_a_configuration_of_a_stranger(change: dict[str, bytes], complaint: str) -> None:
+def test_decoding_a_config_with_invalid_fields_is_refused(change: dict[str, bytes], complaint: str) -> None:
     config = Config(id=1, storage=MemoryStorage(), logger=NullLogger())
     with pytest.raises(Exception, match=complaint) as raised:
         decode_config(Fields(cursor_of({**encode_config(config), **change})), around())
@@ -565,7 +569,7 @@ def test_a_node_in_a_ready_loop_is_recorded(tmp_path: Path, is_async: bool) -> N
     assert play_all(path).node.basic_status().applied == 3
 
 
-def test_colliding_recordings_are_told_the_way_out(tmp_path, caplog):
+def test_colliding_recordings_log_advice_to_use_separate_directories(tmp_path, caplog):
     nodes = [RecordingNode(Config(id=7, storage=MemoryStorage()), tmp_path, segment_bytes=1024) for _ in "ab"]
     for node in nodes:
         for _ in range(1000):

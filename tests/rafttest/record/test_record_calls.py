@@ -41,24 +41,24 @@ def methods(owner: type) -> set[str]:
     return {name for name, _ in inspect.getmembers(owner, inspect.isfunction) if not name.startswith("_")}
 
 
-def test_the_table_has_every_method_of_a_node() -> None:
+def test_every_node_method_is_either_recorded_or_listed_as_not_recorded() -> None:
     recorded = {call.name for call in CALLS.values()}
     assert recorded | NOT_RECORDED == methods(NodeLike) | {"end_lease"}  # a stand-in need not have that
     assert recorded & NOT_RECORDED == set()
 
 
-def test_each_input_has_its_row() -> None:
+def test_call_table_covers_every_input_record_kind() -> None:
     assert CALLS.keys() == {kind for kind in RecordKind if kind.is_input()}
 
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=lambda call: call.kind.name.lower())
-def test_a_row_has_the_arguments_of_its_method(call: Call) -> None:
+def test_recorded_call_has_as_many_arguments_as_its_raw_node_method(call: Call) -> None:
     parameters = inspect.signature(getattr(RawNode, call.name)).parameters
     assert len(call.arguments) == len(parameters) - 1
 
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=lambda call: call.kind.name.lower())
-def test_a_row_reads_what_it_writes(call: Call) -> None:
+def test_call_arguments_round_trip_through_their_encoding(call: Call) -> None:
     arguments = (7,) if call is calls.STEP_STORAGE_BY_NUMBER else ARGUMENTS.get(call.name, ())
     written = call.encode(arguments)
     cursor = Cursor(written[1:])
@@ -67,17 +67,17 @@ def test_a_row_reads_what_it_writes(call: Call) -> None:
     assert call.describe(arguments).startswith(f"{call.name}(")
 
 
-def test_questions_have_their_numbers() -> None:
+def test_storage_random_and_logger_calls_are_numbered_consecutively() -> None:
     assert [question.number for question in QUESTIONS] == list(range(len(QUESTIONS)))
 
 
-def test_the_questions_are_those_of_the_collaborators() -> None:
+def test_recorded_outgoing_calls_cover_storage_random_and_logger() -> None:
     """A Storage is asked for its initial state by a constructor alone, which is not recorded."""
     assert {question.name for question in QUESTIONS} == (methods(Storage) - {"initial_state"}) | {"randrange", "log"}
 
 
 @pytest.mark.parametrize("question", [one for one in QUESTIONS if one is not calls.LOG], ids=lambda one: one.name)
-def test_a_question_reads_the_answer_that_it_writes(question: Question) -> None:
+def test_storage_and_random_results_round_trip_through_their_encoding(question: Question) -> None:
     answer = ANSWERS.get(question.name, 7)
     cursor = Cursor(question.answer.encode(answer))
     assert question.answer.decode(cursor) == answer

@@ -103,7 +103,7 @@ def test_a_simulated_cluster_replays(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-def test_what_this_build_recorded_replays_in_the_interpreted_one(files: list[Path], tmp_path: Path) -> None:
+def test_recording_from_this_build_replays_in_the_interpreted_build(files: list[Path], tmp_path: Path) -> None:
     done = subprocess.run(
         [*INTERPRETED_PYTHON, "rafttest", "replay", str(files[0].parent)],
         cwd=tmp_path,
@@ -164,12 +164,12 @@ def test_the_examples_of_the_manual_fail_on_a_difference(
         exec(example, {"__file__": name})
 
 
-def test_a_recording_that_is_run_as_a_trace_is_named_as_one(scenario: Path) -> None:
+def test_run_trace_refuses_a_recording_and_points_to_replay(scenario: Path) -> None:
     with pytest.raises(rafttest.MalformedTraceError, match=r"this is a recording.*rafttest replay.*Player"):
         rafttest.run_trace(scenario)
 
 
-def test_another_input_makes_a_difference_at_the_next_output_that_shows_it(scenario: Path) -> None:
+def test_altered_proposal_is_reported_as_a_difference_at_the_next_ready(scenario: Path) -> None:
     segment = read_segment(scenario)
     propose = inputs(segment, RecordKind.PROPOSE)[2]
     other = replace(segment.records[propose], body=framed(b"value X") + b"\0\0")
@@ -182,7 +182,7 @@ def test_another_input_makes_a_difference_at_the_next_output_that_shows_it(scena
     assert all("checksum" in line for line in first)
 
 
-def test_an_input_that_is_missing_shows_in_what_follows(scenario: Path) -> None:
+def test_missing_input_is_reported_as_a_difference_or_as_damage(scenario: Path) -> None:
     advance = inputs(read_segment(scenario), RecordKind.ADVANCE)[1]
     original = scenario.read_bytes()
     difference = Player(rewritten(scenario, advance, lambda _: None)).play()
@@ -196,7 +196,7 @@ def test_an_input_that_is_missing_shows_in_what_follows(scenario: Path) -> None:
 
 
 @pytest.mark.parametrize("change", ["another answer", "another question", "no answer", "one answer more"])
-def test_answers_that_do_not_fit(change: str, tmp_path: Path) -> None:
+def test_altered_random_draws_are_reported_as_a_difference(change: str, tmp_path: Path) -> None:
     """A node that founds its cluster draws a time-out, and stands for election when it has passed."""
     alone = Alone(tmp_path)
     alone.node.bootstrap([Peer(1)])
@@ -262,7 +262,7 @@ def test_garbage_at_the_end_is_cut(garbage: bytes, scenario: Path) -> None:
     assert segment.records == read_segment(scenario).records
 
 
-def test_damage_in_the_middle_is_an_error_with_its_place(scenario: Path) -> None:
+def test_damage_in_the_middle_raises_with_the_offset_of_the_record(scenario: Path) -> None:
     data = scenario.read_bytes()
     records = read_segment(scenario).records
     starts = [len(MAGIC), *[record.offset for record in records]]
@@ -275,7 +275,7 @@ def test_damage_in_the_middle_is_an_error_with_its_place(scenario: Path) -> None
         assert str(raised.value).startswith(f"some file: at byte {raised.value.offset}: ")
 
 
-def test_damage_is_told_from_a_torn_tail_also_after_large_records(tmp_path: Path) -> None:
+def test_damaged_length_of_a_large_record_is_not_taken_for_a_torn_tail(tmp_path: Path) -> None:
     """A length that is damaged leads nowhere; the mark of a later write tells."""
     alone = Alone(tmp_path)
     alone.lead()
@@ -307,14 +307,16 @@ def test_damage_is_told_from_a_torn_tail_also_after_large_records(tmp_path: Path
         pytest.param(MAGIC + Chain().record(bytes((RecordKind.HEADER,))), "its header: cut short", id="empty header"),
     ],
 )
-def test_what_is_no_recording(content: bytes, complaint: str, tmp_path: Path) -> None:
+def test_file_that_is_not_a_recording_is_refused_with_exit_code_2(
+    content: bytes, complaint: str, tmp_path: Path
+) -> None:
     path = tmp_path / "a.rec"
     path.write_bytes(content)
     assert complaint in damage_in(path).detail
     assert main(["replay", str(path)]) == 2
 
 
-def test_records_that_make_no_sense_are_damage(scenario: Path, tmp_path: Path) -> None:
+def test_malformed_records_are_reported_as_damage(scenario: Path, tmp_path: Path) -> None:
     segment = read_segment(scenario)
     end = segment.records[-1]
     assert end.kind is RecordKind.END
@@ -362,7 +364,7 @@ def test_any_bytes_are_a_typed_error_or_a_recording(data: bytes) -> None:
 
 @pytest.mark.slow
 @given(st.data())
-def test_a_stranger_may_change_anything_and_put_right_the_checksums(files: list[Path], data: st.DataObject) -> None:
+def test_mutated_records_replay_or_raise_a_typed_error(files: list[Path], data: st.DataObject) -> None:
     segment = read_segment(data.draw(st.sampled_from(files[:4])))
     records = list(segment.records)
     header = segment.header
@@ -386,13 +388,15 @@ def test_a_stranger_may_change_anything_and_put_right_the_checksums(files: list[
         st.tuples(st.sampled_from(sorted(set(RecordKind) - {RecordKind.HEADER})), st.binary(max_size=40)), max_size=6
     )
 )
-def test_a_stranger_may_make_up_records(files: list[Path], made_up: list[tuple[RecordKind, bytes]]) -> None:
+def test_random_records_replay_or_raise_a_typed_error(
+    files: list[Path], made_up: list[tuple[RecordKind, bytes]]
+) -> None:
     header = read_segment(files[0]).header
     survives(lambda: Segment("stranger", header, [Record(0, kind, body) for kind, body in made_up], None))
 
 
 @given(st.binary(max_size=60))
-def test_values_of_a_stranger(data: bytes) -> None:
+def test_decoding_random_bytes_raises_only_recording_error(data: bytes) -> None:
     for read in (
         *(Cursor.message, Cursor.entries, Cursor.snapshot, Cursor.conf_state, Cursor.conf_change, Cursor.progress),
         *(Cursor.text, Cursor.ids, Cursor.number, Cursor.signed, Cursor.flag),
@@ -412,7 +416,9 @@ def replay(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int,
     return code, captured.out, captured.err
 
 
-def test_a_folder_that_replays_the_same(files: list[Path], capsys: pytest.CaptureFixture[str]) -> None:
+def test_replay_of_a_matching_folder_lists_each_segment_and_exits_0(
+    files: list[Path], capsys: pytest.CaptureFixture[str]
+) -> None:
     code, out, err = replay(capsys, files[0].parent)
     assert (code, err) == (0, "")
     lines = out.splitlines()
@@ -423,7 +429,7 @@ def test_a_folder_that_replays_the_same(files: list[Path], capsys: pytest.Captur
 
 
 @pytest.mark.slow
-def test_in_another_process(scenario: Path) -> None:
+def test_recording_replays_in_a_process_with_another_hash_seed(scenario: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(rafttest.__file__).parents[1]), "PYTHONHASHSEED": "77"}
     done = subprocess.run(
         [sys.executable, "-m", "rafttest", "replay", str(scenario)],
@@ -436,7 +442,9 @@ def test_in_another_process(scenario: Path) -> None:
     assert done.stdout.splitlines()[-1].startswith("1 of 1 segments replay the same")
 
 
-def test_a_difference_is_shown_with_its_place(scenario: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_difference_is_printed_with_its_offset_and_input_number(
+    scenario: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     position, number = last_hard_state(read_segment(scenario))
     record = rewritten(scenario, position, with_vote).records[position]
     code, out, err = replay(capsys, scenario)
@@ -449,7 +457,9 @@ def test_a_difference_is_shown_with_its_place(scenario: Path, capsys: pytest.Cap
     assert out.splitlines()[-1].startswith("0 of 1 segments replay the same, 1 differ, 0 damaged; ")
 
 
-def test_damage_is_complained_about(files: list[Path], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_damaged_segment_is_reported_with_exit_code_2(
+    files: list[Path], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     data = bytearray(files[0].read_bytes())
     data[len(data) // 2] ^= 1
     damaged = copied(files[0], tmp_path, bytes(data))
@@ -468,7 +478,7 @@ def test_a_torn_tail_is_reported(scenario: Path, capsys: pytest.CaptureFixture[s
     assert f"a torn tail of 4 bytes at byte {scenario.stat().st_size - 4} was cut" in out
 
 
-def test_a_segment_whose_end_is_missing_in_the_middle(
+def test_truncated_segment_is_an_error_if_another_segment_follows(
     files: list[Path], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first = copied(files[0], tmp_path, files[0].read_bytes()[:-30])
@@ -480,7 +490,7 @@ def test_a_segment_whose_end_is_missing_in_the_middle(
     assert replay(capsys, second)[0] == 0
 
 
-def test_a_segment_that_begins_otherwise_than_the_one_before_it_ends(
+def test_state_mismatch_between_consecutive_segments_is_reported(
     files: list[Path], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     copied(files[0], tmp_path)
@@ -494,7 +504,9 @@ def test_a_segment_that_begins_otherwise_than_the_one_before_it_ends(
     assert f"{second}: begins in another state than segment 1 ends: ['reads.confirmed']" in out
 
 
-def test_until_shows_the_node(scenario: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_until_flag_prints_the_node_state_after_the_given_input(
+    scenario: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     code, out, _ = replay(capsys, scenario, "--until", 16)
     assert code == 0
     lines = out.splitlines()
@@ -530,7 +542,7 @@ def test_until_picks_the_segment_that_has_the_input(files: list[Path], capsys: p
         pytest.param(["nowhere"], id="nothing there"),
     ],
 )
-def test_command_lines_that_make_no_sense(
+def test_invalid_replay_arguments_exit_with_code_2(
     arguments: list[str], scenario: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(scenario.parents[1])
@@ -607,7 +619,7 @@ def test_a_cluster_of_processes_that_are_killed_replays(tmp_path: Path, capsys: 
     assert out.splitlines()[-1].startswith("4 of 4 segments replay the same, 0 differ, 0 damaged; ")
 
 
-def test_a_recording_of_a_node_without_storage_tells_nothing_false(tmp_path: Path) -> None:
+def test_recording_of_an_unused_node_replays_with_no_inputs(tmp_path: Path) -> None:
     """A node that has done nothing has a recording all the same."""
     node = RecordingNode(Config(id=9, storage=MemoryStorage()), tmp_path)
     node.close()

@@ -56,7 +56,7 @@ def changes(*commands: str) -> str:
         ),
     ],
 )
-def test_configurations(commands: list[str], output: str) -> None:
+def test_conf_change_commands_print_the_expected_configuration(commands: list[str], output: str) -> None:
     assert changes(*commands) == output
 
 
@@ -81,7 +81,7 @@ def test_refused_changes_leave_the_configuration_as_it_was(command: str, refusal
 @pytest.mark.parametrize(
     "command", ["simple 1\nv1", "simple a=1\nv1", "simple\nv1\nv2", "enter-joint autoleave=so", "leave-joint now=1"]
 )
-def test_malformed_changes(command: str) -> None:
+def test_malformed_conf_change_command_raises_command_error(command: str) -> None:
     with pytest.raises(CommandError):
         ConfigurationEnv().handle(command)
 
@@ -101,7 +101,7 @@ def test_malformed_changes(command: str) -> None:
         pytest.param("committed cfg=(3) cfgj=(1) idx=(4,9)", "4", id="values come in the order of the voters given"),
     ],
 )
-def test_committed(command: str, index: str) -> None:
+def test_committed_command_prints_the_quorum_commit_index(command: str, index: str) -> None:
     assert QuorumEnv().handle(command).splitlines()[-1] == index
 
 
@@ -116,7 +116,7 @@ def test_committed(command: str, index: str) -> None:
         pytest.param("vote cfg=(1) cfgj=(1) votes=(y)", VOTE_WON, id="one voter in both halves"),
     ],
 )
-def test_vote(command: str, result: VoteResult) -> None:
+def test_vote_command_prints_the_quorum_vote_result(command: str, result: VoteResult) -> None:
     assert QuorumEnv().handle(command) == f"{result}\n"
 
 
@@ -135,7 +135,7 @@ def test_vote(command: str, result: VoteResult) -> None:
         pytest.param("vote cfg=(1) idx=(y)", "no option 'idx'", id="indexes for a vote"),
     ],
 )
-def test_malformed_questions(command: str, complaint: str) -> None:
+def test_malformed_quorum_command_raises_command_error(command: str, complaint: str) -> None:
     with pytest.raises(CommandError, match=complaint):
         QuorumEnv().handle(command)
 
@@ -219,7 +219,7 @@ class Arithmetic:
         ),
     ],
 )
-def test_arithmetic_that_contradicts_itself_is_seen(fault: str, command: str, said: list[str]) -> None:
+def test_inconsistent_quorum_arithmetic_is_flagged_in_the_output(fault: str, command: str, said: list[str]) -> None:
     lines = QuorumEnv(Arithmetic(fault)).handle(command).splitlines()
     assert [line for line in lines if "id=" not in line and "idx" not in line] == said
 
@@ -230,7 +230,7 @@ answers = st.dictionaries(
 
 
 @given(answers, st.integers(1, 8))
-def test_right_arithmetic_never_contradicts_itself(given_answers: dict[int, str], cut: int) -> None:
+def test_correct_quorum_arithmetic_is_never_flagged_as_inconsistent(given_answers: dict[int, str], cut: int) -> None:
     ids = [str(id) for id in given_answers]
     cut = min(cut, len(ids) - 1)
     values = ",".join(given_answers.values())
@@ -241,7 +241,7 @@ def test_right_arithmetic_never_contradicts_itself(given_answers: dict[int, str]
 # -- the picture
 
 
-def test_the_picture() -> None:
+def test_bar_chart_shows_each_voters_bar_index_and_id() -> None:
     assert bar_chart([2, 1, 30], {1: 100, 30: 12345}).splitlines() == [
         "       idx",
         "x>     100    (id=1)",
@@ -250,10 +250,10 @@ def test_the_picture() -> None:
     ]
 
 
-def test_voters_that_are_level_have_the_same_bar() -> None:
+def test_voters_with_equal_indexes_have_equal_bars() -> None:
     chart = bar_chart([1, 2, 3, 4], {1: 7, 2: 7, 3: 7, 4: 8})
     assert [line.split(">")[0] for line in chart.splitlines()[1:]] == ["", "", "", "xxx"]
 
 
-def test_a_picture_of_nobody() -> None:
+def test_bar_chart_without_voters_prints_empty_majority_quorum() -> None:
     assert bar_chart([], {}) == "<empty majority quorum>"

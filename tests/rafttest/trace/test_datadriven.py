@@ -59,7 +59,7 @@ def expected(text: str) -> list[str]:
         pytest.param("do (a", (("(a",),), id="a word may open a parenthesis"),
     ],
 )
-def test_arguments(line: str, arguments: tuple[tuple[str, ...], ...]) -> None:
+def test_parse_command_splits_arguments_into_keys_and_values(line: str, arguments: tuple[tuple[str, ...], ...]) -> None:
     assert parse_command(line) == Command("do", tuple(Argument(one[0], one[1:]) for one in arguments))
 
 
@@ -84,14 +84,16 @@ words = st.text(st.characters(exclude_characters=" =(),\\\n", exclude_categories
 
 @pytest.mark.long
 @given(words, st.lists(st.tuples(words, st.lists(words, max_size=3))))
-def test_a_command_line_says_what_was_put_into_it(name: str, arguments: list[tuple[str, list[str]]]) -> None:
+def test_formatted_command_line_parses_back_to_its_name_and_arguments(
+    name: str, arguments: list[tuple[str, list[str]]]
+) -> None:
     parts = [f"{key}=({', '.join(values)})" if values else key for key, values in arguments]
     assert parse_command(" ".join([name, *parts])) == Command(
         name, tuple(Argument(key, tuple(values)) for key, values in arguments)
     )
 
 
-def test_accessors() -> None:
+def test_command_accessors_return_argument_values_or_defaults() -> None:
     command = parse_command("do 1 a=1 2 a=(2,3) b=true c=7")
     assert command.words() == ["1", "2"]
     assert command.values("a") == ["1", "2", "3"]
@@ -109,16 +111,16 @@ def test_an_option_of_one_value_must_not_have_several() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "-1", "+1", "1.5", "1_0", " 1", "٣", "9223372036854775808"])
-def test_what_is_no_number(text: str) -> None:
+def test_to_number_rejects_invalid_text(text: str) -> None:
     with pytest.raises(CommandError, match="is not a number"):
         to_number(text)
 
 
-def test_numbers_reach_up_to_the_largest_of_the_core() -> None:
+def test_to_number_accepts_zero_through_max_int64() -> None:
     assert [to_number(text) for text in ("0", "007", "9223372036854775807")] == [0, 7, 2**63 - 1]
 
 
-def test_booleans() -> None:
+def test_to_bool_accepts_only_go_boolean_spellings() -> None:
     assert all(to_bool(text) for text in ("1", "t", "T", "true", "True", "TRUE"))
     assert not any(to_bool(text) for text in ("0", "f", "F", "false", "False", "FALSE"))
     for text in ("", "yes", "tRUE", "2"):
@@ -126,7 +128,7 @@ def test_booleans() -> None:
             to_bool(text)
 
 
-def test_steps_that_are_none_are_refused_in_the_words_of_the_reference() -> None:
+def test_unknown_conf_change_step_is_refused_with_etcds_error_text() -> None:
     assert [(step.type, step.node_id) for step in to_steps("v1 l2")] == [(ADD_NODE, 1), (ADD_LEARNER_NODE, 2)]
     with pytest.raises(CommandRefusedError, match=r"^unknown input: x1$"):
         to_steps("x1")
@@ -142,7 +144,7 @@ def test_steps_that_are_none_are_refused_in_the_words_of_the_reference() -> None
         pytest.param(Shape(takes_input=True), "do\na\n\nb", "takes one line of input", id="input of several lines"),
     ],
 )
-def test_a_shape_refuses(shape: Shape, line: str, complaint: str) -> None:
+def test_shape_check_rejects_a_command_with_invalid_arguments_or_input(shape: Shape, line: str, complaint: str) -> None:
     first, _, body = line.partition("\n")
     with pytest.raises(CommandError, match=complaint):
         shape.check(parse_command(first, body))
@@ -157,7 +159,7 @@ def test_a_shape_refuses(shape: Shape, line: str, complaint: str) -> None:
         pytest.param(Shape(takes_input=True), "do\ninput", id="input"),
     ],
 )
-def test_a_shape_accepts(shape: Shape, line: str) -> None:
+def test_shape_check_accepts_a_well_formed_command(shape: Shape, line: str) -> None:
     first, _, body = line.partition("\n")
     shape.check(parse_command(first, body))
 
@@ -184,7 +186,7 @@ def test_a_trace_has_commands_with_input_and_expected_output() -> None:
         pytest.param("\t do a \n----\n", "do a", id="blanks around a command do not count"),
     ],
 )
-def test_command_lines_of_files(text: str, command: str) -> None:
+def test_command_line_in_a_trace_file_parses_to_the_expected_command(text: str, command: str) -> None:
     assert only(text) == parse_command(command)
 
 
@@ -209,7 +211,7 @@ def test_comments_after_the_command_are_input() -> None:
         pytest.param("a\n----\nx\x0by\u2028z\n", ["x\x0by\u2028z\n"], id="only newlines end lines"),
     ],
 )
-def test_expected_outputs(text: str, outputs: list[str]) -> None:
+def test_parser_extracts_the_expected_output_of_each_directive(text: str, outputs: list[str]) -> None:
     assert expected(text) == outputs
 
 
@@ -224,14 +226,14 @@ def test_expected_outputs(text: str, outputs: list[str]) -> None:
         pytest.param("do\n----\n----\nx\n----\n----\ny\n", 7, "blank line must follow", id="text behind a fence"),
     ],
 )
-def test_malformed_files_name_the_place(text: str, line: int, complaint: str) -> None:
+def test_malformed_trace_error_names_the_path_and_line(text: str, line: int, complaint: str) -> None:
     with pytest.raises(MalformedTraceError, match=complaint) as raised:
         parse_trace(text, "folder/some.txt")
     assert (raised.value.path, raised.value.line) == ("folder/some.txt", line)
     assert str(raised.value).startswith(f"folder/some.txt:{line}: ")
 
 
-def test_the_error_can_be_pickled() -> None:
+def test_malformed_trace_error_survives_pickling() -> None:
     error = pickle.loads(pickle.dumps(MalformedTraceError("a.txt", 3, "why")))
     assert (str(error), error.detail) == ("a.txt:3: why", "why")
 
@@ -271,7 +273,7 @@ def test_huge_files_are_not_read_whole(tmp_path: Path) -> None:
         pytest.param("a\n\n", ["a", ""], id="blank lines count"),
     ],
 )
-def test_what_counts(output: str, lines: list[str]) -> None:
+def test_significant_lines_drops_log_lines_and_trailing_spaces(output: str, lines: list[str]) -> None:
     assert significant_lines(output) == lines
 
 
@@ -280,7 +282,7 @@ line_text = st.text(st.characters(exclude_characters="\n", exclude_categories=["
 
 @pytest.mark.slow
 @given(st.lists(line_text, min_size=1), st.data())
-def test_a_changed_character_is_always_seen(lines: list[str], data: st.DataObject) -> None:
+def test_output_comparison_detects_a_changed_character(lines: list[str], data: st.DataObject) -> None:
     """Changed to one that is neither a space nor part of a log level."""
     output = "".join(line + "\n" for line in lines)
     kept = [at for at, line in enumerate(lines) if significant_lines(line + "\n") == [line.rstrip(" ")] and line]
@@ -295,19 +297,21 @@ def test_a_changed_character_is_always_seen(lines: list[str], data: st.DataObjec
 
 @pytest.mark.slow
 @given(st.lists(line_text), st.lists(st.sampled_from(["INFO a", "  WARN b", "DEBUG c  "])), st.randoms())
-def test_log_lines_and_spaces_at_the_end_are_never_seen(lines: list[str], log: list[str], random: object) -> None:
+def test_output_comparison_ignores_log_lines_and_trailing_spaces(
+    lines: list[str], log: list[str], random: object
+) -> None:
     del random
     plain = "".join(line + "\n" for line in [*lines, "end"])
     noisy = "".join(line + "  \n" for line in [*log, *lines, *log, "end", *log])
     assert significant_lines(noisy) == significant_lines(plain)
 
 
-def test_a_diff_shows_only_what_counts() -> None:
+def test_diff_ignores_log_lines_and_trailing_spaces() -> None:
     assert unified_diff("a\nINFO x\nb \n", "a\nc\n")[2:] == ["@@ -1,2 +1,2 @@", " a", "-b", "+c"]
     assert unified_diff("a\nINFO x\n", "a \n") == []
 
 
-def test_a_diff_escapes_what_a_terminal_would_obey() -> None:
+def test_diff_escapes_control_and_invisible_characters() -> None:
     assert visible("a\x1b[2J\u200b∞ b\t") == "a\\x1b[2J\\u200b∞ b\\t"
     assert "+\\x1b[2J" in unified_diff("ok", "\x1b[2J")
 
@@ -330,7 +334,7 @@ outputs = st.lists(
 
 @pytest.mark.slow
 @given(outputs)
-def test_what_was_rewritten_reads_as_it_was_written(texts: list[str]) -> None:
+def test_trace_rewrite_round_trips_and_is_idempotent(texts: list[str]) -> None:
     trace = trace_of(texts)
     new = rewritten(trace, {directive.line: text for directive, text in zip(trace.directives, texts, strict=True)})
     again = parse_trace(new)
@@ -340,7 +344,7 @@ def test_what_was_rewritten_reads_as_it_was_written(texts: list[str]) -> None:
     assert rewritten(again, {one.line: text for one, text in zip(again.directives, texts, strict=True)}) == new
 
 
-def test_only_the_blocks_named_change() -> None:
+def test_rewrite_changes_only_the_given_output_blocks() -> None:
     text = "# one\na \\\n b\n----\nINFO keep\nok  \n\n\n# two\nc\n----\nold\nold\n\n# end\n\n"
     trace = parse_trace(text)
     assert rewritten(trace, {}) == text
@@ -355,7 +359,7 @@ def test_only_the_blocks_named_change() -> None:
         pytest.param("a\n\t\n", "----\n----\na\n\t\n----\n----\n", id="a line of tabs"),
     ],
 )
-def test_blocks(output: str, block: str) -> None:
+def test_rewrite_formats_output_as_a_separator_delimited_block(output: str, block: str) -> None:
     assert rewritten(parse_trace("do\n----"), {1: output}) == "do\n" + block
 
 
@@ -374,7 +378,7 @@ def test_replacing_a_file_keeps_its_mode_and_leaves_nothing_behind(tmp_path: Pat
     assert os.listdir(tmp_path) == ["a.txt"]
 
 
-def test_a_file_that_cannot_be_replaced_stays(tmp_path: Path) -> None:
+def test_failed_replace_file_leaves_the_original_and_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "a.txt"
     path.write_text("old")
     with pytest.raises(UnicodeEncodeError):

@@ -29,7 +29,7 @@ def test_a_proposal_reaches_every_log() -> None:
         pytest.param("propose-conf-change 1 transition=implicit\nv4", "EntryConfChangeV2 v4", id="implicit"),
     ],
 )
-def test_changes_that_are_proposed(command: str, entry: str) -> None:
+def test_propose_conf_change_appends_the_given_change_to_the_log(command: str, entry: str) -> None:
     env = run(command, "stabilize", env=led())
     assert say(env, "raft-log 1")[1] == f"1/4 {entry}"
 
@@ -42,7 +42,9 @@ def test_changes_that_are_proposed(command: str, entry: str) -> None:
         pytest.param("explicit", (1,), False, id="explicit enters one, to be left on request"),
     ],
 )
-def test_transitions(transition: str, voters_outgoing: tuple[int, ...], auto_leave: bool) -> None:
+def test_transition_option_decides_joint_configuration_and_auto_leave(
+    transition: str, voters_outgoing: tuple[int, ...], auto_leave: bool
+) -> None:
     env = run(f"propose-conf-change 1 transition={transition}\nv2", "stabilize", env=led(1))
     config = env.nodes[0].raw.status().config
     assert (config.voters, config.voters_outgoing, config.auto_leave) == ((1, 2), voters_outgoing, auto_leave)
@@ -78,7 +80,7 @@ def test_a_change_without_steps_leaves_a_joint_configuration() -> None:
         pytest.param("propose-conf-change 1 v1=x\nq4", 'strconv.ParseBool: parsing "x": invalid syntax', id="both"),
     ],
 )
-def test_changes_that_are_refused(command: str, output: str) -> None:
+def test_invalid_conf_change_prints_an_error_and_proposes_nothing(command: str, output: str) -> None:
     env = led()
     assert say(env, command) == [output]
     assert not env.nodes[0].raw.has_ready()
@@ -105,7 +107,7 @@ def test_a_follower_forgets_its_leader() -> None:
     assert [leader_of(env, node) for node in (1, 2, 3)] == [1, 0, 1]
 
 
-def test_a_leader_that_cannot_be_forgotten_is_no_error() -> None:
+def test_forget_leader_is_ignored_with_lease_based_reads() -> None:
     env = led(3, "checkquorum=true read-only=lease-based")
     assert say(env, "forget-leader 2") == ["ok"]
     assert leader_of(env, 2) == 1
@@ -122,14 +124,14 @@ def test_a_node_that_was_not_reached_is_probed() -> None:
 
 
 @pytest.mark.parametrize("command", ["report-unreachable", "report-unreachable 1", "report-unreachable 1 2 3"])
-def test_a_report_names_two_nodes(command: str) -> None:
+def test_report_unreachable_requires_exactly_two_nodes(command: str) -> None:
     assert say(led(), command) == ["must specify exactly two node indexes: node on which to report, and reported node"]
 
 
 # -- showing
 
 
-def test_the_state_of_all_nodes() -> None:
+def test_raft_state_prints_role_term_and_leader_of_every_node() -> None:
     env = run("add-nodes 3 voters=(1,2) learners=(3) index=2", "campaign 2", "stabilize")
     assert say(env, "raft-state") == [
         "1: StateFollower (Voter) Term:1 Lead:2",
@@ -147,16 +149,16 @@ def test_only_a_leader_has_a_status_to_show() -> None:
     assert say(led(), "status 2") == ["ok"]
 
 
-def test_an_empty_log_says_where_it_would_begin() -> None:
+def test_raft_log_prints_first_and_last_index_of_an_empty_log() -> None:
     assert run("add-nodes 1").handle("raft-log 1") == "log is empty: first index=1, last index=0"
 
 
-def test_a_log_shows_what_is_stored_only() -> None:
+def test_raft_log_prints_only_stored_entries() -> None:
     env = run("propose 1 foo", env=led(1))
     assert say(env, "raft-log 1") == ['1/3 EntryNormal ""']
 
 
-def test_compaction_shows_what_is_left() -> None:
+def test_compact_prints_the_remaining_entries() -> None:
     env = run("propose 1 foo", "stabilize", env=led(1))
     assert say(env, "compact 1 3") == ['1/4 EntryNormal "foo"']
     assert say(env, "compact 1 3") == ["requested index is unavailable due to compaction"]
@@ -167,7 +169,7 @@ def test_compaction_shows_what_is_left() -> None:
     ("text", "why"),
     [("x", "invalid syntax"), ("-1", "invalid syntax"), ("18446744073709551616", "value out of range")],
 )
-def test_compaction_up_to_what_is_no_index(text: str, why: str) -> None:
+def test_compact_with_an_invalid_index_prints_a_parse_error(text: str, why: str) -> None:
     assert say(led(1), f"compact 1 {text}") == [f'strconv.ParseUint: parsing "{text}": {why}']
 
 
@@ -186,7 +188,7 @@ def test_messages_are_delivered_in_the_order_of_the_recipients_written() -> None
     assert env.nodes[2].raw.basic_status().hard_state == HardState(1, 1, 2)
 
 
-def test_messages_are_dropped() -> None:
+def test_deliver_msgs_drops_messages_to_the_nodes_in_its_drop_option() -> None:
     env = campaigning()
     assert say(env, "deliver-msgs drop=(2) 3") == [
         "dropped: 1->2 MsgVote Term:1 Log:1/2",
@@ -196,7 +198,7 @@ def test_messages_are_dropped() -> None:
     assert env.nodes[2].raw.basic_status().hard_state.term == 1
 
 
-def test_only_messages_of_the_type_asked_for_move() -> None:
+def test_deliver_msgs_delivers_and_drops_only_the_given_type() -> None:
     env = run("propose 1 foo", "tick-heartbeat 1", "process-ready 1", env=led())
     assert say(env, "deliver-msgs type=MsgHeartbeat 2 drop=3") == [
         "1->2 MsgHeartbeat Term:1 Log:0/0 Commit:3",
@@ -206,7 +208,7 @@ def test_only_messages_of_the_type_asked_for_move() -> None:
 
 
 @pytest.mark.parametrize("command", ["deliver-msgs", "deliver-msgs 1", "deliver-msgs drop=(1,7)"])
-def test_nothing_to_deliver(command: str) -> None:
+def test_deliver_msgs_prints_no_messages_when_none_match(command: str) -> None:
     assert campaigning().handle(command) == "no messages\n"
 
 
@@ -215,7 +217,7 @@ def test_messages_to_nodes_that_do_not_exist_yet_may_be_dropped() -> None:
     assert say(env, "deliver-msgs drop=9") == ["dropped: 1->9 MsgVote Term:1 Log:1/2"]
 
 
-def test_what_is_local_to_a_node_is_never_dropped() -> None:
+def test_local_messages_are_never_dropped() -> None:
     env = run(
         "add-nodes 1 voters=(1) index=2 async-storage-writes=true",
         "campaign 1",
@@ -229,7 +231,7 @@ def test_what_is_local_to_a_node_is_never_dropped() -> None:
     assert say(env, "deliver-msgs drop=1") == ["no messages"]
 
 
-def test_what_a_node_refuses_is_said_below_the_message() -> None:
+def test_step_error_is_printed_below_the_refused_message() -> None:
     env = led()
     env.messages.append(Message(MessageType.MsgAppResp, to=1, from_=9, term=1, index=3))
     env.messages.append(Message(MessageType.MsgHup, to=1, from_=2))
@@ -244,7 +246,7 @@ def test_what_a_node_refuses_is_said_below_the_message() -> None:
     assert say(env, "deliver-msgs 2")[1] == "raft proposal dropped"
 
 
-def test_a_snapshot_is_sent_as_the_application_has_it() -> None:
+def test_send_snapshot_sends_the_applied_state() -> None:
     env = run("propose 1 foo", "stabilize", "compact 1 4", "add-nodes 1", env=led(1))
     output = env.handle("send-snapshot 1 2")
     assert output == (
@@ -259,7 +261,7 @@ def test_a_snapshot_is_sent_as_the_application_has_it() -> None:
 # -- Readys and storage threads
 
 
-def test_the_state_of_the_application_is_all_that_was_applied() -> None:
+def test_application_state_accumulates_applied_entries_and_conf_changes() -> None:
     env = run("propose 1 foo", "propose 1 bar", "propose-conf-change 1\nl2", "stabilize", env=led(1))
     applied = env.nodes[0].storage.applied
     assert applied.data == b"foobar"
@@ -267,14 +269,14 @@ def test_the_state_of_the_application_is_all_that_was_applied() -> None:
     assert applied.metadata.conf_state.learners == (2,)
 
 
-def test_the_context_of_a_change_is_what_the_application_applies() -> None:
+def test_conf_change_context_is_applied_as_application_data() -> None:
     env = led(1)
     env.nodes[0].raw.propose_conf_change(ConfChange(UPDATE_NODE, 1, b"context"))
     run("stabilize", env=env)
     assert env.nodes[0].storage.applied.data == b"context"
 
 
-def test_an_installed_snapshot_is_not_the_application_s() -> None:
+def test_installing_a_snapshot_leaves_the_application_snapshot_empty() -> None:
     """As in the reference: what the application gives others is the state after the entry it applied last."""
     env = run("add-nodes 1", "propose-conf-change 1\nl2", "stabilize", env=led(1))
     node = env.nodes[1]
@@ -291,7 +293,7 @@ def test_an_installed_snapshot_is_not_the_application_s() -> None:
         pytest.param("process-apply-thread 1", "no apply work to perform", id="apply thread"),
     ],
 )
-def test_nodes_that_have_nothing_to_do(command: str, said: str) -> None:
+def test_process_commands_report_no_work_on_idle_nodes(command: str, said: str) -> None:
     env = led()
     assert env.handle(command) == said
     heading = {"ready": "handling Ready", "append": "processing append thread", "apply": "processing apply thread"}
@@ -323,7 +325,7 @@ def test_storage_threads_do_one_piece_of_work_at_a_time() -> None:
     assert env.nodes[0].storage.applied.data == b"foo"
 
 
-def test_stabilize_works_until_all_are_at_rest() -> None:
+def test_stabilize_runs_until_no_work_or_message_is_left() -> None:
     env = run("propose 1 foo", env=led(3, "async-storage-writes=true"))
     env.handle("stabilize")
     assert all(node.storage.applied.data == b"foo" for node in env.nodes)
@@ -353,7 +355,7 @@ def test_stabilize_leaves_other_nodes_alone() -> None:
     assert {message.to for message in env.messages} == {3}
 
 
-def test_stabilize_at_a_level_of_its_own() -> None:
+def test_log_level_option_of_stabilize_holds_for_that_command_only() -> None:
     env = run("propose 1 foo", env=led())
     assert env.handle("stabilize log-level=none") == "ok"
     assert env.handle("raft-log 3").count("\n") == 2
@@ -371,7 +373,7 @@ def test_a_change_that_cannot_be_decoded_is_an_error_of_the_command() -> None:
     assert "Responses:" not in env.handle("stabilize")  # where such an error ends nothing
 
 
-def test_a_node_that_dies_while_it_applies_ends_the_command() -> None:
+def test_storage_error_during_apply_is_raised_from_stabilize() -> None:
     env = led(1, "async-storage-writes=true")
     run("propose-conf-change 1\nl2", "process-ready 1", "process-append-thread 1", "deliver-msgs 1", env=env)
     run("process-ready 1", "compact 1 4", env=env)

@@ -17,7 +17,7 @@ from rafttest.trace.output import Level, Output
 # -- the dispatcher
 
 
-def test_a_user_drives_a_cluster() -> None:
+def test_campaign_and_stabilize_commands_elect_a_leader() -> None:
     env = InteractionEnv()
     assert say(env, "add-nodes 3 voters=(1,2,3) index=2") == ["ok"]
     assert say(env, "campaign 1") == ["ok"]
@@ -80,19 +80,19 @@ def test_a_user_drives_a_cluster() -> None:
         pytest.param("report-unreachable 1 9", "there is no node 9", id="a report about a stranger"),
     ],
 )
-def test_commands_that_cannot_be_run(command: str, complaint: str) -> None:
+def test_invalid_command_raises_command_error(command: str, complaint: str) -> None:
     env = run("add-nodes 2 voters=(1,2) index=2")
     with pytest.raises(CommandError, match=complaint):
         env.handle(command)
 
 
-def test_an_error_of_the_core_is_output() -> None:
+def test_dropped_proposal_is_printed_instead_of_raised() -> None:
     assert say(run("add-nodes 1"), "propose 1 foo") == ["raft proposal dropped"]
     with pytest.raises(ProposalDroppedError):
         run("add-nodes 1").nodes[0].raw.propose(b"foo")
 
 
-def test_a_dead_node_is_no_output() -> None:
+def test_node_failure_is_raised_instead_of_printed() -> None:
     env = run("add-nodes 2 voters=(1,2,3) index=2", "campaign 1", "stabilize", "compact 1 3")
     env.nodes[0].storage.applied = Snapshot()  # the application has lost its state, and node 3 will need it
     run("add-nodes 1", "tick-heartbeat 1", "process-ready 1", "deliver-msgs 3", "process-ready 3", env=env)
@@ -105,12 +105,12 @@ def test_a_dead_node_is_no_output() -> None:
         env.handle("stabilize")
 
 
-def test_commands_that_say_nothing_say_ok() -> None:
+def test_command_without_output_prints_ok() -> None:
     assert InteractionEnv().handle("_breakpoint") == "ok"
 
 
 @pytest.mark.long
-def test_a_node_that_would_work_for_ever_is_stopped() -> None:
+def test_stabilize_raises_after_the_maximum_number_of_passes() -> None:
     """Here it is only long: one entry a pass, and more entries than passes."""
     env = led(1, "max-committed-size-per-ready=1")
     for _ in range(ready.MAX_PASSES + 1):
@@ -140,7 +140,7 @@ def test_nodes_without_a_snapshot_are_empty() -> None:
     assert (env.nodes[1].storage.first_index(), env.nodes[1].storage.last_index()) == (1, 0)
 
 
-def test_nodes_have_the_reference_s_defaults_but_for_what_is_given() -> None:
+def test_add_nodes_uses_etcd_defaults_unless_options_override_them() -> None:
     plain, special = (
         run(command).nodes[0].config
         for command in (
@@ -181,13 +181,13 @@ def test_nodes_have_the_reference_s_defaults_but_for_what_is_given() -> None:
         pytest.param("add-nodes 1 read-only=never", 'invalid read-only option "never"', id="an option there is not"),
     ],
 )
-def test_additions_that_are_refused(command: str, output: str) -> None:
+def test_invalid_add_nodes_prints_an_error_and_adds_no_node(command: str, output: str) -> None:
     env = InteractionEnv()
     assert say(env, command) == [output]
     assert env.nodes == []
 
 
-def test_a_user_may_configure_nodes() -> None:
+def test_configure_callback_sets_the_config_of_each_node() -> None:
     def configure(config: Config) -> Config:
         return replace(config, pre_vote=config.id == 2)
 
@@ -195,7 +195,7 @@ def test_a_user_may_configure_nodes() -> None:
     assert [node.config.pre_vote for node in env.nodes] == [False, True]
 
 
-def test_a_user_may_not_change_who_a_node_is() -> None:
+def test_configure_callback_must_keep_the_node_id() -> None:
     env = InteractionEnv(lambda config: replace(config, id=config.id + 1))
     with pytest.raises(ValueError, match="configure must keep the id"):
         env.handle("add-nodes 1")
@@ -204,7 +204,7 @@ def test_a_user_may_not_change_who_a_node_is() -> None:
 # -- log-level
 
 
-def test_the_level_decides_which_log_lines_are_said() -> None:
+def test_log_lines_below_the_log_level_are_omitted() -> None:
     output = Output()
     output.level = Level.WARN
     output.debug("no")
@@ -214,7 +214,7 @@ def test_the_level_decides_which_log_lines_are_said() -> None:
     assert output.text() == "WARN two lines of one\nERROR 100%\n"
 
 
-def test_at_the_level_none_nothing_is_said_but_errors() -> None:
+def test_log_level_none_suppresses_all_output_except_errors() -> None:
     env = run("add-nodes 1 voters=(1) index=2")
     assert env.handle("log-level none") == "ok"
     assert env.handle("raft-state") == "ok"
@@ -232,12 +232,12 @@ def test_an_unknown_level_is_refused() -> None:
 # -- time
 
 
-def test_election_ticks_bring_an_election_when_the_time_out_is_the_shortest() -> None:
+def test_tick_election_starts_an_election_with_the_default_timeout() -> None:
     env = run("add-nodes 1 voters=(1) index=2", "tick-election 1")
     assert say(env, "raft-state") == ["1: StateCandidate (Voter) Term:1 Lead:0"]
 
 
-def test_a_time_out_that_was_set_holds_until_the_next_role() -> None:
+def test_set_election_timeout_holds_until_the_role_changes() -> None:
     env = run("add-nodes 1 voters=(1,2) index=2", "set-randomized-election-timeout 1 timeout=5", "tick-election 1")
     assert say(env, "raft-state") == ["1: StateFollower (Voter) Term:0 Lead:0"]
     run("tick-election 1", env=env)

@@ -62,21 +62,21 @@ def commands(called: str) -> list[Command]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("path", FILES, ids=name)
-def test_replay(path: Path) -> None:
+def test_every_project_trace_replays_with_its_expected_output(path: Path) -> None:
     result = run_trace(path)
     assert result.commands > 0
     assert result.matches(), str(result)
 
 
 @pytest.mark.parametrize("path", FILES, ids=name)
-def test_a_trace_begins_with_what_it_tells_and_holds_no_texts_of_the_log(path: Path) -> None:
+def test_every_trace_begins_with_a_comment_and_expects_no_logger_lines(path: Path) -> None:
     trace = read_trace(path)
     assert trace.lines[0].startswith("# ")
     for directive in trace.directives:
         assert directive.expected.splitlines() == significant_lines(directive.expected), directive.line
 
 
-def test_every_folder_holds_traces_of_its_kind() -> None:
+def test_trace_folders_are_named_after_the_kinds_and_hold_only_traces() -> None:
     assert {path.parent.name for path in FILES} == KINDS.keys()
     assert sorted(path for path in TRACES.rglob("*") if path.is_file()) == FILES
 
@@ -112,7 +112,7 @@ def test_every_reason_to_refuse_a_change_occurs() -> None:
 
 
 @pytest.mark.long
-def test_the_reference_gives_the_same_outputs(capfd: pytest.CaptureFixture[str]) -> None:
+def test_etcd_gives_the_same_output_for_every_project_trace(capfd: pytest.CaptureFixture[str]) -> None:
     go = shutil.which("go")
     if go is None:
         pytest.skip("there is no Go on this machine")

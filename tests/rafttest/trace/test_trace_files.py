@@ -43,13 +43,13 @@ def test_replay_of_a_directory_skips_python_files_but_no_misspelt_trace(tmp_path
 
 
 @pytest.mark.parametrize("name", ["desktop.ini", "Desktop.ini", "Thumbs.db"])
-def test_replay_skips_the_files_of_explorer(tmp_path, name):
+def test_replay_skips_windows_explorer_metadata_files(tmp_path, name):
     write(tmp_path / "a.txt", GOOD)
     write(tmp_path / name, "[ViewState]\n")
     assert main(["replay", "."]) == 0
 
 
-def test_a_short_trace_needs_little_memory(tmp_path):
+def test_replay_of_a_short_trace_allocates_less_than_a_megabyte(tmp_path):
     write(tmp_path / "a.txt", GOOD)
     assert main(["replay", "."]) == 0  # The first run imports modules.
     tracemalloc.start()

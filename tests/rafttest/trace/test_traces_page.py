@@ -17,7 +17,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "traces.md"
 
 
 @pytest.mark.slow
-def test_the_commands_fill_in_a_trace(tmp_path, monkeypatch):
+def test_documented_commands_fill_in_the_expected_output_of_a_trace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     path = Path("catch_up.txt")
     path.write_text("add-nodes 1 voters=(1) index=10\n----\n\nraft-state\n----\n")
@@ -59,7 +59,7 @@ def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
         (QuorumEnv, "vote cfg=(1) vote=(y)", "votes"),
     ],
 )
-def test_a_mistyped_name_gets_the_nearest(environment, line, nearest, tmp_path):
+def test_error_for_a_mistyped_command_or_option_suggests_the_nearest_name(environment, line, nearest, tmp_path):
     hint = f"did you mean '{nearest}'"
     with pytest.raises(CommandError, match=hint):
         environment().handle(line)
@@ -69,13 +69,13 @@ def test_a_mistyped_name_gets_the_nearest(environment, line, nearest, tmp_path):
 
 
 @pytest.mark.parametrize("run", [run_trace, timeline_of_trace])
-def test_a_later_command_gets_the_nearest_too(run, tmp_path):
+def test_mistyped_command_later_in_a_trace_gets_a_suggestion(run, tmp_path):
     (path := tmp_path / "trace.txt").write_text("raft-state\n----\nok\n\ncampain 1\n----\nok\n")
     with pytest.raises(MalformedTraceError, match=r"5: .*did you mean 'campaign'"):
         run(path)
 
 
-def test_without_a_similar_name_the_error_shows_what_there_is():
+def test_error_lists_valid_commands_or_usage_when_no_name_is_similar():
     with pytest.raises(CommandError, match="unknown command 'fly'; the commands are committed, vote"):
         QuorumEnv().handle("fly")
     with pytest.raises(CommandError, match=r"no option 'x' \(usage: transfer-leadership from=ID to=ID\)"):
@@ -91,12 +91,12 @@ def test_without_a_similar_name_the_error_shows_what_there_is():
         ("[ID...] [a=x|y]", Shape(max_words=None, options=("a",))),
     ],
 )
-def test_the_usage_decides_what_is_accepted(usage, shape):
+def test_usage_string_defines_the_argument_count_and_options(usage, shape):
     spec = declare(print, usage, "Print.")
     assert (spec.min_words, spec.max_words, spec.options) == (shape.min_words, shape.max_words, shape.options)
 
 
-def test_a_step_on_the_line_of_its_command_is_not_ignored():
+def test_conf_change_step_on_the_command_line_raises_command_error():
     environment = InteractionEnv()
     environment.handle("add-nodes 1 voters=(1) index=2")
     with pytest.raises(CommandError, match="v4, on the line after"):
