@@ -75,7 +75,7 @@ def test_wrong_start_function_raises_an_error_naming_the_right_function(
         assert f"{name}()" in str(error.value)
 
 
-def test_a_restarted_node_goes_on_from_its_log() -> None:
+def test_restarted_node_reapplies_its_log_and_applies_new_entries() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             await group.elect(1)
@@ -92,7 +92,7 @@ def test_a_restarted_node_goes_on_from_its_log() -> None:
     run(scenario())
 
 
-def test_a_new_member_learns_everything_from_the_leader() -> None:
+def test_joining_node_receives_earlier_entries_and_the_membership() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             await group.elect(1)
@@ -253,7 +253,7 @@ def test_async_storage_writes_apply_proposals_without_advance() -> None:
 # -- tickc, recvc, confc, and the calls that only pass through
 
 
-def test_ticks_act_at_once_also_while_a_ready_is_being_worked_on() -> None:
+def test_ticks_trigger_a_campaign_even_while_a_ready_awaits_advance() -> None:
     """In Go they wait in a channel, and are dropped when it is full."""
 
     async def scenario() -> None:

@@ -182,7 +182,9 @@ def test_follower_without_forwarding_drops_proposals_once_the_leader_is_known() 
         pytest.param(lambda node: node.read_index(b""), ValueError, id="no context"),
     ],
 )
-def test_a_wrong_argument_is_refused_without_a_leader(request_of: Request, kind: type[Exception]) -> None:
+def test_invalid_request_argument_raises_without_waiting_for_a_leader(
+    request_of: Request, kind: type[Exception]
+) -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             with pytest.raises(kind):
@@ -250,7 +252,7 @@ def test_a_node_that_does_not_know_yet_that_it_is_a_member_may_propose() -> None
     run(scenario())
 
 
-def test_a_refused_membership_change_is_named_in_a_ready_of_the_leader() -> None:
+def test_leader_reports_a_refused_removal_of_the_last_voter_in_its_ready() -> None:
     async def scenario() -> None:
         async with group_of(1) as group:
             await group.elect(1)
@@ -263,7 +265,7 @@ def test_a_refused_membership_change_is_named_in_a_ready_of_the_leader() -> None
     run(scenario())
 
 
-def test_a_read_is_answered_with_the_index_to_wait_for() -> None:
+def test_read_index_yields_the_commit_index_on_leader_and_follower() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             await group.elect(1)

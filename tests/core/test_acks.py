@@ -222,7 +222,7 @@ def test_a_heartbeat_response_triggers_one_append_to_a_paused_lagging_follower(s
     assert node.progress(2).is_paused()
 
 
-def test_a_heartbeat_answer_does_not_end_a_snapshot() -> None:
+def test_a_heartbeat_response_leaves_a_follower_in_snapshot_state() -> None:
     node = compacted()
     assert node.step(beat_back(2)) == []
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"
@@ -253,7 +253,9 @@ def test_report_unreachable_keeps_a_pending_snapshot() -> None:
     ("status", "next_index"),
     [pytest.param(FINISHED, 9, id="sent"), pytest.param(FAILED, 1, id="failed")],
 )
-def test_a_reported_snapshot_is_followed_by_a_pause(status: SnapshotStatus, next_index: int) -> None:
+def test_report_snapshot_moves_the_follower_to_probe_with_appends_paused(
+    status: SnapshotStatus, next_index: int
+) -> None:
     node = compacted()
     node.raw.report_snapshot(2, status)
     assert str(node.progress(2)) == f"StateProbe match=0 next={next_index} paused"
@@ -275,7 +277,7 @@ def test_a_snapshot_that_failed_is_sent_again_after_the_next_heartbeat() -> None
 
 
 @pytest.mark.parametrize("status", [FINISHED, FAILED])
-def test_a_report_about_a_snapshot_that_nobody_waits_for_is_ignored(status: SnapshotStatus) -> None:
+def test_report_snapshot_is_ignored_without_a_pending_snapshot(status: SnapshotStatus) -> None:
     node = replicating()
     before = node.raw.export_state()
     node.raw.report_snapshot(2, status)

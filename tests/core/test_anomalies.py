@@ -7,7 +7,7 @@ from dataclasses import fields
 from pyraft import Anomalies
 
 
-def test_a_clone_copies_every_field_and_is_independent() -> None:
+def test_a_clone_of_the_anomaly_counters_is_equal_and_independent() -> None:
     """The fields are copied one by one, by hand: none may be forgotten."""
     counted = Anomalies(log_loss_suspected="why", foreign_log_suspected="why too", term_jump=True)
     numbers = [field.name for field in fields(Anomalies) if type(getattr(counted, field.name)) is int]

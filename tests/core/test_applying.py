@@ -225,7 +225,7 @@ def test_an_apply_response_advances_applied_after_a_term_change() -> None:
     assert node.raw.basic_status().applied == 2
 
 
-def test_a_leader_s_quota_is_released_by_the_apply_thread() -> None:
+def test_an_apply_response_reduces_the_uncommitted_size_of_the_leader() -> None:
     node = leader(async_storage_writes=True)
     follow(node, 2, 3)
     node.raw.propose(b"four")
@@ -280,7 +280,7 @@ def test_step_storage_accepts_self_addressed_responses_on_a_removed_node(answer:
     node.raw.step_storage(Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 0))
 
 
-def test_an_answer_about_committed_entries_that_were_never_handed_out_is_ignored() -> None:
+def test_an_apply_response_for_entries_not_yet_returned_in_a_ready_is_ignored() -> None:
     """Taken, it would count them as applied, and the application would never get them."""
     node = host((1, 1, 1), commit=3, async_storage_writes=True, max_committed_size_per_ready=1)
     assert [entry.index for entry in node.begin().committed_entries] == [1]
@@ -432,7 +432,7 @@ class Schedule:
 
 @pytest.mark.long
 @MODES
-def test_applied_entries_survive_random_schedules_and_crashes(async_storage_writes: bool) -> None:
+def test_all_nodes_apply_the_same_entries_under_random_schedules_and_crashes(async_storage_writes: bool) -> None:
     reached = 0
     for seed in range(40):
         schedule = Schedule(seed, async_storage_writes)

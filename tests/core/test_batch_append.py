@@ -89,7 +89,7 @@ def test_batching_respects_max_inflight_bytes() -> None:
     assert node.progress(2).is_paused()
 
 
-def test_a_probe_sends_one_message_and_waits() -> None:
+def test_proposals_send_no_append_while_a_probe_is_unanswered() -> None:
     node = leader(voters=(1, 2, 3), batch_append=True)
     node.raw.propose(b"a")
     node.raw.propose(b"b")

@@ -137,7 +137,9 @@ def test_a_valid_change_yields_the_expected_config_and_progress(
         pytest.param(Configuration([1]), "leave", "can't leave a non-joint config", id="leave without joint"),
     ],
 )
-def test_an_impossible_change_is_refused(before: Configuration, command: str, text: str) -> None:
+def test_an_invalid_conf_change_raises_and_leaves_the_tracker_unchanged(
+    before: Configuration, command: str, text: str
+) -> None:
     tracker = tracker_of(before)
     untouched = describe(tracker)
     with pytest.raises(ConfChangeError) as caught:
@@ -182,7 +184,9 @@ def test_an_impossible_change_is_refused(before: Configuration, command: str, te
         ),
     ],
 )
-def test_a_broken_tracker_is_noticed_before_any_change(tracker: ProgressTracker, text: str, command: str) -> None:
+def test_a_conf_change_on_an_inconsistent_progress_tracker_raises_conf_change_error(
+    tracker: ProgressTracker, text: str, command: str
+) -> None:
     with pytest.raises(ConfChangeError) as caught:
         apply(tracker, command)
     assert str(caught.value) == text
@@ -216,7 +220,9 @@ def replicating(tracker: ProgressTracker) -> None:
         pytest.param(Configuration([4], [1, 2], [3], [2]), "leave", [2], id="leave joint"),
     ],
 )
-def test_remaining_members_keep_their_progress(before: Configuration, command: str, cloned: list[int]) -> None:
+def test_members_that_remain_after_a_conf_change_keep_their_progress(
+    before: Configuration, command: str, cloned: list[int]
+) -> None:
     tracker = tracker_of(before)
     replicating(tracker)
     untouched = describe(tracker)

@@ -96,7 +96,7 @@ def test_a_leader_takes_a_commit_index_from_votes_only_after_stepping_down():
 
 @BOTH_KINDS
 @pytest.mark.parametrize("commit", [1, 2], ids=["a write", "a change"])
-def test_a_candidate_gives_up_when_it_learns_of_a_membership_change(commit, pre):
+def test_a_candidate_steps_down_when_a_vote_rejection_commits_a_conf_change(commit, pre):
     node = host((1,), pre_vote=pre)
     node.storage.append([Entry(ENTRY_CONF_CHANGE_V2, 1, 2, encode_conf_change_v2(change("v4")))])
     node = node.restart()

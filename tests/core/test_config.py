@@ -190,7 +190,7 @@ def test_a_short_election_timeout_is_warned_about(election_tick: int, heard: lis
     assert listener.heard == heard
 
 
-def test_the_defaults_are_safe() -> None:
+def test_defaults_enable_pre_vote_check_quorum_safe_reads_and_size_limits() -> None:
     config = Config(id=1, storage=MemoryStorage())
     assert all(
         [
@@ -218,7 +218,7 @@ def test_the_defaults_are_safe() -> None:
     assert config.logger is logging.getLogger("pyraft")
 
 
-def test_every_node_draws_its_own_timeouts() -> None:
+def test_each_config_gets_its_own_differently_seeded_random_generator() -> None:
     one, other = Config(id=1, storage=MemoryStorage()), Config(id=2, storage=MemoryStorage())
     assert one.random is not other.random
     assert [one.random.randrange(2**40) for _ in range(3)] != [other.random.randrange(2**40) for _ in range(3)]
@@ -241,14 +241,14 @@ REFERENCE: dict[str, object] = {
 }
 
 
-def test_reference_defaults_turn_all_flags_and_size_limits_off() -> None:
+def test_etcd_compatible_defaults_turn_all_flags_and_size_limits_off() -> None:
     config = Config.reference_defaults(id=1, storage=MemoryStorage())
     assert {name: getattr(config, name) for name in REFERENCE} == REFERENCE
     assert config.logger is logging.getLogger("pyraft")
     assert config.random is not Config.reference_defaults(id=1, storage=MemoryStorage()).random
 
 
-def test_reference_defaults_keep_explicitly_given_options() -> None:
+def test_etcd_compatible_defaults_keep_explicitly_given_options() -> None:
     storage, chance, logger = MemoryStorage(), random.Random(3), NullLogger()
     given: dict[str, Any] = {
         "id": 7,

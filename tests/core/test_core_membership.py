@@ -167,7 +167,7 @@ def test_a_refused_conf_change_alone_does_not_trigger_a_ready() -> None:
     assert fresh.raw.ready().refused_conf_changes == (told,)
 
 
-def test_of_several_changes_in_a_message_the_first_is_taken() -> None:
+def test_only_the_first_conf_change_in_a_proposal_message_is_accepted() -> None:
     node = ready_leader()
     entries = [
         Entry(data=b"x"),
@@ -188,7 +188,7 @@ def test_of_several_changes_in_a_message_the_first_is_taken() -> None:
     )
 
 
-def test_validation_may_be_switched_off() -> None:
+def test_overlapping_conf_changes_are_accepted_with_validation_disabled() -> None:
     node = ready_leader(disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("v4"))
     node.raw.propose_conf_change(change("v5"))
@@ -271,7 +271,9 @@ def test_apply_conf_change_installs_and_returns_the_expected_config(
         pytest.param(ConfState(), change("v1 v2"), "zero-voter", id="joint with nobody"),
     ],
 )
-def test_an_impossible_change_changes_nothing(start: ConfState, wanted: ConfChangeV2 | None, text: str) -> None:
+def test_applying_an_invalid_conf_change_raises_and_keeps_the_config(
+    start: ConfState, wanted: ConfChangeV2 | None, text: str
+) -> None:
     node = host(conf_state=start)
     before = node.raw.export_state()
     with pytest.raises(ConfChangeError, match=text):
@@ -280,7 +282,7 @@ def test_an_impossible_change_changes_nothing(start: ConfState, wanted: ConfChan
     node.raw.tick()
 
 
-def test_applying_a_change_twice_is_harmless() -> None:
+def test_applying_the_same_add_voter_change_twice_adds_the_voter_once() -> None:
     """A node that starts again sees entries again that it has applied already."""
     node = host(voters=(1, 2))
     node.raw.apply_conf_change(change("v3"))

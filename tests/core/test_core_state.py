@@ -109,7 +109,7 @@ REBUILT = pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itsel
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("setting", SETTINGS)
-def test_exports_stay_unchanged_and_rebuilt_nodes_match_in_long_histories(setting: str, seed: int) -> None:
+def test_rebuilding_nodes_in_long_random_runs_alters_no_output_or_exported_state(setting: str, seed: int) -> None:
     """Through a long history, whatever is done afterwards to the node, or to one that was built from the export."""
     said = []
     for rebuilt in (False, True):
@@ -124,7 +124,7 @@ def test_exports_stay_unchanged_and_rebuilt_nodes_match_in_long_histories(settin
 @pytest.mark.long
 @settings(max_examples=5 * settings().max_examples)
 @given(st.sampled_from(sorted(SETTINGS)), st.integers(0, 3), st.booleans(), moves)
-def test_exported_states_stay_unchanged_in_short_histories(
+def test_exported_states_are_not_mutated_by_later_steps_of_short_random_runs(
     setting: str, seed: int, rebuilt: bool, history: list[Move]
 ) -> None:
     cluster = Witness(setting, seed, rebuilt)
@@ -205,7 +205,7 @@ def interaction_traces() -> list[Path]:
 @pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("path", interaction_traces(), ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_traces_replay_with_every_node_rebuilt_after_every_command(path: Path) -> None:
+def test_trace_output_is_unchanged_when_nodes_are_rebuilt_after_every_command(path: Path) -> None:
     environment = InteractionEnv()
     for directive in read_trace(path).directives:
         actual = environment.execute(directive.command)
@@ -252,7 +252,7 @@ def test_two_nodes_built_from_one_state_are_independent() -> None:
     assert other.export_state() == state
 
 
-def test_a_state_can_be_taken_between_a_ready_and_its_advance() -> None:
+def test_a_node_rebuilt_between_ready_and_advance_still_requires_advance() -> None:
     node = alone()
     storage = MemoryStorage()
     storage.append(node.ready().entries)

@@ -166,7 +166,7 @@ def _propose(node: Host) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
 @pytest.mark.parametrize("life", [follower_life, leader_life])
-def test_a_long_log_costs_no_more_than_a_short_one(
+def test_a_long_log_needs_the_same_number_of_storage_reads_as_a_short_log(
     life: Callable[[CountingHost], list[tuple[dict[str, int], int]]], async_storage_writes: bool
 ) -> None:
     short = life(CountingHost(SHORT, async_storage_writes=async_storage_writes))
@@ -175,7 +175,7 @@ def test_a_long_log_costs_no_more_than_a_short_one(
     assert any(entries_read for _, entries_read in long) is (life is leader_life)
 
 
-def test_the_steady_state_asks_the_storage_for_nothing() -> None:
+def test_steady_state_replication_makes_no_storage_reads() -> None:
     """Of a leader and of a follower: all that they need is still in memory."""
     for life in (_lead_on, _follow_on):
         node = CountingHost(SHORT)

@@ -41,7 +41,7 @@ for _ in range(300):
 
 
 @pytest.mark.parametrize("made", NESTED.values(), ids=list(NESTED))
-def test_deep_values_are_freed_without_harm(made: str) -> None:
+def test_freeing_deeply_nested_messages_does_not_corrupt_memory(made: str) -> None:
     script = "from raftpb import *\nfrom raftpb import decode_message\nimport gc\n"
     lines = "".join([f"    {line}\n" for line in made.strip().splitlines()])
     script += f"for _ in range(20):\n{lines}    del m\ngc.collect()\n"
@@ -67,7 +67,7 @@ def prepare(source: Path, function: str = "take_out_trashcan") -> str:
 
 
 @pytest.mark.checkout
-def test_take_out_trashcan_removes_the_macros_and_is_idempotent(tmp_path: Path) -> None:
+def test_the_build_strips_trashcan_macros_from_generated_c_idempotently(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nCPy_TRASHCAN_BEGIN(self, a_dealloc)\nclear(self);\nCPy_TRASHCAN_END(self)\n")
     made = prepare(source)
@@ -97,7 +97,7 @@ FINAL = """#include "__native_internal_group.h"
 
 
 @pytest.mark.checkout
-def test_take_out_checks_removes_only_the_null_checks_of_final_names(tmp_path: Path) -> None:
+def test_the_build_strips_null_checks_from_generated_c_only_for_final_constants(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text(FINAL)
     made = prepare(source, "take_out_checks")
@@ -110,7 +110,7 @@ def test_take_out_checks_removes_only_the_null_checks_of_final_names(tmp_path: P
 
 
 @pytest.mark.checkout
-def test_unrecognized_generated_final_name_checks_stop_the_build(tmp_path: Path) -> None:
+def test_unrecognized_null_checks_of_constants_in_generated_c_stop_the_build(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text(FINAL.replace("likely", "surely"))
     with pytest.raises(SystemExit, match="take_out_checks"):
@@ -131,7 +131,7 @@ Node_set_size(NodeObject *self, PyObject *value, void *closure)
 
 
 @pytest.mark.checkout
-def test_the_setter_of_a_property_gets_one_check_for_deletion(tmp_path: Path) -> None:
+def test_the_build_adds_one_guard_against_del_to_a_generated_property_setter(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text(SETTERS)
     made = prepare(source, "refuse_deletions")

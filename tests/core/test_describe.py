@@ -170,7 +170,7 @@ def test_an_undecodable_conf_change_is_described_as_malformed(kind: EntryType) -
     assert "malformed" in text
 
 
-def test_entries_have_a_line_each() -> None:
+def test_describe_entries_shows_one_line_per_entry() -> None:
     assert describe_entries([normal(1, 1), normal(2, 2, b"x")]) == '1/1 EntryNormal ""\n2/2 EntryNormal "x"\n'
     assert describe_entries([]) == ""
 
@@ -190,7 +190,9 @@ def silent(_data: bytes) -> str:
         pytest.param(silent, "1/1 EntryNormal", id="says nothing"),
     ],
 )
-def test_the_formatter_decides_how_data_looks(formatter: Callable[[bytes], str], text: str) -> None:
+def test_a_custom_formatter_renders_entry_data_in_entries_messages_and_readys(
+    formatter: Callable[[bytes], str], text: str
+) -> None:
     entry = normal(1, 1, b"foo")
     message = Message(MessageType.MsgApp, 2, 1, entries=[entry])
     assert describe_entry(entry, formatter) == text

@@ -70,18 +70,18 @@ def log_with_assigned_types(*types):
         ((None, 1, 7, b"0"), 1, 1),
     ],
 )
-def test_startup_infers_commits_only_from_recognized_conf_change_entry_types(types, commit, warnings, caplog):
+def test_entries_of_unknown_type_log_a_warning_and_do_not_advance_commit_at_startup(types, commit, warnings, caplog):
     node = RawNode(Config(id=1, storage=log_with_assigned_types(*types)))
     assert node.basic_status().hard_state.commit == commit
     assert caplog.text.count("has an unknown type") == warnings
 
 
-def test_applied_normal_entries_with_numbered_types_need_no_conf_state():
+def test_startup_does_not_mistake_applied_entries_of_int_type_0_for_conf_changes():
     node = RawNode(Config(id=1, storage=log_with_assigned_types(0, 0), applied=3))
     assert node.basic_status().applied == 3
 
 
-def test_a_hard_state_with_text_is_refused_for_its_type():
+def test_a_stored_hard_state_with_a_str_term_raises_storage_error():
     log = MemoryStorage()
     log.set_hard_state(HardState("2"))
     with pytest.raises(StorageError, match="holds a value of type str; expected int"):

@@ -68,7 +68,7 @@ def test_a_sync_ready_may_hold_the_same_entries_to_persist_and_to_apply() -> Non
     assert [entry.index for entry in ready.committed_entries] == [1, 2]
 
 
-def test_asynchronously_entries_are_applied_once_they_are_durable() -> None:
+def test_with_async_writes_committed_entries_are_applied_only_once_durable() -> None:
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1, 1]), 2))
     ready = node.begin()
@@ -143,7 +143,7 @@ def test_a_full_batch_of_committed_entries_blocks_the_next_until_applied() -> No
 
 
 @MODES
-def test_applying_resumes_after_config_applied_on_restart(async_storage_writes: bool) -> None:
+def test_a_restarted_node_applies_only_entries_above_the_configured_applied_index(async_storage_writes: bool) -> None:
     node = host((1,) * 5, commit=4, applied=2, async_storage_writes=async_storage_writes)
     node.settle()
     assert [entry.index for entry in node.applied] == [3, 4]
@@ -201,7 +201,7 @@ def test_a_heartbeat_response_does_not_wait_for_the_disk() -> None:
     assert [m.type for m in ready.messages] == [MSG_HEARTBEAT_RESP, MSG_STORAGE_APPEND]
 
 
-def test_a_leader_sends_while_it_writes() -> None:
+def test_a_leader_sends_appends_before_its_own_async_write_finishes() -> None:
     node = leader(async_storage_writes=True)
     follow(node, 2, 3)
     node.raw.propose(b"x")
@@ -215,7 +215,9 @@ def test_a_leader_sends_while_it_writes() -> None:
 
 @MODES
 @pytest.mark.parametrize("reject", [False, True], ids=["granted", "refused"])
-def test_votes_wait_for_the_disk_granted_or_not(reject: bool, async_storage_writes: bool) -> None:
+def test_vote_grants_and_rejections_are_sent_only_after_the_hard_state_is_persisted(
+    reject: bool, async_storage_writes: bool
+) -> None:
     node = host((1,), async_storage_writes=async_storage_writes)
     node.raw.step(vote_for(2, (0, 0) if reject else (1, 1)))
     ready = node.raw.ready()

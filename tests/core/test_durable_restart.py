@@ -66,7 +66,7 @@ def follow(node, log, machine):
         node.advance()
 
 
-def test_the_documented_restart_recovers_from_a_crash_after_any_write():
+def test_the_documented_restart_restores_data_and_voters_after_a_crash_at_any_write():
     names = {"RawNode": RawNode, "Config": Config}
     exec(code_of(PAGE, "restart.py"), names)
     for writes in count():
@@ -93,7 +93,7 @@ def start(conf_state, *entries):
     ("conf_state", "entries"),
     [(ConfState(), []), (ConfState(), [change(ConfChangeType.ConfChangeAddNode, 3, 6)]), (ConfState([1]), [])],
 )
-def test_members_from_before_the_snapshot_are_refused(conf_state, entries):
+def test_restart_with_a_conf_state_older_than_the_snapshot_raises_config_error(conf_state, entries):
     with pytest.raises(ConfigError, match="restore the snapshot first"):
         start(conf_state, *entries)
 

@@ -141,7 +141,7 @@ def test_an_ineligible_node_does_not_campaign_on_election_timeout(node: Host) ->
 
 
 @given(election_tick=st.integers(2, 30), seed=st.integers(1, 1000))
-def test_the_time_out_is_random_within_its_bounds(election_tick: int, seed: int) -> None:
+def test_the_election_timeout_is_between_one_and_two_times_election_tick(election_tick: int, seed: int) -> None:
     node = host(election_tick=election_tick, id=seed, voters=(seed, 1001))
     timeout = node.raw.basic_status().randomized_election_timeout
     assert election_tick <= timeout < 2 * election_tick
@@ -153,7 +153,7 @@ def test_the_time_out_is_random_within_its_bounds(election_tick: int, seed: int)
     assert node.role is PRE_CANDIDATE
 
 
-def test_the_time_out_is_drawn_anew_in_each_term() -> None:
+def test_the_election_timeout_is_randomized_again_in_each_term() -> None:
     node = host(election_tick=100, pre_vote=False)
     drawn = set()
     for term in range(1, 12):
@@ -179,7 +179,7 @@ def test_a_candidate_whose_time_is_up_tries_again_in_the_next_term() -> None:
     assert [(m.to, m.term) for m in requests] == [(2, 2), (3, 2)]
 
 
-def test_a_pre_candidate_whose_time_is_up_asks_again_in_the_same_term() -> None:
+def test_a_pre_candidate_resends_pre_votes_on_timeout_without_raising_its_term() -> None:
     """The clock has gone on: becoming pre-candidate does not wind it up."""
     node = host()
     timeout = node.raw.basic_status().randomized_election_timeout
@@ -226,7 +226,7 @@ def test_from_campaign_to_apply_a_lone_voter_needs_three_readys() -> None:
     assert [len(ready.committed_entries) for ready in readys] == [0, 0, 1]
 
 
-def test_pre_votes_lead_to_an_election() -> None:
+def test_a_pre_vote_quorum_starts_a_real_election_in_the_next_term() -> None:
     node = host((1, 1), vote=2)
     node.raw.campaign()
     requests = node.settle()
@@ -277,7 +277,7 @@ def test_a_candidate_wins_or_loses_only_once_the_quorum_is_decided(
     assert (node.role, node.term) == (role, 1)
 
 
-def test_the_first_answer_of_a_voter_counts() -> None:
+def test_a_vote_granted_after_a_rejection_by_the_same_voter_is_not_counted() -> None:
     node = host(voters=(1, 2, 3), pre_vote=False)
     node.raw.campaign()
     node.step(voted(1, True), voted(1))
@@ -402,7 +402,7 @@ def test_a_node_at_term_0_sends_no_pre_vote_rejection() -> None:
     assert node.term == 0
 
 
-def test_a_vote_given_puts_an_election_off_and_a_pre_vote_does_not() -> None:
+def test_granting_a_vote_resets_the_election_timer_but_a_pre_vote_does_not() -> None:
     for pre in (False, True):
         node = _voter()
         node.tick(8)
@@ -410,7 +410,7 @@ def test_a_vote_given_puts_an_election_off_and_a_pre_vote_does_not() -> None:
         assert node.raw.export_state().election_elapsed == (8 if pre else 0)
 
 
-def test_a_vote_waits_for_the_disk() -> None:
+def test_the_ready_that_grants_a_vote_has_the_hard_state_and_must_sync() -> None:
     node = _voter()
     node.raw.step(vote_for(4, (2, 3)))
     ready = node.raw.ready()
@@ -437,7 +437,7 @@ def test_stepping_down_in_a_term_does_not_forget_the_vote() -> None:
 
 
 @pytest.mark.parametrize("id", [1, 4], ids=["learner", "stranger"])
-def test_learners_vote(id: int) -> None:
+def test_a_learner_or_non_member_grants_a_vote_request(id: int) -> None:
     """It may be a voter without knowing it yet."""
     node = host(id=id, voters=(2, 3), learners=(1,))
     assert not only(node.step(vote_for(1, (0, 0), to=id))).reject
@@ -448,7 +448,7 @@ def test_learners_vote(id: int) -> None:
 
 @pytest.mark.parametrize("pre", [False, True], ids=["vote", "pre-vote"])
 @pytest.mark.parametrize("role", [FOLLOWER, LEADER], ids=str)
-def test_a_live_leader_makes_votes_be_ignored(role: Role, pre: bool) -> None:
+def test_vote_requests_are_ignored_while_the_current_leader_is_active(role: Role, pre: bool) -> None:
     node = leader() if role is LEADER else host(term=1)
     if role is FOLLOWER:
         node.step(heartbeat(1))
@@ -470,7 +470,7 @@ def test_the_lease_ends_after_election_tick_not_the_randomized_timeout() -> None
 
 
 @pytest.mark.parametrize("check_quorum", [False, True], ids=["no check-quorum", "leader forgotten"])
-def test_without_a_lease_votes_are_answered(check_quorum: bool) -> None:
+def test_a_follower_grants_a_vote_without_check_quorum_or_after_forget_leader(check_quorum: bool) -> None:
     node = host(term=1, check_quorum=check_quorum)
     node.step(heartbeat(1))
     if check_quorum:
@@ -569,7 +569,7 @@ def test_without_check_quorum_an_isolated_leader_stays_leader() -> None:
 # Scenarios
 
 
-def test_a_node_that_was_cut_off_does_not_disturb_the_others() -> None:
+def test_with_pre_vote_a_rejoining_node_changes_neither_leader_nor_term() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.isolate(3)
@@ -635,7 +635,7 @@ def test_a_candidate_with_a_longer_log_of_an_older_term_loses() -> None:
     assert all(each.data() == [b"x"] for each in cluster.hosts.values())
 
 
-def test_the_own_vote_that_becomes_durable_late_does_not_count_in_another_term() -> None:
+def test_a_self_vote_persisted_after_a_term_change_is_ignored() -> None:
     """A Ready may be advanced after its election is over."""
     node = host(pre_vote=False)
     node.raw.campaign()

@@ -132,7 +132,7 @@ def serves(nodes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pair", [*STALLED[:2], (0, 1, 1), (1, 1, 1)], ids=str)
-def test_a_leader_is_elected_at_each_step_of_some_changes(pair):
+def test_a_leader_is_elected_after_a_fault_at_any_step_of_selected_voter_changes(pair):
     assert list(Change(*pair).stalls()) == []
 
 
@@ -145,5 +145,5 @@ def test_without_commit_in_votes_elections_can_stall_during_a_conf_change(pair):
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("pair", PAIRS, ids=str)
-def test_a_leader_is_elected_at_each_step_of_every_change(pair):
+def test_a_leader_is_elected_after_a_fault_at_any_step_of_every_voter_change(pair):
     assert list(Change(*pair).stalls()) == []

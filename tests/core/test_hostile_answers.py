@@ -63,7 +63,7 @@ def test_a_reject_hint_is_capped_at_the_rejected_index(hint: int) -> None:
     assert node.progress(2).next == refused
 
 
-def test_a_follower_that_hints_at_the_end_of_its_log_is_caught_up() -> None:
+def test_a_reject_hint_above_the_probed_index_moves_the_probe_back_by_one_entry() -> None:
     """Raft before 3.5, with a tail of another leader's entries: each refusal brings the leader one entry further."""
     node = in_role(LEADER)
     node.step(beat_back(TERM))
@@ -210,7 +210,7 @@ def test_unsolicited_vote_responses_are_ignored(m: Message, waiting: Role | None
         assert (node.raw.export_state() == before) is (role is not waiting)
 
 
-def test_a_vote_counts_once() -> None:
+def test_duplicate_votes_from_one_voter_count_once() -> None:
     node = host(voters=(1, 2, 3, 4, 5), pre_vote=False)
     node.raw.campaign()
     node.step(voted(1), voted(1), voted(1))

@@ -281,7 +281,9 @@ MODES = pytest.mark.parametrize("async_storage_writes", [False, True], ids=["syn
 @MODES
 @pytest.mark.parametrize("role", ROLES)
 @given(random=st.randoms(use_true_random=False), count=st.integers(1, 10))
-def test_no_message_makes_a_node_fail(role: Role, async_storage_writes: bool, random: Random, count: int) -> None:
+def test_a_node_still_applies_entries_after_short_sequences_of_random_messages(
+    role: Role, async_storage_writes: bool, random: Random, count: int
+) -> None:
     bombard(in_role(role, async_storage_writes=async_storage_writes), random, count)
 
 
@@ -289,7 +291,9 @@ def test_no_message_makes_a_node_fail(role: Role, async_storage_writes: bool, ra
 @pytest.mark.histories
 @MODES
 @pytest.mark.parametrize("role", ROLES)
-def test_a_node_survives_long_sequences_of_random_messages(role: Role, async_storage_writes: bool) -> None:
+def test_a_node_still_applies_entries_after_long_sequences_of_random_messages(
+    role: Role, async_storage_writes: bool
+) -> None:
     for seed in range(150):
         try:
             bombard(in_role(role, async_storage_writes=async_storage_writes), Random(seed), 20)
@@ -298,7 +302,7 @@ def test_a_node_survives_long_sequences_of_random_messages(role: Role, async_sto
             raise
 
 
-def test_a_node_survives_corrupted_encoded_messages() -> None:
+def test_a_node_still_applies_entries_after_corrupted_encoded_messages() -> None:
     random = Random(1)
     for _ in range(200):
         node = in_role(random.choice(list(Role)))
@@ -317,7 +321,7 @@ def test_a_node_survives_corrupted_encoded_messages() -> None:
 
 
 @given(data=st.binary(max_size=60))
-def test_a_node_survives_messages_decoded_from_random_bytes(data: bytes) -> None:
+def test_a_node_still_applies_entries_after_a_message_decoded_from_random_bytes(data: bytes) -> None:
     node = in_role(FOLLOWER)
     try:
         m = decode_message(data)

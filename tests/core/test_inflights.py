@@ -75,7 +75,7 @@ def test_window_of_unlimited_capacity_can_be_created_and_used() -> None:
     assert window.entries() == [(1, 1)]
 
 
-def test_order_survives_growing_while_the_ring_is_wrapped() -> None:
+def test_inflight_messages_keep_their_order_when_a_wrapped_ring_buffer_grows() -> None:
     window = filled(16, 1, 2, 3, 4)
     window.free_le(2)
     for index in (5, 6, 7, 8, 9):
@@ -103,7 +103,7 @@ def test_clone_is_equal_and_independent() -> None:
     assert twin == filled(3, 2, 3, 4)
 
 
-def test_equality_is_about_contents_and_limits() -> None:
+def test_windows_are_equal_only_with_the_same_messages_and_limits() -> None:
     wrapped = filled(4, 1, 2, 3)
     wrapped.free_le(1)
     assert wrapped == filled(4, 2, 3)
@@ -177,7 +177,7 @@ class InflightsMachine(RuleBasedStateMachine):
 TestInflightsMachine = InflightsMachine.TestCase
 
 
-def test_extend_newest_needs_a_message_in_the_window() -> None:
+def test_extending_the_newest_message_raises_on_an_empty_window() -> None:
     window = Inflights(4)
     assert (window.newest_index(), window.newest_bytes()) == (0, 0)
     with pytest.raises(InvariantError, match="is not in the window"):

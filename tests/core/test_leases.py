@@ -75,7 +75,7 @@ def test_heartbeat_responses_renew_the_lease() -> None:
     assert node.raw.basic_status().pending_reads == 0
 
 
-def test_without_a_lease_a_read_asks_a_quorum() -> None:
+def test_without_a_lease_a_read_waits_for_a_heartbeat_quorum() -> None:
     node = _lessor()
     node.raw.read_index(b"asked")
     context = of_type(node.settle(), MSG_HEARTBEAT)[0].context
@@ -300,19 +300,19 @@ def test_forget_leader_is_refused_where_reads_are_answered_by_lease() -> None:
 # The two parts by themselves
 
 
-def test_lease_promise_begins_with_its_full_duration_and_the_leader_id() -> None:
+def test_a_new_promise_not_to_vote_records_the_leader_and_starts_a_full_countdown() -> None:
     promise = LeasePromise(3, False)
     assert not promise.is_running()
     promise.begin(2)
     assert (promise.ticks_left, promise.leader, promise.is_running()) == (3, 2, True)
 
 
-def test_lease_promise_at_startup_has_its_full_duration_and_no_leader() -> None:
+def test_a_restarted_node_promises_not_to_vote_for_a_full_lease_with_no_known_leader() -> None:
     promise = LeasePromise(3, True)
     assert (promise.ticks_left, promise.leader) == (3, 0)
 
 
-def test_a_lease_runs_from_the_oldest_tick_of_the_round_that_was_confirmed() -> None:
+def test_lease_expiry_counts_from_the_send_tick_of_the_last_confirmed_heartbeat_round() -> None:
     lease = LeaderLease(10, True, True, True)
     lease.add_round(1, 100)
     lease.add_round(4, 103)
@@ -332,7 +332,7 @@ def test_lease_needs_one_heartbeat_round_per_tick_and_drops_expired_rounds() -> 
         assert len(lease.rounds) <= 2
 
 
-def test_a_lease_of_two_ticks_or_less_never_runs() -> None:
+def test_a_lease_of_two_ticks_is_already_expired_when_confirmed() -> None:
     lease = LeaderLease(2, True, True, True)
     lease.add_round(1, 5)
     lease.confirm(1)

@@ -107,7 +107,7 @@ def test_log_ignores_stored_entries_beyond_its_last_index() -> None:
     assert (log.last_index(), log.term_or_unknown(3), log.term_or_unknown(4)) == (2, UNKNOWN, UNKNOWN)
 
 
-def test_a_storage_that_has_lost_its_last_term_is_an_error() -> None:
+def test_last_term_raises_invariant_error_if_storage_lost_the_last_entry() -> None:
     storage = stored(1, 1)
     log = log_of(storage)
     storage.apply_snapshot(snapshot(9, 4))
@@ -291,7 +291,7 @@ def test_entries_covered_by_a_pending_snapshot_are_unavailable() -> None:
     assert [log.term_or_unknown(index) for index in (2, 3, 4, 5)] == [UNKNOWN, 2, 2, UNKNOWN]
 
 
-def test_the_snapshot_to_send_is_the_newest() -> None:
+def test_log_returns_a_pending_snapshot_in_preference_to_the_stored_snapshot() -> None:
     storage = stored(1, 1)
     storage.create_snapshot(2, ConfState((1,)), b"")
     log = log_of(storage)
@@ -322,7 +322,7 @@ class CountingList(list[Entry]):
         return super().__getitem__(at)
 
 
-def test_the_steady_state_asks_the_storage_nothing() -> None:
+def test_steady_state_append_commit_and_apply_make_no_storage_reads() -> None:
     """Append, write, commit, apply, and answer for the entry before: all from memory."""
     storage = CountingStorage(stored(1))
     log = RaftLog(reader_of(storage), NO_LIMIT)

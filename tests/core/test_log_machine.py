@@ -105,7 +105,7 @@ def test_pending_snapshot_blocks_applying_later_entries() -> None:
     assert log.next_committed(True) == run(6, 2)
 
 
-def test_an_entry_that_was_compacted_too_early_is_an_error() -> None:
+def test_an_entry_compacted_before_being_applied_raises_invariant_error() -> None:
     storage = stored(1, 1, 1)
     log = log_of(storage, committed=3)
     storage.compact(2)

@@ -120,7 +120,7 @@ def test_unexpected_storage_exception_propagates_unchanged(question: str, error:
 
 
 @pytest.mark.parametrize("answer", [None, b"state"])
-def test_a_leader_reports_a_storage_that_gives_no_snapshot_for_a_follower(answer: object) -> None:
+def test_leader_raises_storage_error_if_the_stored_snapshot_has_the_wrong_type(answer: object) -> None:
     memory = MemoryStorage()
     memory.apply_snapshot(Snapshot(b"state", SnapshotMetadata(ConfState((1,), (2,)), 5, 1)))
     memory.set_hard_state(HardState(1, 0, 5))
@@ -138,7 +138,7 @@ def test_a_leader_reports_a_storage_that_gives_no_snapshot_for_a_follower(answer
         node.step(Message(MSG_APP_RESP, 1, 2, 2, index=5, reject=True))
 
 
-def test_entries_that_are_missing_are_an_error_of_the_storage() -> None:
+def test_unavailable_error_from_storage_entries_propagates_to_the_caller() -> None:
     with pytest.raises(UnavailableError):
         ASKED["entries"](adapter(UnavailableError()))
 

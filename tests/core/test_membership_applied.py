@@ -83,7 +83,7 @@ def test_removed_leader_commits_entries_acknowledged_before_its_removal() -> Non
     assert node.commit == 3
 
 
-def test_a_demoted_leader_that_stays_takes_proposals() -> None:
+def test_demoted_leader_commits_proposals_without_step_down_on_removal() -> None:
     node = ready_leader(step_down_on_removal=False)
     node.raw.propose_conf_change(change("l1"))
     commit(node)
@@ -94,7 +94,7 @@ def test_a_demoted_leader_that_stays_takes_proposals() -> None:
     assert node.data() == [b"x"]
 
 
-def test_a_removed_leader_that_stays_ignores_its_own_acknowledgements() -> None:
+def test_removed_leader_does_not_count_its_own_ack_toward_commit() -> None:
     for async_storage_writes in (False, True):
         node = ready_leader(step_down_on_removal=False, async_storage_writes=async_storage_writes)
         node.raw.propose(b"x")
@@ -131,7 +131,7 @@ def test_the_last_voter_cannot_be_removed() -> None:
         pytest.param("", change("r1 l1 r2 l2 r3 l3"), "removed all voters", id="everybody becomes a learner"),
     ],
 )
-def test_a_change_that_could_not_be_applied_is_refused_by_the_leader(
+def test_leader_refuses_a_conf_change_that_removes_all_voters_or_reenters_joint(
     start: str, asked: ConfChangeV2, reason: str
 ) -> None:
     cluster = Cluster()
@@ -165,7 +165,7 @@ def test_nodes_skip_an_invalid_change_committed_with_validation_disabled() -> No
 # Learners
 
 
-def test_a_learner_is_brought_up_to_date_and_promoted() -> None:
+def test_new_learner_catches_up_and_counts_toward_the_quorum_only_once_promoted() -> None:
     cluster = Cluster((1,))
     cluster.elect(1)
     cluster.propose(1, b"a", b"b")
@@ -207,7 +207,7 @@ def test_a_demoted_voter_stops_campaigning() -> None:
         max_size=8,
     )
 )
-def test_all_members_come_to_the_same_configuration(
+def test_all_members_agree_on_the_configuration_after_random_conf_changes(
     script: list[tuple[list[str], ConfChangeTransition]],
 ) -> None:
     """Whatever is asked for: refused, impossible or applied, everybody who is left agrees and goes on."""

@@ -227,7 +227,7 @@ def test_append_replaces_the_overlapping_tail_and_skips_compacted_entries(given:
         pytest.param(NO_LIMIT, 3, id="all, without"),
     ],
 )
-def test_entries_are_cut_before_the_first_that_does_not_fit(limit: int, count: int) -> None:
+def test_entries_returns_the_prefix_within_max_size_but_at_least_one_entry(limit: int, count: int) -> None:
     assert example().entries(6, 9, limit) == run(6, 2, 2, 2)[:count]
 
 
@@ -344,7 +344,7 @@ TestMemoryStorageMachine = MemoryStorageMachine.TestCase
 
 
 @pytest.mark.parametrize("view", [lambda state: state, memoryview], ids=["bytearray", "memoryview"])
-def test_a_snapshot_does_not_change_with_its_buffer(view) -> None:
+def test_mutating_the_buffer_passed_to_create_snapshot_does_not_change_the_snapshot(view) -> None:
     storage, state = MemoryStorage(), bytearray(b"old")
     storage.append(run(1, 1))
     storage.create_snapshot(1, MEMBERS, view(state))

@@ -102,7 +102,7 @@ def test_concurrent_calls_act_as_if_one_came_after_the_other(first):
             assert race(first, second, line)[0] in (in_order, reversed_order), f"{second} at line {line}"
 
 
-def test_a_call_blocks_neither_its_own_thread_nor_another_storage():
+def test_append_in_progress_blocks_neither_reentrant_reads_nor_other_storages():
     log, other_log, seen = filled(), filled(), set()
 
     def read_both():
@@ -119,7 +119,7 @@ def test_a_call_blocks_neither_its_own_thread_nor_another_storage():
 
 
 @pytest.mark.parametrize("clone", [copy.deepcopy, lambda log: pickle.loads(pickle.dumps(log))], ids=["copy", "pickle"])
-def test_a_used_storage_can_be_copied(clone):
+def test_compacted_storage_keeps_its_contents_through_deepcopy_and_pickle(clone):
     log = filled()
     log.compact(3)
     assert content(clone(log)) == content(log)

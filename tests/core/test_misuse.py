@@ -194,7 +194,7 @@ def test_tick_rejects_a_negative_or_non_integer_count(count: Any, error: type[Ex
 
 
 @pytest.mark.parametrize("count", [100, 10**6, MAX_INTEGER, 10**30])
-def test_a_long_pause_brings_no_more_than_one_election(count: int) -> None:
+def test_tick_with_a_huge_count_starts_at_most_one_election(count: int) -> None:
     made = lone()
     made.raw.tick(count)
     assert made.term == 1
@@ -215,7 +215,7 @@ def test_tick_of_zero_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("data", ["text", None, 3, [1, 2], object()], ids=["text", "None", "int", "list", "object"])
-def test_propose_takes_bytes(data: Any) -> None:
+def test_propose_raises_type_error_for_non_bytes_data(data: Any) -> None:
     unchanged(
         leading(),
         lambda made: made.raw.propose(data),
@@ -261,7 +261,7 @@ def test_dropped_proposal_raises_with_the_drop_reason(make: Make, reason: DropRe
     assert error.reason is reason
 
 
-def test_a_proposal_may_be_as_large_as_the_limit() -> None:
+def test_proposal_is_accepted_at_max_entry_size_and_dropped_one_byte_above() -> None:
     made = leading(max_entry_size=8)
     made.raw.propose(bytes(8))
     error = unchanged(made, lambda made: made.raw.propose(bytes(9)), ProposalDroppedError, r"Config\.max_entry_size")
@@ -357,7 +357,7 @@ def test_conf_change_with_a_negative_change_id_is_rejected() -> None:
         ),
     ],
 )
-def test_a_change_that_the_leader_refuses_becomes_an_empty_entry(make: Make, asked: Any, reason: str) -> None:
+def test_a_conf_change_that_the_leader_refuses_becomes_an_empty_entry(make: Make, asked: Any, reason: str) -> None:
     made = make()
     index = made.last + 1
     made.raw.propose_conf_change(asked)

@@ -279,7 +279,7 @@ def test_second_ready_before_advance_raises_misuse_error() -> None:
     made.raw.ready()
 
 
-def test_advance_needs_a_ready() -> None:
+def test_advance_without_a_ready_raises_misuse_error() -> None:
     made = leading()
     text = r"^advance\(\) without a Ready; call ready\(\) first$"
     unchanged(made, lambda made: made.raw.advance(), MisuseError, text)
@@ -372,7 +372,7 @@ def test_matching_storage_append_response_marks_entries_stable() -> None:
 
 
 @pytest.mark.parametrize("make", [leaderless, follower, candidate, leading, removed, joint])
-def test_a_status_never_fails(make: Make) -> None:
+def test_status_does_not_raise_on_a_follower_candidate_leader_or_removed_node(make: Make) -> None:
     made = make()
     assert made.raw.status().id == made.raw.basic_status().id == 1
 

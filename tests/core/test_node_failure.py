@@ -68,7 +68,7 @@ CALLS: dict[str, Callable[[RawNode], object]] = {
 """Everything that can be asked of a node but its status."""
 
 
-def test_calls_table_lists_every_raw_node_method_that_a_failed_node_refuses() -> None:
+def test_failed_node_tests_cover_all_raw_node_methods_but_status_and_from_state() -> None:
     methods = {name for name in dir(RawNode) if not name.startswith("_") and callable(getattr(RawNode, name))}
     assert set(CALLS) == methods - {"status", "basic_status", "from_state"}
 
@@ -486,7 +486,7 @@ def test_uncaught_reentrancy_error_in_a_callback_stops_the_node(during: str) -> 
     check_dead(made.raw, raised.value)
 
 
-def test_calls_from_another_thread_are_refused_while_one_is_under_way() -> None:
+def test_concurrent_raw_node_call_from_another_thread_raises_misuse_error() -> None:
     made = restarted()
     met: list[BaseException] = []
 

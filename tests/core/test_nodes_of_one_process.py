@@ -59,7 +59,7 @@ def test_writes_replicate_in_order_over_mixed_direct_and_channel_delivery(count:
     assert {node.status().anomalies.refused_messages for node in group.nodes.values()} == {0}
 
 
-def test_a_snapshot_comes_to_a_node_of_the_same_process() -> None:
+def test_new_learner_in_the_same_process_catches_up_from_a_snapshot() -> None:
     group = NearGroup(3)
     group.write(b"a")
     group.driven[1].make_snapshot(b"a")

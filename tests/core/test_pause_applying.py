@@ -39,7 +39,7 @@ def test_resume_applying_answers_a_waiting_read_on_an_idle_node(is_async: bool) 
 
 
 @pytest.mark.parametrize(("joins", "calls"), [(False, 3), (True, 1)])
-def test_joins_batches_merges_paused_batches_into_one_apply_call(joins: bool, calls: int) -> None:
+def test_batches_queued_during_a_pause_are_applied_in_one_call_if_joining_is_enabled(joins: bool, calls: int) -> None:
     group = Group(is_async=True)
     driven, app = group.driven[2], group.apps[2]
     driven.joins_batches = joins
@@ -125,7 +125,7 @@ def test_snapshot_write_waits_for_the_rest_of_a_partly_applied_batch() -> None:
     assert lone.app.state == [b"a", b"b", b"c", b"d", b"e"]
 
 
-def test_entries_after_stop_applying_at_are_redelivered_in_order() -> None:
+def test_rest_of_a_batch_is_redelivered_in_order_when_the_application_stops_midway() -> None:
     class OneAtATime(Duties):
         def apply(self, entries):
             applied.append(entries[0].index)

@@ -172,7 +172,7 @@ def test_nothing_is_sent_to_a_follower_that_waits_for_a_snapshot(count: int) -> 
         pytest.param(3, 4, 9, False, id="nothing above what it was told"),
     ],
 )
-def test_can_bump_commit_needs_commit_and_sent_entries_above_sent_commit(
+def test_commit_update_is_due_only_if_commit_and_last_sent_index_exceed_sent_commit(
     sent_commit: int, next: int, index: int, could: bool
 ) -> None:
     assert make(REPLICATE, 0, next, sent_commit=sent_commit).can_bump_commit(index) is could

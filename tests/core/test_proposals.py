@@ -65,7 +65,7 @@ def test_proposed_data_is_stored_as_immutable_bytes(data: bytes | bytearray | me
     assert type(node.applied[-1].data) is bytes
 
 
-def test_empty_data_is_a_proposal_too() -> None:
+def test_an_empty_proposal_is_appended_and_applied() -> None:
     node = leader(voters=(1,))
     node.settle()
     node.raw.propose(b"")
@@ -93,7 +93,7 @@ def test_leader_does_not_mutate_the_proposal_message() -> None:
 # Passed on
 
 
-def test_a_follower_passes_a_proposal_on() -> None:
+def test_a_follower_forwards_a_proposal_to_the_leader() -> None:
     node = host(term=1)
     node.step(heartbeat(1))
     node.raw.propose(b"x")
@@ -172,7 +172,9 @@ def _full() -> Host:
         pytest.param(_full, DropReason.UNCOMMITTED_LIMIT, id="too much uncommitted"),
     ],
 )
-def test_a_dropped_proposal_leaves_no_trace(make: Callable[[], Host], reason: DropReason) -> None:
+def test_a_dropped_proposal_raises_with_its_reason_and_leaves_the_state_unchanged(
+    make: Callable[[], Host], reason: DropReason
+) -> None:
     node = make()
     before = node.raw.export_state()
     with pytest.raises(ProposalDroppedError) as caught:

@@ -83,7 +83,7 @@ def test_new_messages_entries_snapshots_or_state_changes_produce_a_ready(
     assert node.raw.ready().is_empty()
 
 
-def test_read_states_make_a_ready() -> None:
+def test_a_read_state_alone_makes_has_ready_true() -> None:
     node = leader(voters=(1,))
     node.settle()
     node.raw.read_index(b"r")
@@ -191,7 +191,7 @@ def test_ready_omits_self_addressed_messages() -> None:
     assert [m.to for m in node.raw.ready().messages] == [2, 3]
 
 
-def test_a_ready_is_not_changed_by_what_comes_after_it() -> None:
+def test_a_returned_ready_is_not_mutated_by_later_steps_or_ticks() -> None:
     node = follower()
     node.raw.step(append(1, (1, 2), log_of([1, 1], 3), 4))
     ready = node.raw.ready()
@@ -220,7 +220,7 @@ def test_node_accepts_input_between_ready_and_advance() -> None:
     assert [entry.index for entry in ready.committed_entries] == [2]
 
 
-def test_advance_may_make_the_next_ready() -> None:
+def test_advance_on_a_single_voter_produces_a_ready_with_the_committed_entry() -> None:
     node = leader(voters=(1,))
     node.settle()
     node.raw.propose(b"x")
@@ -269,7 +269,7 @@ def test_bootstrap_commits_one_conf_change_per_peer_and_sets_the_voters() -> Non
 
 
 @pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
-def test_founding_members_elect_a_leader(async_storage_writes: bool) -> None:
+def test_bootstrapped_peers_elect_a_leader_and_apply_a_proposal(async_storage_writes: bool) -> None:
     cluster = Cluster(async_storage_writes=async_storage_writes)
     for id in (1, 2, 3):
         cluster.hosts[id] = Host(config_of(id, MemoryStorage(), **cluster.knobs))
@@ -315,7 +315,7 @@ def test_restart_does_not_redeliver_entries_up_to_the_applied_index() -> None:
 
 
 @pytest.mark.parametrize("commit", [2, 3, 4], ids=["commit index behind it", "at it", "after it"])
-def test_a_restart_begins_after_the_snapshot_although_the_log_reaches_further_back(commit: int) -> None:
+def test_restart_applies_only_entries_after_the_snapshot_even_if_older_entries_remain(commit: int) -> None:
     """The configuration is that of the snapshot: changes before it must not be made once more."""
     node = host((1,) * 5, voters=(1,), commit=commit)
     node.storage.create_snapshot(3, ConfState((1, 2)), b"state")
@@ -326,7 +326,7 @@ def test_a_restart_begins_after_the_snapshot_although_the_log_reaches_further_ba
     assert [entry.index for entry in node.raw.ready().committed_entries] == list(range(4, commit + 1))
 
 
-def test_a_restart_remembers_what_was_written_and_nothing_else() -> None:
+def test_restart_keeps_the_hard_state_and_loses_unpersisted_entries() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.propose(1, b"a")
@@ -352,7 +352,7 @@ def test_cluster_keeps_its_data_and_commits_after_all_nodes_restart() -> None:
     assert all(each.data() == [b"a", b"b", b"c"] for each in cluster.hosts.values())
 
 
-def test_a_commit_index_that_was_not_written_is_learned_again() -> None:
+def test_entries_commit_after_a_restart_with_a_stored_commit_index_of_zero() -> None:
     node = leader(voters=(1, 2))
     node.raw.propose(b"x")
     node.settle()
@@ -400,7 +400,7 @@ def test_follower_status_has_the_configuration_but_no_progress() -> None:
     assert status.to_json().endswith('"progress":{},"leadtransferee":"0"}')
 
 
-def test_a_status_does_not_change_with_its_node() -> None:
+def test_a_returned_status_is_unaffected_by_later_changes_to_the_node() -> None:
     node = leader()
     status = node.raw.status()
     shown = repr(status)

@@ -96,7 +96,7 @@ def test_read_index_includes_committed_but_unapplied_entries() -> None:
     assert node.read_states == [ReadState(2, b"r")]
 
 
-def test_a_confirmation_holds_for_all_reads_before_it() -> None:
+def test_a_heartbeat_quorum_for_one_read_also_releases_all_earlier_reads() -> None:
     """Reads are numbered; what was lost on the way needs no repetition."""
     node = ready_leader()
     for context in (b"a", b"b", b"c"):
@@ -138,7 +138,7 @@ def test_read_needs_confirmation_by_three_of_five_voters() -> None:
     assert len(node.read_states) == 1
 
 
-def test_learners_confirm_nothing() -> None:
+def test_heartbeat_responses_from_learners_do_not_count_toward_the_read_quorum() -> None:
     node = leader(voters=(1, 2, 3), learners=(4, 5))
     follow(node, 2)
     node.raw.read_index(b"r")
@@ -147,7 +147,7 @@ def test_learners_confirm_nothing() -> None:
     assert node.read_states == []
 
 
-def test_a_joint_configuration_confirms_with_both_halves() -> None:
+def test_read_in_a_joint_configuration_needs_a_heartbeat_quorum_of_both_halves() -> None:
     node = leader(conf_state=ConfState((1, 2, 3), (), (1, 4, 5)))
     follow(node, 2, 4)
     node.raw.read_index(b"r")
@@ -252,7 +252,7 @@ def test_lease_read_is_answered_without_a_heartbeat_round() -> None:
 # Through a follower
 
 
-def test_a_follower_passes_a_read_on_and_hands_out_the_answer() -> None:
+def test_read_on_a_follower_yields_a_read_state_on_the_follower_not_the_leader() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.propose(1, b"x")
@@ -271,7 +271,7 @@ def test_forwarded_read_request_carries_no_term() -> None:
     assert only(node.step(asked(from_=3))) == Message(MSG_READ_INDEX, 2, 3, entries=[Entry(data=b"r")])
 
 
-def test_a_follower_that_asks_twice_is_answered_twice() -> None:
+def test_follower_accepts_one_read_response_per_request_with_the_same_context() -> None:
     node = host(term=3)
     node.step(heartbeat(3))
     node.raw.read_index(b"r")
@@ -363,7 +363,7 @@ def test_reads_of_a_deposed_leader_are_aborted() -> None:
     assert node.raw.basic_status().pending_reads == 0
 
 
-def test_reads_that_a_quorum_never_confirms_are_aborted_with_the_leadership() -> None:
+def test_unconfirmed_read_is_aborted_when_the_leader_loses_its_quorum_and_steps_down() -> None:
     node = ready_leader()
     node.tick(9)
     node.raw.read_index(b"r")
@@ -372,7 +372,7 @@ def test_reads_that_a_quorum_never_confirms_are_aborted_with_the_leadership() ->
     assert node.aborted_reads == [AbortedRead(b"r", ROLE_CHANGED)]
 
 
-def test_an_aborted_read_alone_is_no_reason_for_a_ready() -> None:
+def test_an_aborted_read_alone_does_not_trigger_a_ready() -> None:
     """What aborts it is one; as in the reference, which does not tell of it."""
     node = host()
     told = AbortedRead(b"r", ROLE_CHANGED)
@@ -614,7 +614,7 @@ def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> 
     assert [state.context for state in node.read_states] == [b"by lease"]
 
 
-def test_a_read_that_was_postponed_is_taken_up_when_the_shrunk_quorum_commits() -> None:
+def test_postponed_read_is_answered_once_a_voter_removal_allows_the_terms_first_commit() -> None:
     """The first commit of the term follows from the removal of who did not answer."""
     node = host((1, 1), voters=(1, 2), commit=1, pre_vote=False)
     node.storage.append([Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("r2")))])

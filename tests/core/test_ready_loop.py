@@ -27,7 +27,7 @@ from raftpb import ConfChange, ConfChangeType, ConfState, Entry, Message, Messag
 from raftpb.message import SnapshotMetadata
 
 
-def test_duties_run_in_the_order_persist_send_apply_change_role() -> None:
+def test_loop_calls_persist_then_send_then_apply_then_change_role() -> None:
     lone = Lone(DurableApp())
     lone.append(b"a", commit=2)
     lone.loop.run()
@@ -38,7 +38,7 @@ def test_duties_run_in_the_order_persist_send_apply_change_role() -> None:
 
 
 @MODES
-def test_duties_are_called_only_when_they_have_work(is_async: bool) -> None:
+def test_application_callbacks_are_called_only_when_they_have_work(is_async: bool) -> None:
     lone = Lone(DurableApp(), is_async=is_async)
     lone.append()
     lone.loop.run()
@@ -61,7 +61,7 @@ def test_every_node_applies_the_proposed_entries_in_order(is_async: bool) -> Non
     assert not group.loop.run()
 
 
-def test_a_channel_is_kept_until_the_membership_changes() -> None:
+def test_peer_send_channels_are_cached_until_the_membership_changes() -> None:
     group = Group(3)
     leader = group.apps[1]
     group.write(b"a")
@@ -75,7 +75,7 @@ def test_a_channel_is_kept_until_the_membership_changes() -> None:
 
 
 @MODES
-def test_missing_apply_duty_raises_not_implemented_error(is_async: bool) -> None:
+def test_missing_apply_callback_raises_not_implemented_error(is_async: bool) -> None:
     class Mute(Duties):
         pass
 
@@ -127,7 +127,7 @@ def test_writes_finished_out_of_order_are_acknowledged_in_order() -> None:
     assert [m.index for m in lone.app.sent] == [2, 3]
 
 
-def test_a_write_may_be_finished_twice() -> None:
+def test_finishing_a_log_write_twice_leaves_the_node_idle() -> None:
     lone = Lone(DurableApp())
     lone.append(b"a")
     lone.loop.run()
@@ -135,7 +135,7 @@ def test_a_write_may_be_finished_twice() -> None:
     assert not lone.driven.is_active
 
 
-def test_a_log_may_be_in_a_storage_of_the_application() -> None:
+def test_proposals_are_applied_when_the_application_persists_to_its_own_storage() -> None:
     """Without a MemoryStorage the duty writes where the node reads."""
     log = MemoryStorage()
 
@@ -166,7 +166,7 @@ def test_add_rejects_a_log_that_the_loop_cannot_write() -> None:
 
 
 @pytest.mark.parametrize("duty", ["persist", "apply", "restore"])
-def test_async_def_duty_raises_misuse_error(duty: str) -> None:
+def test_async_def_callback_raises_misuse_error(duty: str) -> None:
     async def never_run(self, value): ...
 
     log, loop = MemoryStorage(), ReadyLoop()
@@ -182,14 +182,14 @@ def test_async_def_duty_raises_misuse_error(duty: str) -> None:
         run()
 
 
-def test_add_requires_a_log_or_a_persist_duty() -> None:
+def test_adding_a_node_without_a_log_or_a_persist_callback_raises_misuse_error() -> None:
     node = RawNode(config_of(1, MemoryStorage()))
     with pytest.raises(MisuseError, match=r"App has no persist\(\), and no log was given"):
         ReadyLoop().add(node, None, App())
 
 
 @pytest.mark.slow
-def test_idle_node_becomes_active_only_when_called() -> None:
+def test_only_ticked_or_bootstrapped_nodes_are_marked_active() -> None:
     loop = ReadyLoop()
     logs = [MemoryStorage() for _ in range(5000)]
     nodes = [RawNode(config_of(1, log)) for log in logs]
@@ -395,7 +395,7 @@ def test_invalid_conf_change_is_skipped_and_its_error_reported() -> None:
     assert group.apps[1].state == [b"a"]
 
 
-def test_an_application_may_reject_a_change() -> None:
+def test_conf_change_rejected_by_the_application_leaves_the_voters_unchanged() -> None:
     class Strict(App):
         def allows_change(self, entry: Entry) -> bool:
             return entry.index <= 3
@@ -575,7 +575,7 @@ def test_a_node_that_has_failed_sends_nothing_when_its_write_ends() -> None:
     assert app.sent == []
 
 
-def test_write_finished_inside_a_duty_takes_effect_in_the_same_run() -> None:
+def test_write_finished_inside_a_callback_takes_effect_in_the_same_loop_run() -> None:
     class Late(DurableApp):
         def change_role(self, soft_state: SoftState) -> None:
             for write in self.writes:
@@ -597,7 +597,7 @@ class FullDisk(NullLogger):
 
 
 @pytest.mark.slow
-def test_a_node_that_fails_at_a_tick_holds_up_no_others() -> None:
+def test_other_nodes_keep_ticking_after_a_node_fails_in_tick() -> None:
     """The reason comes from `run`."""
     loop = ReadyLoop()
     loop.add(RawNode(config_of(1, OwnStorage(), logger=FullDisk())), None, DurableApp())

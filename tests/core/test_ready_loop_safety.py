@@ -16,7 +16,7 @@ from raftpb import (
 )
 
 
-def test_the_end_of_a_joint_configuration_cannot_be_rejected() -> None:
+def test_application_cannot_reject_the_leave_joint_conf_change() -> None:
     """An application that knows its own changes alone did, and the leader proposed it again and again, for ever."""
 
     class Strict(App):

@@ -98,7 +98,7 @@ def test_heartbeat_response_precedes_an_append_response_that_needs_a_sync() -> N
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(2, 3), (3, 3), (5, 5)], ids=["lower", "same", "higher"])
-def test_a_heartbeat_brings_the_commit_index(commit: int, expected: int) -> None:
+def test_heartbeat_raises_but_never_lowers_the_follower_commit_index(commit: int, expected: int) -> None:
     node = host((1,) * 5, commit=3)
     m = only(node.step(heartbeat(1, commit, b"position")))
     assert m == beat_back(1, b"position", from_=1, to=2)
@@ -279,7 +279,7 @@ SIZE = Entry(ENTRY_NORMAL, 1, 2, b"x").encoded_size()
         pytest.param(2**62 - 1, [[2, 3, 4, 5]], id="all"),
     ],
 )
-def test_messages_are_cut_by_encoded_size(limit: int, batches: list[list[int]]) -> None:
+def test_entries_are_split_into_appends_by_max_size_per_msg(limit: int, batches: list[list[int]]) -> None:
     node = leader(max_size_per_msg=limit, max_committed_size_per_ready=2**20)
     for _ in range(4):
         node.raw.propose(b"x")
@@ -329,7 +329,7 @@ def test_max_inflight_bytes_limits_unacknowledged_payload() -> None:
     assert [entries for _, entries, _ in sent if entries] == [[4]]
 
 
-def test_a_full_window_whose_messages_were_lost_is_reopened_by_a_heartbeat() -> None:
+def test_heartbeat_response_resumes_replication_after_a_full_inflight_window_is_lost() -> None:
     """Its answer brings an empty append, and the rejection of that one shows what is missing."""
     node = leader(max_inflight_msgs=1)
     follow(node, 2, 3)
@@ -369,7 +369,7 @@ def logs(draw: st.DrawFn) -> tuple[list[int], list[int], int]:
 
 
 @given(made=logs())
-def test_any_follower_comes_to_have_the_leader_s_log(made: tuple[list[int], list[int], int]) -> None:
+def test_any_follower_log_converges_to_the_leader_log(made: tuple[list[int], list[int], int]) -> None:
     """And soon: no more than one rejection for each term in the leader's log."""
     ours, theirs, commit = made
     cluster = Cluster((1, 2))

@@ -81,7 +81,7 @@ def test_restore_rebuilds_configuration_and_progress_from_a_conf_state(conf_stat
         assert member == Progress(node_id, 0, 7, Inflights(4, 500), node_id in conf_state.learners, recent_active=True)
 
 
-def test_an_empty_log_is_probed_at_its_first_index() -> None:
+def test_restore_with_an_empty_log_sets_next_index_to_one() -> None:
     _, progress = restore(ConfState([1]), 0, 4, 500)
     assert progress[1].next == 1
 
@@ -135,7 +135,7 @@ def test_valid_conf_state_restores_the_same_as_replaying_conf_changes(conf_state
 @given(st.one_of(ANY, valid_conf_states()))
 @example(ConfState([1], [], [1], [1]))
 @example(ConfState([1], [2], [], [2]))
-def test_restore_accepts_what_membership_changes_can_reach(conf_state: ConfState) -> None:
+def test_restore_accepts_only_conf_states_reachable_by_conf_changes(conf_state: ConfState) -> None:
     try:
         reached = replay(conf_state, 9)
     except ConfChangeError:

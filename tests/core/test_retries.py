@@ -60,7 +60,7 @@ def test_retries_of_a_failed_snapshot_back_off_if_enabled(on, expected, caplog):
 
 
 @EITHER_WAY
-def test_an_ignored_snapshot_is_repeated_with_one_warning(on, expected, caplog):
+def test_snapshot_omitting_its_receiver_is_resent_with_backoff_and_one_warning_if_enabled(on, expected, caplog):
     node = with_a_snapshot_under_way(4, back_off_retries=on)
     assert "does not list" not in caplog.text
     refusal = acked(0, node.term, from_=4)
@@ -86,7 +86,7 @@ def test_tick_or_follower_progress_resets_the_retry_backoff():
     assert retries(node) == first
 
 
-def test_a_follower_that_lacks_nothing_leaves_probe_at_once():
+def test_ack_of_the_last_index_moves_a_follower_from_probe_to_replicate_despite_backoff():
     node = leader()
     follow(node, 2)
     node.raw.report_unreachable(2)

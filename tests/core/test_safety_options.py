@@ -112,7 +112,7 @@ def restarted(on: bool, **knobs: Any) -> Host:
 
 @ON_OFF
 @pytest.mark.parametrize("pre", [False, True], ids=["vote", "pre-vote"])
-def test_lease_survives_restart_withholds_votes_for_an_election_timeout(on: bool, pre: bool) -> None:
+def test_restarted_node_withholds_votes_for_an_election_timeout_if_leases_survive_restarts(on: bool, pre: bool) -> None:
     node = restarted(on)
     node.tick(9)
     assert len(node.step(vote_for(2, (1, 1), pre=pre))) == (0 if on else 1)
@@ -121,7 +121,7 @@ def test_lease_survives_restart_withholds_votes_for_an_election_timeout(on: bool
 
 
 @ON_OFF
-def test_lease_survives_restart_refuses_campaigns_for_an_election_timeout(on: bool) -> None:
+def test_restarted_node_cannot_campaign_for_an_election_timeout_if_leases_survive_restarts(on: bool) -> None:
     node = restarted(on)
     assert node.raw.campaign() is (CampaignRefusal.LEASE_MAY_RUN if on else None)
     node = restarted(on)
@@ -129,7 +129,7 @@ def test_lease_survives_restart_refuses_campaigns_for_an_election_timeout(on: bo
     assert node.raw.campaign() is None
 
 
-def test_lease_survives_restart_does_not_delay_a_leader_transfer() -> None:
+def test_leader_transfer_is_not_delayed_by_the_lease_wait_after_a_restart() -> None:
     node = restarted(True)
     node.step(heartbeat(1))
     node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
@@ -138,14 +138,14 @@ def test_lease_survives_restart_does_not_delay_a_leader_transfer() -> None:
     assert not only(node.step(vote_for(2, (1, 1), b"CampaignTransfer"))).reject
 
 
-def test_lease_survives_restart_allows_a_campaign_on_election_timeout() -> None:
+def test_restarted_node_campaigns_on_election_timeout_even_if_leases_survive_restarts() -> None:
     """No time-out is shorter than the lease."""
     node = restarted(True, election_tick=2, heartbeat_tick=1)
     node.time_out()
     assert node.role is PRE_CANDIDATE
 
 
-def test_lease_survives_restart_allows_campaigning_without_lease_reads() -> None:
+def test_restarted_node_may_campaign_at_once_when_lease_reads_are_off() -> None:
     node = host((1,), lease_survives_restart=True)
     assert node.raw.campaign() is None
 
@@ -193,7 +193,7 @@ def transferring(on: bool) -> Host:
 
 
 @ON_OFF
-def test_lease_ends_with_transfer_makes_reads_wait_for_a_quorum(on: bool) -> None:
+def test_lease_read_waits_for_a_quorum_during_a_leader_transfer_if_enabled(on: bool) -> None:
     node = transferring(on)
     node.raw.read_index(b"r")
     sent = node.settle()
@@ -358,7 +358,7 @@ def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
 
 
 @ON_OFF
-def test_rejected_acked_index_is_retried_at_the_next_heartbeat_if_enabled(on: bool) -> None:
+def test_leader_delays_the_resend_to_a_heartbeat_when_an_acked_index_is_rejected_if_enabled(on: bool) -> None:
     """It is sent to again at its next heartbeat answer; the reference sends at once, and is refused at once."""
     node = leader(retry_lost_acks_at_heartbeat=on)
     follow(node, 2)
@@ -408,7 +408,7 @@ def test_suspected_log_loss_is_logged_once_per_occurrence() -> None:
 
 
 @pytest.mark.parametrize("elapsed", [1, 5])
-def test_wiped_follower_and_eager_leader_do_not_loop_on_rejections(elapsed: int) -> None:
+def test_wiped_follower_rejects_once_per_heartbeat_even_if_the_leader_retries_at_once(elapsed: int) -> None:
     """A leader of the Go library sends again on each refusal, as one without `retry_lost_acks_at_heartbeat` does
     here.
     """

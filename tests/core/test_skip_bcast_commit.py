@@ -58,7 +58,7 @@ def test_commit_of_a_conf_change_is_broadcast_immediately() -> None:
     assert commits(leading.step(acked(2, 1, from_=2)))[:2] == [(2, 0, 2), (3, 0, 2)]
 
 
-def test_followers_apply_all_by_the_next_heartbeat() -> None:
+def test_followers_apply_committed_entries_by_the_next_heartbeat() -> None:
     cluster = Cluster(skip_bcast_commit=True)
     cluster.elect(1)
     cluster.tick()

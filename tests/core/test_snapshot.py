@@ -129,7 +129,7 @@ def test_snapshot_at_or_below_the_commit_index_is_ignored(index: int) -> None:
     assert node.storage.snapshot().metadata.index == 0
 
 
-def test_a_second_snapshot_overtakes_the_first() -> None:
+def test_newer_snapshot_received_while_one_is_being_saved_is_installed_after_it() -> None:
     node = host((1,))
     node.raw.step(snapshot_message(2, snapshot(9)))
     node.begin()
@@ -198,7 +198,7 @@ def test_late_storage_responses_do_not_disturb_a_pending_snapshot() -> None:
     assert [entry.index for entry in node.applied] == [1, 2]
 
 
-def test_an_apply_that_ends_after_the_snapshot_is_durable_changes_nothing() -> None:
+def test_late_apply_response_does_not_lower_the_applied_index_below_the_snapshot() -> None:
     node = host((1, 1), commit=0, async_storage_writes=True)
     node.raw.step(append(1, (1, 2), (), 2))
     node.begin()
@@ -262,7 +262,7 @@ def test_apply_conf_change_result_is_independent_of_a_pending_snapshot(
     assert config(node) == "voters=(1 2 3) learners=(4 7)"
 
 
-def test_the_entries_after_a_snapshot_build_on_its_term() -> None:
+def test_append_after_a_snapshot_is_accepted_only_if_its_log_term_matches_the_snapshot() -> None:
     node = host((1,))
     node.raw.step(snapshot_message(3, snapshot(9, 2)))
     node.step(append(3, (3, 9), log_of([3], 10)))
@@ -358,7 +358,7 @@ def answer_heartbeats(node: Host, ticks: int, ids: tuple[int, ...] = (2, 3)) -> 
         node.step(*[beat_back(2, from_=id) for id in ids])
 
 
-def test_a_snapshot_that_stays_unavailable_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_leader_logs_once_when_its_snapshot_stays_unavailable(caplog: pytest.LogCaptureFixture) -> None:
     node = SlowHost()
     node.step(rejected(5, 2, (0, 1)), *[beat_back(2)] * 1000)
     answer_heartbeats(node, 99)
@@ -385,7 +385,7 @@ def test_separate_short_waits_for_a_snapshot_log_no_warning(caplog: pytest.LogCa
     assert "cannot catch up" in caplog.text
 
 
-def test_a_snapshot_that_is_being_made_is_asked_for_again() -> None:
+def test_leader_retries_an_unavailable_snapshot_at_each_heartbeat_response() -> None:
     node = SlowHost()
     assert node.step(rejected(5, 2, (0, 1))) == []
     assert node.slow.asked >= 1
@@ -415,7 +415,7 @@ class RememberingStorage(SlowStorage):
 
 
 @pytest.mark.parametrize("sends_empty", [True, False], ids=["must send", "may send"])
-def test_compacted_entries_with_known_terms_cause_a_snapshot_only_if_a_send_is_due(sends_empty: bool) -> None:
+def test_compacted_entries_with_known_terms_trigger_a_snapshot_on_a_rejection_not_on_an_ack(sends_empty: bool) -> None:
     """What must be sent then is the snapshot; what merely could be is left."""
     storage = RememberingStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))
     storage.made = snapshot(5, 1, ConfState((1, 2, 3)))
@@ -431,7 +431,7 @@ def test_compacted_entries_with_known_terms_cause_a_snapshot_only_if_a_send_is_d
 
 
 @MODES
-def test_a_follower_that_lagged_catches_up(async_storage_writes: bool) -> None:
+def test_follower_behind_the_compacted_log_catches_up_from_a_snapshot(async_storage_writes: bool) -> None:
     cluster = Cluster(async_storage_writes=async_storage_writes)
     cluster.elect(1)
     cluster.isolate(3)
@@ -484,7 +484,7 @@ def test_a_new_member_starts_from_a_snapshot_that_lists_it() -> None:
     assert cluster[2].data() == [b"c"]
 
 
-def test_a_restart_continues_from_the_snapshot() -> None:
+def test_restart_takes_the_configuration_and_applied_index_from_the_snapshot() -> None:
     node = host((1,))
     node.step(snapshot_message(2, snapshot()), append(2, (2, 9), log_of([2], 10), 10))
     node = node.restart()

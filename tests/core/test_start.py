@@ -160,7 +160,7 @@ def config_of(storage: Claims | MemoryStorage, applied: int = 0, id: int = 1) ->
         ),
     ],
 )
-def test_a_storage_that_contradicts_itself_is_refused(storage: Claims, text: str) -> None:
+def test_inconsistent_storage_raises_storage_error_at_start(storage: Claims, text: str) -> None:
     with pytest.raises(StorageError, match=text):
         RawNode(config_of(storage))
 
@@ -241,7 +241,7 @@ def test_no_node_leads_a_term_below_that_of_its_last_entry(
     assert node.basic_status().term == expected.term + 1
 
 
-def test_an_error_of_the_storage_itself_passes_through() -> None:
+def test_os_error_from_the_storage_propagates_from_the_node_constructor() -> None:
     class Broken(Claims):
         def last_index(self) -> int:
             raise OSError("cannot read")
@@ -279,7 +279,7 @@ def test_start_checks_terms_only_at_the_end_of_a_long_log() -> None:
         ),
     ],
 )
-def test_applied_must_fit_the_log(applied: int, text: str) -> None:
+def test_applied_index_outside_the_log_raises_config_error(applied: int, text: str) -> None:
     with pytest.raises(ConfigError) as raised:
         RawNode(config_of(Claims(HardState(2, 1, 6)), applied))
     assert (raised.value.field, raised.value.detail) == ("applied", text)
@@ -513,7 +513,7 @@ def test_conf_state_is_required_if_the_log_is_compacted_past_the_snapshot() -> N
         RawNode(Config(id=1, storage=storage, applied=3, logger=NullLogger()))
 
 
-def test_the_configuration_at_the_applied_index_can_be_given() -> None:
+def test_node_starts_with_the_conf_state_and_applied_index_given_in_config() -> None:
     storage = _grown()
     node = RawNode(Config(id=1, storage=storage, applied=3, conf_state=ConfState((1, 2)), logger=NullLogger()))
     assert node.status().config.voters == (1, 2)
@@ -535,7 +535,7 @@ def test_unapplied_gap_between_snapshot_and_log_raises_storage_error() -> None:
 
 
 @pytest.mark.parametrize("context", ["10.0.0.1:80", None])
-def test_a_peer_s_context_is_bytes(context: object) -> None:
+def test_non_bytes_peer_context_raises_type_error(context: object) -> None:
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     peer = Peer(1)
     with suppress(TypeError):  # compiled, the attribute refuses it already
@@ -547,7 +547,7 @@ def test_a_peer_s_context_is_bytes(context: object) -> None:
     assert node.status().config.voters == (1,)
 
 
-def test_a_peer_s_id_fits_63_bits() -> None:
+def test_bootstrap_rejects_a_peer_id_above_63_bits() -> None:
     """Compiled, no peer can even have a larger one."""
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     with pytest.raises((MisuseError, TypeError, OverflowError), match=r"is not in \[1, 2\^63\)|i64"):

@@ -132,7 +132,7 @@ def test_higher_term_yields_a_hard_state_that_must_sync(role: Role) -> None:
 # Lower terms: see test_hostile_messages
 
 
-def test_a_deposed_leader_learns_of_the_new_term_from_the_answer() -> None:
+def test_stale_leader_steps_down_on_the_higher_term_reply_to_its_heartbeat() -> None:
     old = leader(voters=(1, 2))
     new = host((1,), id=2, term=4, voters=(1, 2))
     m = only(of_type(old.tick(), MSG_HEARTBEAT))
@@ -142,7 +142,7 @@ def test_a_deposed_leader_learns_of_the_new_term_from_the_answer() -> None:
     assert (old.role, old.term) == (FOLLOWER, 4)
 
 
-def test_a_pre_candidate_learns_of_the_present_term_from_the_refusal() -> None:
+def test_pre_candidate_adopts_the_higher_term_of_a_pre_vote_rejection() -> None:
     lagging = host((1,), voters=(1, 2), term=1)
     current = host((1, 1), id=2, voters=(1, 2), term=4)
     lagging.raw.campaign()
@@ -198,7 +198,7 @@ def test_tick_advances_by_its_count_up_to_one_election_timeout(count: int, beats
     assert len(of_type(node.settle(), MSG_HEARTBEAT)) == beats
 
 
-def test_a_long_pause_is_at_most_one_election() -> None:
+def test_huge_tick_counts_start_only_one_election() -> None:
     node = host(pre_vote=False)
     node.raw.tick(10**6)
     node.raw.tick(10**6)
@@ -251,7 +251,7 @@ def test_new_node_has_zero_hard_state_an_empty_log_and_no_membership() -> None:
     assert not node.raw.status().is_member
 
 
-def test_a_joint_configuration_is_restored() -> None:
+def test_node_starts_with_the_joint_configuration_from_its_storage() -> None:
     conf_state = ConfState((1, 2), (4,), (1, 3), (3,), True)
     node = host(conf_state=conf_state)
     assert node.raw.status().config.conf_state() == conf_state

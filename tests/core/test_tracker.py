@@ -88,7 +88,7 @@ def test_configuration_prints_in_etcd_format(config: Configuration, text: str) -
     assert str(config) == text
 
 
-def test_the_conf_state_has_every_field() -> None:
+def test_configuration_converts_to_a_conf_state_with_all_fields() -> None:
     assert Configuration([2, 1], [3, 2], [9, 8], [3], True).conf_state() == ConfState(
         voters=(1, 2), voters_outgoing=(2, 3), learners=(8, 9), learners_next=(3,), auto_leave=True
     )
@@ -210,7 +210,9 @@ def test_committed_index_agrees_with_joint_committed_index(config: Configuration
 
 
 @given(configurations(), st.sets(IDS))
-def test_the_quorum_is_active_if_the_active_could_win_a_vote(config: Configuration, active: set[int]) -> None:
+def test_quorum_active_is_true_exactly_when_recently_active_voters_form_a_quorum(
+    config: Configuration, active: set[int]
+) -> None:
     tracker = tracker_of(config)
     for peer in tracker.peers:
         peer.recent_active = peer.id in active

@@ -78,7 +78,7 @@ def test_repeated_ack_of_the_last_index_resends_timeout_now() -> None:
 
 
 @pytest.mark.parametrize("retry", [True, False])
-def test_transfer_to_a_just_promoted_learner_needs_retry_transfer(retry: bool) -> None:
+def test_transfer_to_a_just_promoted_learner_succeeds_only_with_retries_enabled(retry: bool) -> None:
     cluster = Cluster(learners=(4,), retry_transfer=retry)
     first = cluster.elect(1)
     first.raw.propose_conf_change(change("v4"))
@@ -324,7 +324,7 @@ def test_transfer_makes_the_target_leader_and_replication_continues(async_storag
     assert all(each.data() == [b"a", b"b"] for each in cluster.hosts.values())
 
 
-def test_a_target_that_lags_takes_over_once_it_has_everything() -> None:
+def test_lagging_transfer_target_becomes_leader_after_catching_up() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.isolate(3)
@@ -336,7 +336,7 @@ def test_a_target_that_lags_takes_over_once_it_has_everything() -> None:
     assert cluster[3].data() == [b"a", b"b"]
 
 
-def test_a_target_that_needs_a_snapshot_takes_over_after_it() -> None:
+def test_transfer_target_that_needs_a_snapshot_becomes_leader_after_installing_it() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.isolate(3)

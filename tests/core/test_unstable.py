@@ -86,7 +86,7 @@ def test_stable_to_advances_only_on_a_matching_term_and_index(term: int, index: 
     assert unstable.has_entries() is (offset < 8)
 
 
-def test_an_entry_may_become_durable_before_it_was_handed_out() -> None:
+def test_stable_to_advances_past_an_entry_not_yet_marked_in_progress() -> None:
     unstable = tail(4, 1, 1)
     unstable.stable_to(1, 4)
     assert positions(unstable) == (4, 5, 5, 5)
@@ -127,7 +127,7 @@ def test_release_keeps_entries_that_are_not_durable() -> None:
         pytest.param((0,) * 5000, 5000, id="entries without data cost nothing"),
     ],
 )
-def test_durable_entries_are_kept_up_to_a_number_of_bytes(sizes: tuple[int, ...], kept: int) -> None:
+def test_durable_entries_stay_in_memory_only_within_the_byte_limit(sizes: tuple[int, ...], kept: int) -> None:
     unstable = Unstable(1)
     unstable.truncate_and_append([Entry(ENTRY_NORMAL, 1, i, bytes(size)) for i, size in enumerate(sizes, 1)])
     unstable.stable_to(1, len(sizes))

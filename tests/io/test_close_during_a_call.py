@@ -55,7 +55,7 @@ def close_during(storage, call, step):
         pytest.param(SqliteStorage.close, id="close"),
     ],
 )
-def test_close_returns_at_every_step_of_a_call(call):
+def test_storage_close_at_any_point_of_another_call_returns_and_closes_the_storage(call):
     for step in count():
         storage = with_an_entry(":memory:")
         if not close_during(storage, call, step):
@@ -75,7 +75,7 @@ def test_second_close_releases_the_file_lock_after_a_close_during_a_call(tmp_pat
         assert (reopened.first_index(), reopened.last_index()) == (1, 1)
 
 
-def test_a_subclass_closes_fully_within_a_call_of_another_storage(tmp_path):
+def test_storage_subclass_closed_inside_another_storages_call_releases_its_file_lock(tmp_path):
     class Subclass(SqliteStorage):
         def close(self):
             super().close()

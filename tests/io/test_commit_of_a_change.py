@@ -50,7 +50,9 @@ def syncs(tmp_path, monkeypatch):
     [(2, ConfChange(REMOVE, 2)), (3, ConfChangeV2([ConfChangeSingle(REMOVE, 2), ConfChangeSingle(REMOVE, 3)]))],
     ids=["simple", "joint"],
 )
-def test_last_voter_leads_again_after_a_power_failure(tmp_path, syncs, size, change, defer_commit):
+def test_sole_voter_is_reelected_after_removing_its_peers_and_losing_unsynced_writes(
+    tmp_path, syncs, size, change, defer_commit
+):
     with ExitStack() as stack:
 
         def start(id, directory):

@@ -105,7 +105,7 @@ def test_deferred_commit_is_persisted_with_the_next_write(play, in_thread):
     play(scenario)
 
 
-def test_without_a_next_write_the_commit_is_sent_after_two_milliseconds_and_written_at_the_close(play):
+def test_idle_leader_sends_a_deferred_commit_after_2_ms_and_persists_it_on_close(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         assert await leader.arrivals(0.0019) == []
@@ -129,7 +129,7 @@ def test_messages_to_a_peer_keep_their_order(play, later, how):
     play(scenario)
 
 
-def test_a_new_vote_is_always_written(play):
+def test_hard_state_with_a_new_vote_is_written_without_deferral(play):
     async def scenario(leader):
         await leader.handle(Ready(hard_state=HardState(2, 2, 1), must_sync=True))
         assert leader.commit_after_kill() == 1

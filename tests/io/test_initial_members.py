@@ -49,7 +49,7 @@ def test_snapshot_of_bootstrap_entries_yields_the_complete_initial_members(other
     assert ours.contradicts(log(others, [1] * len(others) + [2], snapshot=len(others)))
 
 
-def test_the_members_of_a_bootstrapped_group_do_not_contradict_each_other():
+def test_logs_of_one_bootstrapped_group_yield_no_initial_members_mismatch():
     members = [
         log((1, 2, 3), [1, 1, 1]),  # All that a node of 0.5 tells comes from entries.
         log((1, 2, 3), [1, 1, 1, 2]),
@@ -64,7 +64,7 @@ def test_the_members_of_a_bootstrapped_group_do_not_contradict_each_other():
     assert not any(one.contradicts(other) for one, other in product(members, repeat=2))
 
 
-def test_the_members_of_a_group_with_a_leader_in_term_1_do_not_contradict_each_other():
+def test_logs_of_one_group_with_a_term_1_leader_yield_no_initial_members_mismatch():
     members = [
         log((1, 2), [1, 1], snapshot=2),
         log((1, 2), [1, 1, 1], snapshot=2),
@@ -111,7 +111,7 @@ def test_example_logs_mismatched_initial_member_lists(tmp_path, caplog, lists):
 
 
 @pytest.mark.long
-def test_the_example_reports_nothing_when_a_node_joins_and_another_restarts(tmp_path, caplog):
+def test_example_logs_no_initial_members_mismatch_after_a_join_and_a_restart(tmp_path, caplog):
     cluster = addresses(3)
     founders = {id: cluster[id] for id in (1, 2)}
 

@@ -41,7 +41,7 @@ def first_violation(*faults, **options):
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_each_program_keeps_the_invariants(program):
+def test_simulated_applications_keep_raft_safety_under_kills_power_loss_and_conf_changes(program):
     points = ("kills", "power losses", "joint configurations", "snapshots restored", "large writes acknowledged")
     points += ("starts from a snapshot file of several pieces", "reads answered")
     counts = Counter()
@@ -55,7 +55,7 @@ def test_each_program_keeps_the_invariants(program):
 
 
 @pytest.mark.extended
-def test_drawn_seeds_keep_the_invariants_and_meet_every_coverage_point():
+def test_simulation_of_120_seeds_finds_no_violation_and_reaches_every_coverage_point():
     counts = Counter()
     for seed in range(1, 121):
         result = run(draw(seed))
@@ -80,20 +80,20 @@ def test_invariants_hold_while_a_received_snapshot_with_other_members_is_pending
 
 
 @pytest.mark.parametrize("name", TRIALS)
-def test_a_healthy_group_passes_each_trial(name):
+def test_simulator_reports_no_violation_in_scenarios_without_injected_faults(name):
     result = run(trial(name))
     assert result.violation is None
     assert result.counts[f"trials: {name}"] == 1
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_the_recordings_of_each_program_replay(program):
+def test_recordings_of_simulated_nodes_replay_identically_across_a_restart(program):
     result = run(trial("return", program=program, burst=10, recorded=(1, 2, 3, 4)))
     assert result.violation is None
     assert result.counts["replays across a restart"] == 1
 
 
-def test_a_follower_forwards_a_burst_above_the_default_of_queued_messages():
+def test_follower_loses_no_proposal_of_a_burst_larger_than_the_default_send_queue():
     result = run(trial("writes at a follower", founders=1, burst=LARGE_BURST, burst_bytes=0))
     assert result.violation is None
     assert result.counts["bursts above the default of queued_messages"] == 1
@@ -104,7 +104,7 @@ def test_seed_search_fails_when_coverage_points_are_missed(capsys):
     assert "never happened" in capsys.readouterr().out
 
 
-def test_a_storage_that_drops_the_vote_is_found(monkeypatch):
+def test_simulator_detects_a_storage_that_does_not_persist_the_vote(monkeypatch):
     save = SqliteStorage.save
 
     def save_without_vote(log, ready):
@@ -115,7 +115,7 @@ def test_a_storage_that_drops_the_vote_is_found(monkeypatch):
     assert first_violation("crash", founders=1).law == "reopening"
 
 
-def test_a_durable_state_machine_that_skips_the_stored_snapshot_is_found(monkeypatch):
+def test_simulator_detects_a_state_machine_that_skips_the_stored_snapshot_on_restart(monkeypatch):
     def recover(program):
         program._reach(*program._disk.load_state())
         if program.state.index == 0:
@@ -127,13 +127,13 @@ def test_a_durable_state_machine_that_skips_the_stored_snapshot_is_found(monkeyp
     assert first_violation("power", "blackout", "change", program="durable").law == "equal-states"
 
 
-def test_a_transport_that_drops_snapshots_is_found(monkeypatch):
+def test_simulator_detects_a_transport_that_drops_snapshots(monkeypatch):
     send = Transport.send
     monkeypatch.setattr(Transport, "send", lambda net, messages: send(net, [m for m in messages if not m.snapshot]))
     assert first_violation("change").law == "catch-up"
 
 
-def test_a_program_that_acknowledges_before_the_commit_is_found(monkeypatch):
+def test_simulator_detects_writes_acknowledged_before_they_commit(monkeypatch):
     write = programs.Tutorial.write
 
     def write_and_acknowledge(program, tag, data):
@@ -144,7 +144,7 @@ def test_a_program_that_acknowledges_before_the_commit_is_found(monkeypatch):
     assert first_violation("stale-leader").law == "acknowledged-writes"
 
 
-def test_a_forgotten_vote_a_second_vote_and_a_second_leader_are_found():
+def test_checker_detects_a_forgotten_vote_a_double_vote_and_two_leaders_in_a_term():
     checker = Checker(founders=3)
     checker.sent(1, [Message(type=MessageType.MsgVoteResp, to=2, term=5)])
     checker.sent(2, [Message(type=MessageType.MsgHeartbeat, to=1, term=5)])
@@ -159,7 +159,7 @@ def test_a_forgotten_vote_a_second_vote_and_a_second_leader_are_found():
         checker.sent(3, [Message(type=MessageType.MsgHeartbeat, to=1, term=5)])
 
 
-def test_a_program_that_reads_its_local_state_is_found(monkeypatch):
+def test_simulator_detects_non_linearizable_reads_from_local_state(monkeypatch):
     def read_at_once(program, tag):
         program.reads.answer([SimpleNamespace(context=program.reads.begin(tag))], program.state)
 
@@ -187,29 +187,29 @@ def change_messages(monkeypatch, change):
     monkeypatch.setattr(Transport, "send", lambda net, messages: send(net, change(messages)))
 
 
-def test_a_transport_that_drops_forwarded_reads_is_found(monkeypatch):
+def test_simulator_detects_a_transport_that_drops_forwarded_reads(monkeypatch):
     change_messages(monkeypatch, lambda messages: [m for m in messages if m.type is not MessageType.MsgReadIndex])
     assert "answered no new read" in run(trial(None, write_seconds=1.0)).violation.detail
 
 
 @pytest.mark.parametrize("name", ["writes at a follower", "reads at a follower"])
-def test_a_transport_that_drops_the_end_of_a_burst_is_found(monkeypatch, name):
+def test_simulator_detects_a_transport_that_truncates_large_message_batches(monkeypatch, name):
     change_messages(monkeypatch, lambda messages: messages[:99])
     assert run(trial(name)).violation.law == "bursts"
 
 
-def test_a_transport_that_ignores_a_new_address_is_found(monkeypatch):
+def test_simulator_detects_a_transport_that_ignores_a_peers_new_address(monkeypatch):
     monkeypatch.setattr(programs.Tutorial, "add_peer", lambda *_: None)
     assert run(trial("move", founders=1)).violation.law == "reaching"
 
 
-def test_a_leader_that_repeats_its_probe_for_each_read_is_found(monkeypatch):
+def test_simulator_detects_excess_traffic_from_a_leader_without_retry_backoff(monkeypatch):
     config = programs.Tutorial._config
     monkeypatch.setattr(programs.Tutorial, "_config", lambda one, **more: config(one, back_off_retries=False, **more))
     assert "bytes were handed to the transports" in run(trial("return")).violation.detail
 
 
-def test_a_network_that_sends_each_append_twice_is_found(monkeypatch):
+def test_simulator_detects_a_network_that_sends_each_append_twice(monkeypatch):
     send = Network.send
 
     def send_twice(network, m):
@@ -221,7 +221,7 @@ def test_a_network_that_sends_each_append_twice_is_found(monkeypatch):
     assert "bytes were on the wire" in run(trial("writes at the leader")).violation.detail
 
 
-def test_a_storage_that_keeps_copies_of_its_entries_is_found(monkeypatch):
+def test_simulator_detects_excess_disk_use_by_a_storage_that_duplicates_entries(monkeypatch):
     save = SqliteStorage.save
 
     def save_with_copies(log, ready):
@@ -233,6 +233,6 @@ def test_a_storage_that_keeps_copies_of_its_entries_is_found(monkeypatch):
     assert run(trial("writes at the leader")).violation.law == "stored-bytes"
 
 
-def test_a_call_that_bypasses_the_recorder_is_found(monkeypatch):
+def test_simulator_reports_a_replay_violation_for_an_unrecorded_proposal(monkeypatch):
     monkeypatch.setattr(RecordingNode, "propose", lambda node, data: node.raw.propose(data))
     assert run(trial(None, recorded=(1,))).violation.law == "replay"

@@ -21,7 +21,7 @@ def last_report(path):
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_state_of_500_mib_costs_no_election(tmp_path):
+def test_making_and_sending_500_mib_snapshots_causes_no_election(tmp_path):
     ports, processes = free_ports(4), {}
 
     def read_reports():

@@ -92,7 +92,7 @@ class Member:
 @pytest.mark.slow
 @pytest.mark.parametrize("id", [1, 2])
 @virtual
-async def test_a_burst_of_proposals_and_reads_loses_nothing(network, id):
+async def test_burst_of_5000_proposals_and_reads_is_fully_applied_and_answered(network, id):
     members = {one: Member(network, one) for one in (1, 2)}
     await members[1].campaign()
     burst = [b"%d" % number for number in range(5000)]
@@ -105,7 +105,7 @@ async def test_a_burst_of_proposals_and_reads_loses_nothing(network, id):
 
 @pytest.mark.parametrize("limits", [Limits(queued_bytes=4_000_000), Limits(queued_messages=40)])
 @virtual
-async def test_a_queue_that_is_smaller_than_the_window_carries_each_entry_about_once(network, limits):
+async def test_send_queue_smaller_than_the_inflight_window_causes_few_retransmissions(network, limits):
     network.bytes_per_second[2] = 2_000_000
     one, two = Member(network, 1, limits=limits, max_size_per_msg=100_000), Member(network, 2)
     await one.campaign()
@@ -119,7 +119,7 @@ async def test_a_queue_that_is_smaller_than_the_window_carries_each_entry_about_
 @pytest.mark.parametrize("away_seconds", [0.5, 18, 22], ids=["silent connection", "dial", "later in the dial"])
 @pytest.mark.parametrize("size", [1, 3_000_000])
 @virtual
-async def test_a_peer_that_has_moved_is_reached_soon(network, news, away_seconds, size):
+async def test_replication_resumes_within_seconds_once_a_peers_new_address_is_known(network, news, away_seconds, size):
     one, two = Member(network, 1), Member(network, 2)
     await one.campaign()
     network.cut |= directions_between([2], [1])
@@ -179,7 +179,7 @@ def answer(index, **more):
     return Message(MessageType.MsgAppResp, 2, 1, 2, index=index, **more)
 
 
-def test_consecutive_appends_and_acknowledgements_are_joined():
+def test_consecutive_appends_and_acknowledgements_are_merged():
     given = [append(2, 5, 1), append(3, 5, 1), append(2, 6, 2), append(2, 8, 0, commit=6), answer(3), answer(4)]
     assert joined(given) == [append(2, 5, 3, commit=6), append(3, 5, 1), answer(4)]
     assert given[0] == append(2, 5, 1)

@@ -108,7 +108,7 @@ async def test_large_entry_within_either_size_limit_is_replicated(network, limit
 
 
 @virtual
-async def test_an_append_of_more_than_the_peer_takes_is_split(network):
+async def test_append_above_the_peers_message_size_limit_is_split(network):
     one, two = Member(network, 1, max_size_per_msg=2**40, batch_append=True), Member(network, 2, limits=SMALL)
     await elect(one)
     proposals = [bytes([number]) * 100_000 for number in range(9)]
@@ -159,7 +159,7 @@ async def test_large_transfer_over_a_slow_link_causes_no_election(network, bulk)
 
 
 @virtual
-async def test_a_long_probe_is_not_queued_again_at_each_heartbeat(network):
+async def test_large_probe_append_on_a_slow_link_is_not_requeued_at_each_heartbeat(network):
     network.bytes_per_second[2] = 200_000
     one, two = Member(network, 1), Member(network, 2)
     await elect(one)
@@ -183,7 +183,7 @@ class Spy:
 
 @pytest.mark.parametrize("end", ["close at once", "close", "remove_peer", "cut"])
 @virtual
-async def test_a_snapshot_that_is_cut_short_is_reported(network, end):
+async def test_interrupted_snapshot_transfer_is_reported_as_snapshot_failure(network, end):
     network.bytes_per_second[2] = 200_000
     Member(network, 2, None)
     spy = Spy()
@@ -209,7 +209,7 @@ async def test_a_snapshot_that_is_cut_short_is_reported(network, end):
 
 
 @virtual
-async def test_a_snapshot_that_its_receiver_would_ignore_is_not_sent(network, caplog):
+async def test_snapshot_that_does_not_list_its_receiver_fails_without_being_sent(network, caplog):
     joiner, spy = Member(network, 2, None), Spy()
     earlier = Snapshot(bytes(MIB), SnapshotMetadata(ConfState([1]), 5, 1))
 
@@ -289,7 +289,7 @@ async def test_queue_capacity_is_restored_after_a_message_is_sent_or_dropped(net
 
 @pytest.mark.parametrize("outage", [0.2, 1, 8, 30, 120])
 @virtual
-async def test_a_peer_that_does_not_dial_is_reached_soon_after_an_outage_of_any_length(network, outage):
+async def test_leader_reconnects_to_a_joining_peer_within_the_retry_interval_after_an_outage(network, outage):
     """A joiner or a learner never campaigns, so it waits for the leader's next attempt."""
     limits = Limits(first_retry_seconds=0.1, last_retry_seconds=2)
 
@@ -324,7 +324,7 @@ def test_snapshot_pieces_are_wire_compatible_with_release_0_4(size):
     assert assemble(pieces_of(encode_parts(m))) == assemble(pieces_of([encode_message(m)])) == m
 
 
-def test_a_snapshot_without_its_end_is_refused():
+def test_snapshot_missing_its_last_chunk_raises_decode_error():
     m = Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot_of(bytes(200_000)))
     with pytest.raises(DecodeError, match="lacks its last"):
         assemble(list(pieces_of(encode_parts(m)))[:2])

@@ -100,7 +100,7 @@ def assert_replays(directory):
     assert {str(Player(read_segment(file)).play()) for file in directory.glob("*.rec")} == {"None"}
 
 
-def test_no_private_field_of_another_object_is_used():
+def test_io_package_accesses_no_private_attributes_of_other_objects():
     for path in Path(pyraft.io.__file__).parent.glob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             match node:
@@ -200,7 +200,7 @@ def test_burst_of_forwarded_proposals_is_batched_into_few_readies(storage):
 
 @pytest.mark.parametrize("turns", range(8))
 @pytest.mark.parametrize("kind", ["plain", "aio"])
-def test_a_close_at_any_turn_ends_the_loop_and_loses_no_ready(storage, kind, turns):
+def test_transport_close_at_any_moment_ends_the_ready_loop_and_loses_no_ready(storage, kind, turns):
     raw = RawNode(Config(id=1, storage=storage))
     raw.step(VOTE)
     node = WRAPPERS[kind](raw)
@@ -229,7 +229,7 @@ def test_a_close_at_any_turn_ends_the_loop_and_loses_no_ready(storage, kind, tur
 
 
 @pytest.mark.parametrize("is_saving", [False, True])
-def test_a_close_ends_a_loop_that_waits(storage, is_saving):
+def test_transport_close_makes_wait_return_false(storage, is_saving):
     async def main():
         loop, duties, writes = ReadyLoop(), Saving(storage), []
         duties.persist = writes.append

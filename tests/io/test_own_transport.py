@@ -94,7 +94,7 @@ async def test_2_slow_peers_queue_is_bounded_and_does_not_block_other_peers(star
 
 
 @in_loop
-async def test_3_lost_messages_are_reported_and_wake_the_loop(start, caplog):
+async def test_3_message_to_an_unknown_peer_reports_it_unreachable_and_wakes_the_ready_loop(start, caplog):
     _, other = await start(2)
     one, net = await start(1, other)
     net.remove_peer(2)
@@ -105,7 +105,7 @@ async def test_3_lost_messages_are_reported_and_wake_the_loop(start, caplog):
 
 
 @in_loop
-async def test_4_each_snapshot_has_an_outcome_and_may_be_larger_than_a_frame(start, caplog):
+async def test_4_snapshot_is_reported_finished_if_delivered_and_failed_if_oversized_or_unroutable(start, caplog):
     two, other = await start(2, limits=Limits(message_bytes=1000, snapshot_bytes=2**21))
     one, net = await start(1, other)
     for count, m in enumerate((snap(2**21), snap(2**21 + 1), snap(2**21 + 1)), 1):
@@ -123,7 +123,7 @@ async def test_4_each_snapshot_has_an_outcome_and_may_be_larger_than_a_frame(sta
 
 
 @in_loop
-async def test_5_the_order_is_kept_but_a_snapshot_holds_up_no_heartbeat(start):
+async def test_5_heartbeats_arrive_in_order_and_overtake_a_large_snapshot(start):
     two, other = await start(2)
     _, net = await start(1, other)
     messages = [beat(context=b"%d" % number) for number in range(500)]
@@ -133,7 +133,7 @@ async def test_5_the_order_is_kept_but_a_snapshot_holds_up_no_heartbeat(start):
 
 
 @in_loop
-async def test_6_nothing_is_sent_again_over_a_new_connection(start):
+async def test_6_delivered_message_is_not_resent_after_a_reconnect(start):
     two, other = await start(2)
     _, net = await start(1, other)
     net.send([beat(context=b"a")])
@@ -177,7 +177,7 @@ async def test_8_messages_from_a_peer_that_fails_identity_checks_are_rejected(st
 
 
 @in_loop
-async def test_8_forwarded_requests_pass_and_a_joiner_answers_a_leader_without_its_address(start):
+async def test_8_forwarded_requests_arrive_and_the_receiver_replies_without_the_senders_address(start):
     secret = Secret(Secret.generate())
     two, joiner = await start(2, tls=secret)
     one, net = await start(1, joiner, tls=secret)
@@ -233,7 +233,7 @@ async def test_10_local_messages_are_refused(start):
 
 
 @in_loop
-async def test_a_port_beyond_loopback_without_tls_is_logged(start, caplog, monkeypatch):
+async def test_listening_on_a_non_loopback_address_without_tls_logs_a_warning(start, caplog, monkeypatch):
     await start(1)
     assert not caplog.text
     monkeypatch.setattr(network, "is_loopback", lambda _: False)
@@ -245,7 +245,7 @@ async def test_a_port_beyond_loopback_without_tls_is_logged(start, caplog, monke
 @pytest.mark.posix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @in_loop
-async def test_a_forked_child_has_neither_the_port_nor_the_connections(start):
+async def test_forked_child_does_not_inherit_the_transport_sockets(start):
     two, other = await start(2)
     _, net = await start(1, other)
     net.send([beat()])
@@ -296,7 +296,7 @@ async def test_ready_loop_nodes_elect_a_leader_over_the_transport(start):
         (TypeError, {"limits": 5}),
     ],
 )
-def test_bad_arguments_are_refused(error, options):
+def test_transport_constructor_rejects_invalid_arguments(error, options):
     with pytest.raises(error):
         Transport(**{"node": Spy(1), "group": "g", "listen": "127.0.0.1:0", **options})
 

@@ -101,11 +101,11 @@ def test_leader_sends_the_snapshot_once_a_thread_has_read_it(start):
     assert leader.answer_heartbeat() == [OLD]
 
 
-def test_leader_without_a_pool_sends_the_snapshot_at_once(start):
+def test_leader_without_a_thread_pool_sends_the_snapshot_at_once(start):
     assert start().answer_heartbeat() == [OLD]
 
 
-def test_leader_reads_the_file_itself_if_the_pool_refuses(start):
+def test_leader_reads_the_snapshot_synchronously_if_the_thread_pool_is_shut_down(start):
     leader = start()
     with ThreadPoolExecutor() as pool:
         leader.storage.read_snapshots_with(pool.submit)
@@ -152,7 +152,7 @@ def test_restarted_node_starts_at_the_snapshot_index_without_waiting_for_a_read(
     assert restarted.basic_status().applied == leader.storage.last_index()
 
 
-def test_wrapper_of_the_storage_is_not_bypassed(start):
+def test_leader_sends_the_snapshot_returned_by_a_storage_wrapper(start):
     class Decoding:
         def __init__(self, storage):
             self.storage = storage
@@ -169,7 +169,7 @@ def test_wrapper_of_the_storage_is_not_bypassed(start):
     assert leader.answer_heartbeat() == [OLD.upper()]
 
 
-def test_recorded_leader_reads_the_snapshot_in_the_pool_and_replays(start, tmp_path):
+def test_recording_of_a_leader_with_a_background_snapshot_read_replays_identically(start, tmp_path):
     leader = start(lambda storage: RecordingNode(Config(id=1, storage=storage), tmp_path / "recording"))
     leader.storage.read_snapshots_with((pool := ManualPool()).submit)
     assert leader.answer_heartbeat() == []
@@ -179,7 +179,7 @@ def test_recorded_leader_reads_the_snapshot_in_the_pool_and_replays(start, tmp_p
     assert [Player(read_segment(file)).play() for file in tmp_path.glob("recording/*.rec")] == [None]
 
 
-def test_transport_reads_in_a_thread_of_its_own_until_it_is_closed(start, monkeypatch):
+def test_snapshot_is_read_in_a_background_thread_only_while_the_transport_is_open(start, monkeypatch):
     leader, disk = start(), SlowDisk(monkeypatch)
 
     async def main():
@@ -240,7 +240,7 @@ def test_damage_found_by_a_background_read_sets_needs_snapshot(start, tmp_path):
 
 
 @pytest.mark.parametrize("is_making_one", [False, True])
-def test_outdated_snapshot_is_warned_of_unless_the_next_one_is_begun(start, caplog, is_making_one):
+def test_snapshot_omitting_its_receiver_logs_a_warning_unless_a_newer_one_is_in_progress(start, caplog, is_making_one):
     leader = start()
     leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 3))
     leader.work()
@@ -255,7 +255,7 @@ def test_outdated_snapshot_is_warned_of_unless_the_next_one_is_begun(start, capl
     assert ("make one after each membership change" in caplog.text) is not is_making_one
 
 
-def test_a_read_that_outlasts_the_storage_reports_no_damage(start, tmp_path, caplog):
+def test_background_snapshot_read_after_storage_close_logs_nothing(start, tmp_path, caplog):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     leader.answer_heartbeat()

@@ -138,7 +138,9 @@ async def test_no_message_is_sent_before_a_new_term_vote_or_snapshot_is_saved(se
 @pytest.mark.parametrize("defer_commit", [False, True])
 @pytest.mark.parametrize(("commit", "waits"), [(1, False), (2, True), (3, True)])
 @connected
-async def test_the_commit_of_a_change_is_saved_before_it_is_sent(sender, in_thread, defer_commit, commit, waits):
+async def test_commit_index_covering_a_conf_change_is_saved_before_it_is_sent(
+    sender, in_thread, defer_commit, commit, waits
+):
     change = Entry(term=1, index=2, type=EntryType.EntryConfChange)
     sender.storage.save(Ready(entries=[ENTRY, change, Entry(term=1, index=3)]))
     sender.events.clear()
@@ -171,7 +173,7 @@ async def test_only_the_first_commit_of_a_conf_change_delays_an_append_until_sav
 
 
 @connected
-async def test_the_messages_of_one_turn_share_a_socket_write(sender):
+async def test_messages_sent_in_one_event_loop_iteration_share_a_socket_write(sender):
     sender.net.send([BEAT])
     sender.net.send([VOTE])
     await asyncio.sleep(0.1)
@@ -215,7 +217,7 @@ async def test_after_a_close_the_last_ready_is_still_saved(sender):
 
 
 @connected
-async def test_a_wrong_argument_is_refused_and_leaves_the_transport_open(sender):
+async def test_non_ready_argument_raises_type_error_and_leaves_the_transport_usable(sender):
     with pytest.raises(TypeError, match="ready"):
         await sender.net.save_and_send([APPEND])
     await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND]))
@@ -223,7 +225,7 @@ async def test_a_wrong_argument_is_refused_and_leaves_the_transport_open(sender)
 
 
 @connected
-async def test_misuse_is_refused_before_anything_is_saved(sender):
+async def test_unstarted_transport_or_unsupported_storage_raises_misuse_error_before_saving(sender):
     def transport(**config):
         return Transport(RawNode(Config(id=1, **config)), group="g", listen="127.0.0.1:0")
 

@@ -57,7 +57,7 @@ def start(tmp_path):
 
 @pytest.mark.parametrize("count", [0, 1, 8])
 @pytest.mark.parametrize("in_memory", [False, True])
-def test_pieces_come_back_whole_and_only_a_large_snapshot_gets_a_file(start, tmp_path, count, in_memory):
+def test_chunked_snapshot_reads_back_intact_and_gets_its_own_file_only_if_large(start, tmp_path, count, in_memory):
     node, storage = start(":memory:") if in_memory else start()
     storage.make_snapshot(node, pieces(count))
     assert storage.snapshot().data == PIECE * count
@@ -69,7 +69,7 @@ def test_pieces_come_back_whole_and_only_a_large_snapshot_gets_a_file(start, tmp
             assert reopened.snapshot().data == PIECE * count
 
 
-def test_pieces_may_share_one_buffer(start):
+def test_snapshot_is_stored_intact_when_its_chunks_reuse_one_buffer(start):
     def refilling():
         buffer = bytearray(100_000)
         for number in range(6):
@@ -99,7 +99,7 @@ def test_needs_snapshot_accounts_for_the_size_of_an_on_disk_snapshot(start, coun
     assert storage.needs_snapshot(node) is is_due
 
 
-def test_large_snapshot_is_never_in_memory_while_the_node_goes_on(start):
+def test_making_a_large_snapshot_never_holds_all_its_data_in_memory(start):
     node, storage = start()
     tracemalloc.start()
     try:
@@ -113,7 +113,7 @@ def test_large_snapshot_is_never_in_memory_while_the_node_goes_on(start):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems cannot tell who has a file open")
-def test_old_snapshot_is_freed_in_steps(start, monkeypatch):
+def test_replaced_snapshot_file_is_truncated_incrementally(start, monkeypatch):
     monkeypatch.setattr(snapshot_files, "_STEP_BYTES", len(PIECE))
     node, storage = start()
     storage.make_snapshot(node, pieces(3))
@@ -125,7 +125,7 @@ def test_old_snapshot_is_freed_in_steps(start, monkeypatch):
 
 
 @pytest.mark.parametrize("how", ["hard link", pytest.param("open file", marks=pytest.mark.posix)])
-def test_backup_of_the_old_snapshot_stays_whole(start, tmp_path, monkeypatch, how):
+def test_replaced_snapshot_file_stays_intact_for_a_hard_link_or_an_open_reader(start, tmp_path, monkeypatch, how):
     monkeypatch.setattr(snapshot_files, "_STEP_BYTES", len(PIECE))
     node, storage = start()
     storage.make_snapshot(node, pieces(3))
@@ -193,7 +193,7 @@ def test_disk_that_fills_up_between_two_pieces_leaves_the_log_usable(start, tmp_
 
 
 @pytest.mark.parametrize("count", [3, 20], ids=["all pieces were taken", "some pieces are left"])
-def test_generator_of_a_failed_attempt_is_refused_and_a_new_one_is_stored(start, monkeypatch, count):
+def test_retry_of_a_failed_snapshot_rejects_the_used_generator_and_accepts_a_new_one(start, monkeypatch, count):
     node, storage = start()
     store, used = storage.begin_snapshot(node), pieces(count)
     with monkeypatch.context() as full_disk:
@@ -293,5 +293,5 @@ def open_in_pieces(directory):
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
-def test_pieces_in_files_survive_power_failures():
+def test_chunked_snapshot_files_are_recovered_after_simulated_power_failures():
     assert check_crashes(open_in_pieces, states=100, seed=2).states == 100

@@ -86,7 +86,7 @@ def test_sqlite_storage_passes_the_storage_conformance_check():
 
 @pytest.mark.long
 @needs_recorder
-def test_storage_survives_power_failures_and_a_missing_sync_is_detected():
+def test_crash_check_passes_sqlite_storage_and_fails_a_variant_without_fsync():
     assert check_crashes(open_keeping, states=300).states == 300
     assert check_crashes(open_keeping_in_files, states=150, seed=1).states == 150
     with pytest.raises(CrashError, match="were not synced, and were lost"):
@@ -98,7 +98,7 @@ def test_storage_survives_power_failures_and_a_missing_sync_is_detected():
 @needs_recorder
 @pytest.mark.parametrize("seed", range(2, 5))
 @pytest.mark.parametrize("open_storage", [open_keeping, open_keeping_in_files])
-def test_storage_survives_many_power_failures(open_storage, seed):
+def test_synced_writes_survive_many_simulated_power_failures(open_storage, seed):
     assert check_crashes(open_storage, states=2000, seed=seed).states == 2000
 
 
@@ -155,7 +155,7 @@ def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
         ("PRAGMA user_version = 4", StorageError, "has format 4"),
     ],
 )
-def test_damage_is_found_at_the_start(damage, error, text, tmp_path):
+def test_opening_a_corrupted_database_raises_an_error_naming_the_damage(damage, error, text, tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)
     with closing(sqlite3.connect(tmp_path / "log", isolation_level=None)) as db:
@@ -165,7 +165,7 @@ def test_damage_is_found_at_the_start(damage, error, text, tmp_path):
             SqliteStorage(tmp_path / "log")
 
 
-def test_damage_in_the_write_ahead_log_is_found(tmp_path):
+def test_corrupted_write_ahead_log_raises_storage_damaged_error_on_open(tmp_path):
     with SqliteStorage(tmp_path / "a" / "log") as log:
         fill(log)
         shutil.copytree(tmp_path / "a", tmp_path / "b")
@@ -230,7 +230,7 @@ def test_reads_do_not_wait_for_a_write(tmp_path):
         assert (seen, log.term(5)) == (entries(4, 5), 2)
 
 
-def test_bad_input_changes_nothing(tmp_path):
+def test_invalid_arguments_raise_and_leave_the_log_and_snapshot_unchanged(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)
         for error, call in [
@@ -275,7 +275,7 @@ def received(index, term=1, data=b"received"):
     ],
     ids=["large id", "twice", "lower commit", "snapshot within", "snapshot of another term", "snapshot twice", "empty"],
 )
-def test_the_next_opening_reads_what_was_saved(readies, last, hard_state, tmp_path):
+def test_reopened_storage_returns_the_saved_log_and_hard_state(readies, last, hard_state, tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)
         for ready in readies:
@@ -287,7 +287,7 @@ def test_the_next_opening_reads_what_was_saved(readies, last, hard_state, tmp_pa
 
 
 @pytest.mark.parametrize("index", [0, 1])
-def test_a_first_snapshot_gives_the_members_without_a_hard_state(index, tmp_path):
+def test_initial_state_returns_the_snapshot_conf_state_when_no_hard_state_was_saved(index, tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         log.save(Ready(snapshot=received(index, term=index)))
         log.save(Ready(entries=entries(index + 1, 3)))
@@ -295,7 +295,7 @@ def test_a_first_snapshot_gives_the_members_without_a_hard_state(index, tmp_path
         assert (log.initial_state(), log.snapshot().data) == ((HardState(), ConfState([1, 2])), b"received")
 
 
-def test_a_snapshot_has_the_index_and_the_members_that_were_applied():
+def test_make_snapshot_records_the_applied_index_and_the_membership_at_that_index():
     with SqliteStorage(":memory:") as log:
         config = Config(id=1, storage=log)
         node = RawNode(config)

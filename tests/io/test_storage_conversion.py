@@ -137,7 +137,7 @@ def test_conversion_on_a_full_disk_leaves_the_old_file_intact(tmp_path, monkeypa
     assert_whole(path, 1)
 
 
-def test_a_file_that_an_older_release_has_open_is_left_alone(tmp_path):
+def test_old_format_file_locked_by_another_connection_raises_storage_locked_error(tmp_path):
     path = write_old(tmp_path, 1)
     mark = (tmp_path / "log-synced").read_bytes()
     with closing(sqlite3.connect(path, isolation_level=None)) as db:

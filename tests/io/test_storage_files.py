@@ -41,7 +41,7 @@ def snapshot_files(folder):
 @pytest.mark.slow
 @pytest.mark.parametrize("data", [b"small", LARGE], ids=["small", "large"])
 @pytest.mark.parametrize("is_closed", [False, True], ids=["killed", "closed"])
-def test_subset_of_files_opens_intact_or_the_error_names_a_missing_file(is_closed, data, tmp_path):
+def test_partial_copy_of_a_storage_opens_intact_or_the_error_names_a_missing_file(is_closed, data, tmp_path):
     SqliteStorage(tmp_path / "live" / "log").close()
     with SqliteStorage(tmp_path / "live" / "log") as log:
         save(log, 1, 5)
@@ -68,7 +68,7 @@ def test_subset_of_files_opens_intact_or_the_error_names_a_missing_file(is_close
             assert any(name in said for name in needed - set(kept))
 
 
-def test_a_refused_file_opens_once_its_side_files_are_back(tmp_path):
+def test_database_copied_without_its_wal_and_sync_marker_opens_only_once_they_are_restored(tmp_path):
     with SqliteStorage(tmp_path / "live" / "log") as log:
         save(log, 1, 5)
         shutil.copytree(tmp_path / "live", tmp_path / "all")
@@ -91,7 +91,7 @@ def test_corrupted_snapshot_file_is_refused_on_open(changed, tmp_path):
         SqliteStorage(tmp_path / "log")
 
 
-def test_nothing_is_saved_once_the_snapshot_is_deleted(tmp_path):
+def test_save_raises_storage_error_after_the_snapshot_file_is_deleted(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
         log.keep_snapshot(3, MEMBERS, LARGE)
@@ -100,7 +100,7 @@ def test_nothing_is_saved_once_the_snapshot_is_deleted(tmp_path):
             save(log, 6, 6)
 
 
-def test_only_the_last_snapshot_takes_space(tmp_path):
+def test_superseded_and_partly_written_snapshot_files_are_deleted(tmp_path):
     (tmp_path / "log-snapshot-notes").write_text("not ours")
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
@@ -127,7 +127,7 @@ def test_only_the_last_snapshot_takes_space(tmp_path):
     ],
     ids=" and ".join,
 )
-def test_logs_with_similar_names_share_a_directory(pair, tmp_path):
+def test_similarly_named_storages_in_one_directory_keep_separate_snapshots(pair, tmp_path):
     for index in (1, 2):
         for name in pair:
             with SqliteStorage(tmp_path / name) as log:
@@ -151,7 +151,7 @@ def fail(*_):
 
 
 @pytest.mark.parametrize(("name", "fault"), [("free", lambda _: len(LARGE) + 100), ("sync", fail)])
-def test_a_snapshot_that_the_disk_does_not_take_leaves_the_log_usable(name, fault, tmp_path, monkeypatch):
+def test_snapshot_failing_on_a_full_disk_or_a_sync_error_leaves_the_log_usable(name, fault, tmp_path, monkeypatch):
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
         monkeypatch.setattr(DiskFiles, name, fault)
@@ -216,7 +216,7 @@ def test_a_long_log_is_deleted_in_short_transactions(tmp_path, monkeypatch):
         assert [entry.index for entry in log.entries(log.first_index(), 101, NO_LIMIT)] == [96, 97, 98, 99, 100]
 
 
-def test_a_small_snapshot_that_does_not_fit_leaves_the_log_usable(tmp_path):
+def test_small_snapshot_failing_on_a_full_database_leaves_the_log_usable(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         save(log, 1, 5)
         log._file._log.connection.execute("PRAGMA max_page_count = 20")

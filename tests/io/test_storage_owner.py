@@ -24,7 +24,7 @@ def test_claim_by_another_node_logs_an_error_at_every_start(path, other, caplog)
 
 
 @OTHERS
-def test_a_strict_storage_refuses_another_node_until_it_is_handed_over(path, other):
+def test_strict_storage_rejects_a_different_owner_unless_claimed_with_replace(path, other):
     with SqliteStorage(path, strict=True) as log:
         before = {file: file.read_bytes() for file in path.parent.iterdir()}
         with pytest.raises(StorageMismatchError, match="replace=True"):

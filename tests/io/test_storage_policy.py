@@ -68,7 +68,7 @@ class Leader:
         (0, 1, MIB, {"every": 30}, 30),
     ],
 )
-def test_a_snapshot_is_due_by_size_unless_a_count_is_given(state_bytes, count, size, options, due):
+def test_snapshot_is_due_by_log_size_unless_an_entry_count_is_configured(state_bytes, count, size, options, due):
     leader = Leader(state_bytes)
     for _ in range(2):
         assert leader.writes_until_due(count, size, **options) == due
@@ -88,7 +88,7 @@ def test_entries_from_before_a_restart_count_toward_the_next_snapshot(tmp_path):
         assert leader.writes_until_due(1, MIB) == 6
 
 
-def test_host_and_storage_share_the_default_slow_follower_bytes():
+def test_host_and_storage_default_to_the_same_log_retention_limit_for_slow_followers():
     assert GroupOptions().slow_follower_bytes == followers.SLOW_FOLLOWER_BYTES
 
 
@@ -155,7 +155,7 @@ def retained_after_each(leader, rounds):
 @pytest.mark.parametrize(
     ("log_per_snapshot", "lengths"), [(1, [10, 20, 30, 40, 41]), (3, [10, 20, 20]), (4, [10, 10]), (9, [10, 10])]
 )
-def test_frequent_snapshots_retain_more_for_a_follower_that_catches_up(
+def test_entries_for_a_catching_up_follower_outlast_more_snapshots_if_those_are_frequent(
     monkeypatch, log_per_snapshot, lengths, is_silent
 ):
     monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 0)
@@ -169,7 +169,7 @@ def test_frequent_snapshots_retain_more_for_a_follower_that_catches_up(
     assert retained_after_each(leader, 1) <= [10], "its entries are gone, so a longer log would not serve it"
 
 
-def test_frequent_snapshots_retain_no_more_for_a_member_that_never_answered(monkeypatch):
+def test_frequent_snapshots_do_not_extend_log_retention_for_a_member_that_never_answered(monkeypatch):
     monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 0)
     leader = Leader(log_per_snapshot=1)
     leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
@@ -193,7 +193,7 @@ def test_snapshot_keeps_the_index_and_members_captured_by_begin_snapshot():
 
 
 @pytest.mark.parametrize("later", [0, 1])
-def test_a_snapshot_that_was_overtaken_since_its_beginning_is_dropped(later):
+def test_snapshot_begun_earlier_does_not_overwrite_a_newer_stored_snapshot(later):
     leader = Leader()
     leader.write(5, 1)
     store = leader.log.begin_snapshot(leader.node)
@@ -210,7 +210,7 @@ def test_a_snapshot_that_was_overtaken_since_its_beginning_is_dropped(later):
         pytest.param(lambda log, node: log.keep_snapshot(*node.applied_state(), iter(["text"])), id="piece"),
     ],
 )
-def test_a_failed_snapshot_does_not_count_as_begun(fail):
+def test_failed_snapshot_is_not_reported_as_in_progress(fail):
     leader = Leader()
     stored = leader.log.snapshot_metadata().index
     leader.write(1, 1)
@@ -220,7 +220,7 @@ def test_a_failed_snapshot_does_not_count_as_begun(fail):
     assert leader.log.has_begun_snapshot_after(stored - 1)
 
 
-def test_a_snapshot_stays_begun_when_an_earlier_one_fails():
+def test_later_snapshot_stays_in_progress_when_an_earlier_one_fails():
     leader = Leader()
     leader.write(1, 1)
     store_earlier = leader.log.begin_snapshot(leader.node)

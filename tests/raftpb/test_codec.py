@@ -147,7 +147,7 @@ def test_message_with_every_field_set_round_trips_through_the_expected_bytes() -
         ),
     ],
 )
-def test_a_membership_change_always_carries_its_types_ids_and_transition(change: AnyConfChange, encoded: str) -> None:
+def test_conf_change_encodes_type_node_id_and_transition_even_when_zero(change: AnyConfChange, encoded: str) -> None:
     kind = KIND_OF["conf_change" if isinstance(change, ConfChange) else "conf_change_v2"]
     assert kind.encode(change) == bytes.fromhex(encoded)
     assert kind.decode(bytes.fromhex(encoded)) == change
@@ -158,7 +158,7 @@ def test_empty_input_decodes_to_default_values(kind: Kind) -> None:
     assert kind.decode(b"") == kind.value_of(kind.pb())
 
 
-def test_a_message_without_a_type_is_a_hup_and_shares_the_empty_lists() -> None:
+def test_message_without_a_type_decodes_as_msg_hup_with_shared_empty_lists() -> None:
     message = codec.decode_message(b"\x10\x01")
     assert message == Message(MessageType.MsgHup, to=1)
     assert message.entries is NO_ENTRIES
@@ -202,7 +202,7 @@ NUMBER_FIELDS: Final[dict[str, Callable[[int], bytes]]] = {
 
 
 @pytest.mark.parametrize("encode", NUMBER_FIELDS.values(), ids=NUMBER_FIELDS)
-def test_numbers_are_written_up_to_the_limit_and_refused_beyond(encode: Callable[[int], bytes]) -> None:
+def test_encoder_accepts_max_int64_and_rejects_larger_or_negative_numbers(encode: Callable[[int], bytes]) -> None:
     assert varint(MAX_INTEGER) in encode(MAX_INTEGER)
     for number in (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, -(2**62)):
         with pytest.raises(EncodeError, match=str(number)):
@@ -214,7 +214,7 @@ def test_numbers_are_written_up_to_the_limit_and_refused_beyond(encode: Callable
 
 
 @each_kind
-def test_numbers_are_read_up_to_the_limit_and_refused_beyond(kind: Kind) -> None:
+def test_decoder_accepts_max_int64_and_rejects_larger_numbers(kind: Kind) -> None:
     fields = [field for field in kind.descriptor.fields if field.type == field.TYPE_UINT64]
     for field in fields:
         for number in (0, MAX_INTEGER):
@@ -309,7 +309,7 @@ def test_decoding_non_bytes_raises_type_error(kind: Kind, data: bytes) -> None:
         kind.decode(data)
 
 
-def test_a_decode_error_is_an_invalid_message_for_the_transport_and_can_be_pickled() -> None:
+def test_decode_error_is_an_invalid_message_error_and_survives_pickling() -> None:
     with pytest.raises(InvalidMessageError) as caught:
         codec.decode_message(b"\x00\x00")
     assert isinstance(caught.value, DecodeError)

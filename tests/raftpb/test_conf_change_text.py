@@ -42,7 +42,7 @@ def test_any_change_list_round_trips_through_text(changes: list[ConfChangeSingle
     assert parse_changes(format_changes(changes)) == changes
 
 
-def test_space_around_and_leading_zeros_do_not_matter() -> None:
+def test_parse_changes_ignores_surrounding_whitespace_and_leading_zeros() -> None:
     assert parse_changes(" \tv01 r002\n") == [ConfChangeSingle(ADD, 1), ConfChangeSingle(REMOVE, 2)]
 
 
@@ -81,11 +81,13 @@ def test_malformed_text_raises_value_error_with_the_exact_message(text: str, err
     ],
     ids=["one step", "leaving", "v2"],
 )
-def test_a_change_is_read_by_the_type_of_its_entry(type: EntryType, data: bytes, expected: AnyConfChange) -> None:
+def test_decode_change_returns_v1_or_v2_according_to_the_entry_type(
+    type: EntryType, data: bytes, expected: AnyConfChange
+) -> None:
     assert decode_change(Entry(type, 2, 7, data)) == expected
 
 
-def test_an_entry_that_holds_no_change_is_refused() -> None:
+def test_decode_change_rejects_a_normal_entry_or_malformed_data() -> None:
     with pytest.raises(ValueError, match=r"entry 7 is .*EntryNormal.*; expected a membership change"):
         decode_change(Entry(EntryType.EntryNormal, 2, 7, b"x"))
     with pytest.raises(DecodeError):

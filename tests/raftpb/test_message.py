@@ -148,7 +148,9 @@ def test_values_are_not_hashable(build: Callable[..., Any], fields: dict[str, ob
 
 
 @each_value
-def test_pickles_and_copies_are_equal(build: Callable[..., Any], fields: dict[str, object], text: str) -> None:
+def test_pickled_or_copied_value_equals_the_original(
+    build: Callable[..., Any], fields: dict[str, object], text: str
+) -> None:
     for value in (build(**fields), build()):
         for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
             assert pickle.loads(pickle.dumps(value, protocol)) == value
@@ -181,7 +183,9 @@ GROWTHS: Final[dict[str, Callable[[list[Any]], object]]] = {
 
 @pytest.mark.parametrize("grow", GROWTHS.values(), ids=GROWTHS)
 @pytest.mark.parametrize("shared", [NO_ENTRIES, NO_MESSAGES], ids=["entries", "messages"])
-def test_the_shared_empty_lists_refuse_to_grow(shared: list[Any], grow: Callable[[list[Any]], object]) -> None:
+def test_adding_to_the_shared_empty_entry_or_message_list_raises_type_error(
+    shared: list[Any], grow: Callable[[list[Any]], object]
+) -> None:
     with pytest.raises(TypeError, match="when you create one"):
         grow(shared)
     assert shared == []
@@ -276,7 +280,7 @@ def test_enum_members_are_printed_by_their_name_in_the_schema() -> None:
 
 
 @pytest.mark.parametrize("native", [MessageType, EntryType, ConfChangeType, ConfChangeTransition])
-def test_enums_are_those_of_the_schema(native: type[IntEnum]) -> None:
+def test_enum_names_and_numbers_match_the_protobuf_schema(native: type[IntEnum]) -> None:
     schema = raft_pb2.DESCRIPTOR.enum_types_by_name[native.__name__]
     assert {member.name: int(member) for member in native} == {value.name: value.number for value in schema.values}
     assert [int(member) for member in native] == list(range(len(native)))  # the codec finds members by position

@@ -74,7 +74,7 @@ def test_to_pb_rejects_negative_numbers(number: int) -> None:
         to_pb(ConfChangeSingle(node_id=number))
 
 
-def test_objects_with_numbers_above_the_limit_are_refused() -> None:
+def test_from_pb_rejects_numbers_above_max_int64() -> None:
     assert from_pb(raft_pb2.HardState(term=MAX_INTEGER)) == HardState(term=MAX_INTEGER)
     with pytest.raises(InvalidMessageError):
         from_pb(raft_pb2.HardState(term=MAX_INTEGER + 1))

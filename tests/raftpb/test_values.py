@@ -211,7 +211,7 @@ def test_status_reports_term_jump_and_suspected_log_loss() -> None:
     )
 
 
-def test_a_status_is_a_copy() -> None:
+def test_status_is_a_copy_independent_of_the_node_state() -> None:
     cluster = led()
     leader = cluster.members[0].raw
     before = leader.status()

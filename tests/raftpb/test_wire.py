@@ -197,7 +197,7 @@ HUGE: Final = varint(2**31 - 1)
         pytest.param(KIND_OF["conf_state"], tag(1, 2) + HUGE, id="packed ids"),
     ],
 )
-def test_a_length_beyond_the_data_allocates_nothing(kind: Kind, data: bytes) -> None:
+def test_length_prefix_beyond_the_input_is_rejected_without_a_large_allocation(kind: Kind, data: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(DecodeError):

@@ -29,7 +29,7 @@ def serve(tmp_path, monkeypatch):
     return lambda *lists, **options: asyncio.run(run(lists, options))
 
 
-def test_moved_nodes_find_each_other(serve):
+def test_cluster_serves_after_all_nodes_restart_at_new_addresses(serve):
     serve("ab", "ab")
     serve("xy", "xy")
 

@@ -85,7 +85,7 @@ def bank(tmp_path):
     return folder
 
 
-def test_the_bank_passes_its_simulation(bank):
+def test_bank_example_violates_no_invariant_in_a_fault_simulation(bank):
     line = [sys.executable, "-m", "pytest", "bank/test_simulation.py::test_the_node_survives_faults[1]"]
     done = subprocess.run(line, cwd=bank.parent, capture_output=True, text=True, check=False)
     assert "1 passed" in done.stdout, done.stdout + done.stderr

@@ -80,7 +80,7 @@ def play(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_write_with_a_request_id_rides_out_the_loss_of_the_leader(play, seed):
+def test_write_with_a_request_id_succeeds_after_the_leader_is_killed(play, seed):
     async def scenario(group):
         follower = group.followers[0]
         group.kill(group.leader)
@@ -120,7 +120,7 @@ def test_write_times_out_after_five_seconds_if_no_leader_is_elected(play):
 @pytest.mark.parametrize(
     ("repeat", "reason"), [(Repeat.FOR_NEW_LEADER, "no quorum has answered"), (Repeat.NEVER, "the leader has changed")]
 )
-def test_accepted_write_may_still_happen_when_the_new_leader_refuses_it(repeat, reason):
+def test_accepted_write_that_fails_after_a_leader_change_reports_an_unknown_outcome(repeat, reason):
     async def scenario():
         requests = Requests(wake_loop=lambda: None, current_term=lambda: 1)
         accepted = []
@@ -154,7 +154,7 @@ def test_hand_over_skips_a_voter_that_does_not_answer(play, paused):
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_leader_that_stops_hands_over(play, seed):
+def test_stopping_leader_transfers_leadership_within_an_election_timeout(play, seed):
     async def scenario(group):
         leader, follower = group.leader, group.followers[0]
         group.cluster.running[leader].stop()
@@ -166,7 +166,7 @@ def test_a_leader_that_stops_hands_over(play, seed):
     play(scenario, seed=seed)
 
 
-def test_a_leader_does_not_wait_for_followers_that_have_stopped(play):
+def test_leader_shuts_down_promptly_when_all_followers_have_stopped(play):
     async def scenario(group):
         leader = group.cluster.running[group.leader]
         for id in group.followers:

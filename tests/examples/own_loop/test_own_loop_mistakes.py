@@ -34,7 +34,7 @@ def test_example_copied_under_another_package_name_passes_its_test(tmp_path):
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 
 
-def test_an_acknowledgement_before_the_sync_is_found(monkeypatch):
+def test_simulation_detects_an_append_acknowledged_before_the_disk_sync(monkeypatch):
     async def acknowledge_early(transport, ready, **_):
         is_early = _may_send_appends_early(transport._storage, ready)
         early = (MessageType.MsgApp, MessageType.MsgAppResp) if is_early else ()
@@ -48,7 +48,7 @@ def test_an_acknowledgement_before_the_sync_is_found(monkeypatch):
     assert first_violation().invariant == "saved-first"
 
 
-def test_a_stale_read_is_found(monkeypatch):
+def test_simulation_reports_a_stale_read_as_not_linearizable(monkeypatch):
     async def get_at_once(node, key):
         return node.store.values.get(key)
 
@@ -56,7 +56,7 @@ def test_a_stale_read_is_found(monkeypatch):
     assert first_violation().invariant == "linearizable"
 
 
-def test_a_retry_that_is_applied_twice_is_found(monkeypatch):
+def test_simulation_reports_a_write_applied_twice_as_not_linearizable(monkeypatch):
     apply = Store.apply
     monkeypatch.setattr(Store, "apply", lambda store, commands: apply(store, [(*one[:2], b"") for one in commands]))
     assert first_violation().invariant == "linearizable"

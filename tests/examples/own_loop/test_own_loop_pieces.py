@@ -28,24 +28,24 @@ def assert_same_value(value):
 
 @pytest.mark.slow
 @given(VALUES)
-def test_pieces_decode_to_the_same_value(value):
+def test_value_encoded_in_chunks_decodes_to_the_same_value(value):
     assert_same_value(value)
 
 
 @pytest.mark.parametrize("count", [0, 1, 30, 31, 32, 70_000])
-def test_collections_of_any_length_decode_to_the_same_value(count):
+def test_collections_of_any_length_round_trip_through_chunked_encoding(count):
     pair = namedtuple("Pair", "values ids")(OrderedDict.fromkeys(range(count)), list(range(count)))
     assert_same_value((pair, Members({1: "a:1"}, frozenset({2}))))
 
 
 @pytest.mark.parametrize("items", [[2, 3, 1], [b"b", "a", 1, None]], ids=["unsorted", "mixed types"])
 @pytest.mark.parametrize("collect", [list, tuple, dict.fromkeys], ids=["list", "tuple", "dict"])
-def test_items_keep_their_order(collect, items):
+def test_chunked_encoding_preserves_the_order_of_list_tuple_and_dict_items(collect, items):
     assert list(msgpack.decode(b"".join(encode_in_pieces(collect(items))))) == items
 
 
 @pytest.mark.parametrize("small_values", [0, 5000])
-def test_pieces_of_a_large_state_are_neither_large_nor_many(small_values):
+def test_large_state_is_encoded_in_fewer_than_30_chunks_each_under_300_kb(small_values):
     values = [b"small"] * small_values + [bytes(4096)] * 1000
     for collection in (values, dict(enumerate(values))):
         sizes = [len(piece) for piece in encode_in_pieces(((collection, []), Members()))]
@@ -59,7 +59,7 @@ FURTHER_SEEDS = (3, 4, 5, 6, 7, 8, 9, 10, 12, 13)
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in FURTHER_SEEDS)])
-def test_example_survives_faults_with_its_snapshots_in_files(seed, monkeypatch):
+def test_no_invariant_is_violated_in_a_fault_simulation_with_snapshots_in_files(seed, monkeypatch):
     late_reads, load = [], LogFile.load
     monkeypatch.setattr(snapshot_files, "INLINE_BYTES", 0)
     monkeypatch.setattr(LogFile, "load", lambda *arguments: late_reads.append(1) or load(*arguments))

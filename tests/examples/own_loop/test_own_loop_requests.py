@@ -83,7 +83,7 @@ def test_bad_input_is_explained_and_never_reaches_the_log(tmp_path):
 
 
 @pytest.mark.parametrize("command", [(b"key", 1.5, b""), (b"key", None, b""), (b"key", b""), {"key": b""}, object()])
-def test_mistyped_command_is_refused_to_its_caller_alone(tmp_path, command):
+def test_write_of_a_wrong_type_raises_value_error_and_a_concurrent_write_succeeds(tmp_path, command):
     async def scenario():
         async with running_node(1, addresses(1), tmp_path) as node:
             other = node.write((b"key", b"value", b""), 8, is_repeatable=False)
@@ -96,7 +96,7 @@ def test_mistyped_command_is_refused_to_its_caller_alone(tmp_path, command):
 
 
 @pytest.mark.parametrize("host", [".", "a..b", "a" * 64, "[:::]", "[12]"])
-def test_an_impossible_host_is_refused(host):
+def test_parse_address_raises_value_error_for_a_malformed_host(host):
     with pytest.raises(ValueError, match=re.escape(host.strip("[]"))):
         parse_address(f"{host}:1")
 
@@ -146,7 +146,7 @@ def test_a_retry_is_applied_once_also_after_a_restart(tmp_path, from_snapshot):
     asyncio.run(asyncio.wait_for(scenario(), SECONDS))
 
 
-def test_the_oldest_request_id_is_forgotten():
+def test_oldest_request_id_is_no_longer_deduplicated_once_the_id_limit_is_exceeded():
     store = Store({}, [])
     store.apply((b"key", b"", b"%d" % number) for number in range(REMEMBERED_REQUESTS + 1))
     store.apply([(b"key", b"forgotten", b"0"), (b"key", b"remembered", b"1")])

@@ -122,7 +122,7 @@ class TestLoad:
     def test_load_reports_violations_for_a_faulty_store(self, fault: str) -> None:
         assert loaded(fault).violations
 
-    def test_a_client_that_crashes_is_noticed(self) -> None:
+    def test_load_generator_reraises_the_exception_of_a_crashed_client(self) -> None:
         async def work() -> None:
             rng = random.Random(7)
             async with Load(MemoryStore("none", rng), list, rng) as load:  # no nodes: nowhere to go
@@ -134,7 +134,7 @@ class TestLoad:
         asyncio.run(work())
 
     @pytest.mark.parametrize("fault", ["loses writes", "refuses and does it", "lags behind"])
-    def test_final_check_detects_a_faulty_store_without_readers(self, fault: str) -> None:
+    def test_final_check_detects_lost_or_wrongly_applied_writes_in_a_write_only_load(self, fault: str) -> None:
         async def work() -> Load:
             rng = random.Random(7)
             load = Load(MemoryStore(fault, rng), lambda: [1, 2], rng)
@@ -150,7 +150,7 @@ class TestLoad:
 
 
 @pytest.mark.long
-def test_faults_of_all_kinds_under_load_lose_nothing(
+def test_chaos_run_with_node_kills_stays_linearizable_and_ends_with_equal_replicas(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Limits of time are for `make chaos`: here other tests have the processors, too."""
@@ -178,7 +178,7 @@ class TestBookkeeping:
             ("a change that no watch brought", r"the copy made by watches differs in \[b'other'\]"),
         ],
     )
-    def test_bookkeeping_detects_double_adds_and_missed_watch_events(
+    def test_chaos_checker_detects_a_doubled_increment_and_a_missed_watch_event(
         self, tmp_path: Path, fault: str, found: str
     ) -> None:
         async def scenario() -> None:

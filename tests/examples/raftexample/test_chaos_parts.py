@@ -83,7 +83,7 @@ class TestLinks:
         run(scenario())
 
     @pytest.mark.parametrize("how", ["goes on", "breaks off"])
-    def test_trap_holds_a_snapshot_transfer_before_the_chosen_piece(self, how: str) -> None:
+    def test_fault_proxy_pauses_a_snapshot_transfer_before_the_chosen_chunk(self, how: str) -> None:
         piece = encode_frame(Kind.PIECE, bytes(5000))
         offer = encode_frame(Kind.OFFER, bytes(300))
 
@@ -143,7 +143,9 @@ class TestRivals:
             ),
         ],
     )
-    def test_check_contest_accepts_only_linearizable_histories(self, contest: Contest, is_right: bool) -> None:
+    def test_checker_of_contended_keys_accepts_only_linearizable_histories(
+        self, contest: Contest, is_right: bool
+    ) -> None:
         assert (check_contest(contest) == "") == is_right
 
 

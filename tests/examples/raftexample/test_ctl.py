@@ -113,7 +113,7 @@ def test_cas_reads_the_standard_input_only_with_its_flag(ctl, monkeypatch):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_txn_reads_a_dash_from_the_standard_input(ctl, monkeypatch, encoding):
+def test_txn_with_a_dash_argument_reads_the_transaction_from_stdin(ctl, monkeypatch, encoding):
     transaction = json.dumps({"do": [{"put": encoding, "value": "é"}]}, ensure_ascii=False)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(transaction.encode(encoding))))
     assert ctl("txn", "-")[0] == 0
@@ -147,7 +147,7 @@ def test_a_backup_to_a_bare_dash_warns_that_it_is_a_file(ctl, tmp_path, monkeypa
     ("old_mode", "umask", "warns"),
     [(0o600, 0o022, True), (0o640, 0o022, True), (0o644, 0o022, False), (0o600, 0o077, False)],
 )
-def test_a_backup_follows_the_umask_and_warns_if_it_gains_readers(ctl, tmp_path, old_mode, umask, warns):
+def test_backup_follows_the_umask_and_warns_if_that_widens_the_file_permissions(ctl, tmp_path, old_mode, umask, warns):
     (file := tmp_path / "backup").touch()
     file.chmod(old_mode)
     previous = os.umask(umask)
@@ -170,7 +170,7 @@ def test_a_warning_that_cannot_be_written_changes_neither_output_nor_status(ctl,
 
 
 @pytest.mark.parametrize(("has_route", "code"), [(True, 1), (False, 3)])
-def test_a_404_from_a_proxy_means_a_missing_key_only_if_a_node_was_asked(endpoints, has_route, code):
+def test_get_distinguishes_a_proxys_own_404_from_a_missing_key(endpoints, has_route, code):
     class Proxy(BaseHTTPRequestHandler):
         def do_GET(self):
             with closing(HTTPConnection(endpoints.split(",")[0].removeprefix("http://"))) as node:
@@ -186,7 +186,7 @@ def test_a_404_from_a_proxy_means_a_missing_key_only_if_a_node_was_asked(endpoin
 
 
 @pytest.mark.long
-def test_local_records_into_the_users_directory_and_imports_nothing_from_it(tmp_path):
+def test_local_command_records_into_the_working_directory_without_importing_from_it(tmp_path):
     (tmp_path / "examples.py").write_text("raise SystemExit(9)")
     port, peer_port = map(str, free_ports(2))
     command = [sys.executable, "-P", "-m", "examples.raftexample", "local", "-n", "1", "--record", "recordings"]
@@ -288,7 +288,7 @@ def test_refused_request_or_unreachable_node_exits_with_code_3(ctl: Shell) -> No
 
 
 @pytest.mark.long
-def test_local_omits_a_node_whose_port_is_taken_from_the_endpoints(tmp_path: Path) -> None:
+def test_local_cluster_prints_no_endpoint_for_a_node_whose_port_is_in_use(tmp_path: Path) -> None:
     first, peers = free_ports(3)[0], free_ports(3)[0]
     command = [sys.executable, "-m", "examples.raftexample", "local", "--port", str(first), "--peer-port", str(peers)]
     command += ["--data-dir", str(tmp_path), "--tick-ms", "50"]
@@ -385,7 +385,7 @@ def test_unknown_command_exits_2_and_is_named_in_the_error(capsys: pytest.Captur
 
 
 @pytest.mark.long
-def test_local_fails_when_another_cluster_serves_on_its_port(endpoints, tmp_path):
+def test_local_command_exits_1_when_another_cluster_uses_its_port(endpoints, tmp_path):
     port = endpoints.partition(",")[0].rpartition(":")[2]
     command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--port", port]
     command += ["--peer-port", str(free_ports(1)[0]), "--data-dir", str(tmp_path)]

@@ -70,7 +70,7 @@ def test_error_after_failed_attempts_reflects_whether_the_outcome_is_known(
 
 
 @pytest.mark.slow
-def test_a_write_whose_answer_cannot_be_printed_is_not_called_refused(tmp_path, monkeypatch, capsys):
+def test_put_exits_4_and_reports_the_store_changed_if_printing_the_result_fails(tmp_path, monkeypatch, capsys):
     def fail(*_):
         raise OSError(28, "No space left on device")
 

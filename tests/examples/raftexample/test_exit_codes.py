@@ -66,7 +66,7 @@ def test_port_in_use_exits_with_temporary_failure_code_75(tmp_path, capsys, opti
     assert capsys.readouterr().err.count("cannot listen") == 1
 
 
-def test_an_error_at_the_start_escapes_the_name_of_the_directory(tmp_path, capsys):
+def test_startup_error_escapes_control_characters_in_the_directory_name(tmp_path, capsys):
     (tmp_path / "\x1b[2J").touch()
     assert exit_code(alone(tmp_path / "\x1b[2J")) == 1
     said = capsys.readouterr().err

@@ -102,7 +102,7 @@ def test_cluster_serves_through_a_node_failure_and_membership_changes(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("leads", [True, False])
-def test_a_node_removes_itself_and_the_other_one_goes_on(tmp_path, leads):
+def test_node_that_removes_itself_exits_0_and_the_remaining_node_accepts_writes(tmp_path, leads):
     with ClusterProcesses(tmp_path, 2) as cluster:
         go = Readme(cluster)
         for id in (1, 2):

@@ -170,7 +170,7 @@ def test_members_and_status_report_the_leader_and_an_added_learner(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_without_go_compat_a_number_is_a_key_and_a_post_gets_a_hint(tmp_path: Path) -> None:
+def test_without_go_compat_a_numeric_path_is_a_key_and_a_post_to_it_gets_405(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             for path, id in (("/4", 4), ("/0x1f", 31)):
@@ -351,7 +351,7 @@ def test_slow_uploads_do_not_block_requests_that_arrive_whole(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_while_closing_requests_are_turned_away(tmp_path: Path) -> None:
+def test_request_during_shutdown_gets_503_with_retry_after(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             ask.node.api.close()
@@ -496,7 +496,7 @@ def test_an_absent_key_has_revision_0(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_body_that_still_arrives_is_answered_when_the_node_stops(tmp_path: Path) -> None:
+def test_unfinished_upload_gets_503_when_the_node_stops(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             reader, writer = await asyncio.open_connection("127.0.0.1", ask.node.client_port)

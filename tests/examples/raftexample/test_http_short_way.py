@@ -321,7 +321,7 @@ def test_malformed_requests_neither_smuggle_a_request_nor_crash_the_node(tmp_pat
 
 
 @pytest.mark.slow
-def test_requests_are_answered_in_their_order_wherever_they_are_cut(tmp_path: Path) -> None:
+def test_pipelined_requests_are_answered_in_order_wherever_the_stream_is_split(tmp_path: Path) -> None:
     requests = [
         request("PUT /a", "1"),
         request("GET /a"),
@@ -421,7 +421,7 @@ def test_node_keeps_serving_after_clients_disconnect_before_the_response(tmp_pat
     run(scenario())
 
 
-def test_an_answer_is_written_with_its_length() -> None:
+def test_json_response_has_a_content_length_header_and_a_204_response_has_none() -> None:
     assert b"\r\nContent-Length: 3\r\n" in connections.as_bytes(answer_json({}))
     assert b"Content-Length" not in connections.as_bytes(web.Response(status=HTTPStatus.NO_CONTENT))
 

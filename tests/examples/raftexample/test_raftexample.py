@@ -214,7 +214,7 @@ def test_stream_client_can_write_and_read_keys(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_watches_and_retries_go_on_when_their_node_dies(tmp_path: Path) -> None:
+def test_resumed_watch_sees_each_retried_write_exactly_once_after_a_leader_kill(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             nodes = itertools.cycle(at.cluster.nodes)

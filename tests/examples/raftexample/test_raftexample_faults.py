@@ -90,7 +90,7 @@ FAILURES = {
 @pytest.mark.long
 @pytest.mark.parametrize(("mode", "number", "problem"), FAILURES.values(), ids=FAILURES)
 @pytest.mark.parametrize("log", [pytest.param("segments", marks=pytest.mark.extended), "sqlite"])
-def test_a_node_stops_at_the_first_error_and_acknowledges_nothing_after_it(
+def test_node_exits_on_the_first_disk_error_and_acknowledges_no_later_write(
     library: Path, cluster: ClusterProcesses, log: str, mode: str, number: int, problem: str
 ) -> None:
     disk = FaultyDisk(library, cluster.directory, cluster.nodes[1].data)

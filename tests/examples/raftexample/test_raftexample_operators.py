@@ -48,7 +48,7 @@ def test_cluster_recovers_when_all_nodes_restart_at_new_addresses(tmp_path: Path
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_founders_may_spell_the_addresses_differently(tmp_path: Path) -> None:
+def test_initial_members_form_a_cluster_despite_different_spellings_of_a_peer_url(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
             urls = [node.peer_url for node in cluster.nodes.values()]
@@ -114,7 +114,7 @@ def test_joiner_started_as_an_initial_member_logs_how_to_rejoin(tmp_path: Path) 
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_member_that_was_away_and_a_newcomer_follow_a_leader_they_have_not_heard_of(tmp_path: Path) -> None:
+def test_restarted_and_joining_nodes_follow_a_leader_missing_from_their_peer_lists(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             assert at.cluster.stop(3) == 0

@@ -283,7 +283,7 @@ def test_check_command_accepts_only_valid_client_writes(data: bytes, is_allowed:
             check_command(data)
 
 
-def test_a_store_can_be_copied():
+def test_deep_copy_of_a_store_is_unaffected_by_later_writes_to_the_original():
     store = Store()
     store.apply([Request(1, 1, command(put(b"a", b"1")))])
     copied = copy.deepcopy(store)

@@ -58,7 +58,7 @@ def assert_alerts(tmp_path, series, check):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_image_that_was_built_is_not_pulled():
+def test_compose_and_kubernetes_use_the_locally_built_image_without_pulling_it():
     resources = {one["kind"]: one for one in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
     (container,) = resources["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert (container["image"], container["imagePullPolicy"]) == ("raftexample:local", "IfNotPresent")

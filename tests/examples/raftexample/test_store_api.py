@@ -136,7 +136,9 @@ JSON = st.recursive(PIECES, lambda inner: st.lists(inner, max_size=3) | st.dicti
 
 
 @given(st.lists(JSON, max_size=2), st.lists(JSON, max_size=2), st.binary(max_size=20))
-def test_any_body_is_a_transaction_or_refused(conditions: object, writes: object, body: bytes) -> None:
+def test_arbitrary_request_body_parses_as_a_transaction_or_raises_a_validation_error(
+    conditions: object, writes: object, body: bytes
+) -> None:
     for said in (json.dumps({"if": conditions, "do": writes}).encode(), json.dumps(conditions).encode(), body):
         with suppress(ProblemError, JsonBytesError):
             assert Store().apply([Request(1, 1, transaction_in(said))])
@@ -383,7 +385,7 @@ def test_write_with_several_if_match_etags_is_applied_once(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
-def test_watch_loses_history_only_when_its_watched_keys_overflow(tmp_path, monkeypatch, own, is_ended):
+def test_watch_fails_only_if_changes_to_its_own_keys_exceed_the_history_limit(tmp_path, monkeypatch, own, is_ended):
     """All writes are applied at once, so the watch has no turn before the history drops them."""
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(watches, "MAX_EVENTS", 10)

@@ -96,7 +96,7 @@ def test_failed_backup_keeps_the_previous_backup_file(file, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_file_that_is_refused_changes_nothing(tmp_path, file, ctl):
+def test_restore_of_an_invalid_backup_exits_3_and_leaves_the_store_unchanged(tmp_path, file, ctl):
     good = b'{"key": "a", "value": "1"}\n' * 200
     files = {
         "its checksum does not match": file.read_bytes().replace(b"pay 1", b"pay 9"),
@@ -171,7 +171,7 @@ def test_advance_revision_skips_ahead_and_keeps_the_revisions_of_keys(tmp_path, 
 
 
 @pytest.mark.long
-def test_a_recovered_node_skips_the_lost_revisions_by_itself_and_only_once(tmp_path, ctl):
+def test_disaster_recovery_skips_revisions_of_lost_writes_on_the_first_start_only(tmp_path, ctl):
     def write(cluster):
         assert ctl(cluster, "put", "a", "1")[0] == 0
         return cluster.nodes[1].store.revision

@@ -142,7 +142,7 @@ def test_refused_membership_change_shows_a_notice(page: Browser) -> None:
     until(page, f"{text('#notice')}.startsWith('Not done: ')", True)
 
 
-def test_versions_are_shown_while_they_differ(page: Browser) -> None:
+def test_member_row_shows_the_software_version_only_if_members_run_different_versions(page: Browser) -> None:
     """During an upgrade, node by node."""
     until(page, "Boolean(state.overview)", True)
     place = row(1, ".url")
@@ -203,7 +203,7 @@ def test_page_hides_actions_without_quorum_and_is_marked_stale_when_its_node_is_
         assert page.run("document.querySelector('#others a').href") == f"{other}/-/dashboard"
 
 
-def test_the_page_asks_for_a_token_where_there_are_tokens(tmp_path: Path, browser: Browser) -> None:
+def test_dashboard_prompts_for_a_token_when_authentication_is_enabled(tmp_path: Path, browser: Browser) -> None:
     write_secret(tmp_path / "tokens", b"me read 0123456789abcdef\n")
     with StoreCluster(tmp_path, 1, f"--tokens-file={tmp_path}/tokens") as cluster:
         page = browser

@@ -91,7 +91,7 @@ async def count_without_quorum(urls, node):
 
 
 @pytest.mark.long
-def test_requests_leave_no_cycles(tmp_path):
+def test_requests_leave_no_reference_cycles_on_leader_or_follower(tmp_path):
     with StoreCluster(tmp_path, 2) as cluster:
         leader = cluster.leader()
         assert [cluster.run(count(cluster.urls(), node)) for node in (leader, 3 - leader)] == [{}, {}]
@@ -99,7 +99,7 @@ def test_requests_leave_no_cycles(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_requests_without_a_quorum_leave_no_cycles(tmp_path):
+def test_requests_without_a_quorum_leave_no_reference_cycles(tmp_path):
     with StoreCluster(tmp_path, 2) as cluster:
         urls, leader = cluster.urls(), cluster.leader()
         cluster.stop(3 - leader)

@@ -214,7 +214,9 @@ def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, addre
     [(DiskFiles, "free", lambda _: 10 << 20, "10 MiB of free space"), (Host, "cluster_conflict", "a rival", "a rival")],
     ids=["low_space", "other_cluster"],
 )
-def test_a_problem_of_the_node_fails_ctl_status(cluster, monkeypatch, capsys, owner, name, value, text):
+def test_ctl_status_exits_1_on_low_disk_space_or_a_cluster_conflict(
+    cluster, monkeypatch, capsys, owner, name, value, text
+):
     status = ["--endpoints", ",".join(cluster.urls().values()), "status"]
     blocking_until(lambda: ctl.main(status) == 0)
     monkeypatch.setattr(owner, name, value)

@@ -15,7 +15,7 @@ from pyraft.pem_files import client_context
 
 
 @pytest.mark.slow
-def test_renewed_certificates_are_shown_and_measured_without_a_restart(tmp_path):
+def test_certificate_expiry_metric_updates_after_renewal_without_a_restart(tmp_path):
     def days_left():
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=client_context(certs / "ca.pem")))
         with opener.open(f"{cluster.url(1)}/-/metrics") as answer:

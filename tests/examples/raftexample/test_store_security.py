@@ -317,7 +317,9 @@ def test_reader_token_returns_only_a_token_with_the_read_role(tmp_path: Path, mo
     assert reader_token(tmp_path / "tokens") == expected
 
 
-def test_the_command_that_certs_prints_can_be_pasted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctl_certs_shell_quotes_the_ca_path_in_the_command_it_suggests(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     directory = tmp_path / "Ann's $certs"
     assert ctl(["certs", str(directory)]) == 0
     words = shlex.split(capsys.readouterr().out.partition("Then: ")[2].partition("\n")[0])
@@ -357,7 +359,7 @@ def test_a_token_may_have_a_hash_sign_within() -> None:
 
 @pytest.mark.parametrize(("mode", "is_secret"), [(0o600, True), (0o400, True), (0o644, True), (0o666, False)])
 @pytest.mark.parametrize("name", ["tokens", "node-1.key"])
-def test_secrets_that_anybody_may_change_are_refused(
+def test_world_writable_token_or_private_key_file_is_refused(
     folder: Path, tmp_path: Path, name: str, mode: int, is_secret: bool
 ) -> None:
     shutil.copytree(folder / "certs", tmp_path / "certs")

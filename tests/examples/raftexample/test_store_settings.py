@@ -191,7 +191,7 @@ def test_client_url_gains_a_scheme_and_loses_its_trailing_slash(said: str, url: 
 
 
 @pytest.mark.long
-def test_the_version_is_printed() -> None:
+def test_version_flag_prints_the_program_name_and_version() -> None:
     command = [sys.executable, "-m", "examples.raftexample", "--version"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stdout.startswith("raftexample 0.")
@@ -209,7 +209,9 @@ def root_logger() -> Iterator[logging.Logger]:
         one.handlers, one.filters = handlers, filters
 
 
-def test_logs_may_be_json(root_logger: logging.Logger, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_log_format_writes_a_record_and_its_exception_as_one_json_line(
+    root_logger: logging.Logger, capsys: pytest.CaptureFixture[str]
+) -> None:
     root_logger.handlers = []  # those of pytest
     logs.begin("warning", "json", 3)
     logging.getLogger("pyraft.host").info("too little to say")

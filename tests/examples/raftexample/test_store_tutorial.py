@@ -104,7 +104,7 @@ def test_guide_requests_print_the_documented_output(tmp_path):
         follow(page, terminal)
 
 
-def test_the_script_of_the_guide_keeps_every_byte_and_makes_a_private_backup(tmp_path):
+def test_documented_script_round_trips_a_binary_value_and_writes_a_backup_with_mode_600(tmp_path):
     logo = bytes(range(256)) + b"\r\n\n"
     (tmp_path / "logo.png").write_bytes(logo)
     with closing(Terminal(tmp_path)) as terminal:

@@ -58,7 +58,9 @@ def reply(store: Store, data: bytes) -> Reply:
 
 
 class TestFormat:
-    def test_raised_format_lifts_the_size_limit_and_survives_a_snapshot(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_store_format_upgrade_raises_the_size_limit_and_is_kept_in_snapshots(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(formats, "MAX_BYTES", LIMITS)
         store = Store()
         write = command(put(b"a", VALUE), put(b"b", VALUE))
@@ -92,7 +94,7 @@ class TestFormat:
             assert store.format == 4
 
     @pytest.mark.parametrize("to", [0, 2])
-    def test_raising_to_a_nonexistent_old_format_changes_nothing(self, to: int) -> None:
+    def test_upgrade_to_a_nonexistent_old_store_format_is_rejected_and_changes_nothing(self, to: int) -> None:
         store = Store()
         assert reply(store, raise_format(to)).outcome == Outcome.NONSENSE
         assert (store.format, store.digest()) == (3, Store().digest())
@@ -111,7 +113,7 @@ class TestFormat:
 
 
 @pytest.mark.parametrize(("format", "outcome"), [(3, Outcome.FULL), (4, Outcome.FULL), (5, Outcome.DONE)])
-def test_deletions_make_room_from_format_5_on(format, outcome):
+def test_delete_frees_space_for_a_put_in_the_same_transaction_from_store_format_5_on(format, outcome):
     store = Store(max_bytes=2500)
     reply(store, raise_format(format))
     reply(store, command(put(b"a", bytes(1000)), put(b"b", bytes(1000))))

@@ -28,7 +28,7 @@ def apply_at_once(ask, pairs):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("value", "count"), [(b"", 8), (b"x" * 3000, 3)], ids=["by number", "by size"])
-def test_a_watch_sends_its_position_after_each_eighth_of_the_history(tmp_path, value, count):
+def test_idle_watch_sends_the_revision_whenever_writes_fill_an_eighth_of_the_history(tmp_path, value, count):
     async def scenario():
         async with (
             serving(tmp_path) as ask,
@@ -62,7 +62,7 @@ def test_watch_counts_changes_across_reads_to_send_periodic_positions(tmp_path, 
 
 
 @pytest.mark.slow
-def test_a_watch_that_the_history_has_overtaken_sends_a_position_to_resume_from(tmp_path):
+def test_idle_watch_sends_a_resumable_revision_when_its_last_revision_is_compacted(tmp_path):
     """The large value pushes itself out of the history, and what remains is less than an eighth."""
 
     async def scenario():

@@ -117,7 +117,7 @@ def test_exit_code_and_summary_report_matching_differing_and_malformed_traces(he
     assert malformed.out.splitlines()[-1] == "1 of 3 traces match, 1 differ, 1 malformed; 10 commands"
 
 
-def test_differences_are_shown_as_diffs_with_their_place(here: Path, shell: Shell) -> None:
+def test_mismatches_are_printed_as_unified_diffs_with_file_and_line(here: Path, shell: Shell) -> None:
     write(here / "sub" / "bad.txt", BAD)
     assert shell.run("replay", "sub").out == (
         "sub/bad.txt:15: raft-state\n--- expected\n+++ actual\n@@ -1 +1 @@\n"
@@ -283,7 +283,7 @@ def test_a_malformed_trace_is_not_rewritten(here: Path, shell: Shell) -> None:
 
 
 @pytest.mark.long
-def test_a_failed_run_is_not_rewritten(here: Path, shell: Shell) -> None:
+def test_rewrite_exits_1_and_leaves_the_trace_unchanged_if_a_command_raises(here: Path, shell: Shell) -> None:
     """More entries than passes, one a pass: `stabilize` gives up."""
     text = "add-nodes 1 voters=(1) index=2 max-committed-size-per-ready=1\n----\nok\n\ncampaign 1\n----\nok\n\n"
     text += "stabilize log-level=none\n----\nok\n\n" + "propose 1 x\n----\nok\n\n" * (MAX_PASSES + 1)

@@ -36,7 +36,9 @@ def test_windows_encoded_trace_at_a_tilde_path_can_be_replayed_and_viewed(tmp_pa
 
 @pytest.mark.parametrize("line", ["add-nodes 1 voters=({}", "add-nodes {}", "campaign {}", "x{}", "stabilize {}=1"])
 @pytest.mark.parametrize("command", [["replay"], ["view", "--output=page.html"]])
-def test_a_long_line_is_refused_in_few_words(tmp_path, monkeypatch, capsys, command, line):
+def test_very_long_invalid_trace_line_exits_2_with_an_error_under_600_characters(
+    tmp_path, monkeypatch, capsys, command, line
+):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "trace.txt").write_text(trace([*START, line.format("1" * 10_000)]))
     assert main([*command, "trace.txt"]) == 2
@@ -45,7 +47,7 @@ def test_a_long_line_is_refused_in_few_words(tmp_path, monkeypatch, capsys, comm
     assert len(said) < 600
 
 
-def test_a_refusal_has_no_control_characters():
+def test_malformed_trace_error_escapes_control_characters():
     with pytest.raises(MalformedTraceError, match=r"\\x1b\[2J"):
         parse_trace("campaign \x1b[2J=(\n----\n")
 
@@ -67,7 +69,7 @@ def test_of_long_outputs_the_first_difference_is_shown():
 
 
 @pytest.mark.slow
-def test_sim_keeps_reencoded_results_and_refuses_to_overwrite_other_files(tmp_path, capsys):
+def test_sim_accepts_a_utf_16_results_file_and_refuses_to_overwrite_unrelated_files(tmp_path, capsys):
     file = tmp_path / "results.jsonl"
     command = ["sim", "--runs=1", "--until=5", f"--results={file}"]
     assert main(command) == 0

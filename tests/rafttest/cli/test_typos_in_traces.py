@@ -57,7 +57,7 @@ def test_a_typo_does_not_keep_other_files_from_being_rewritten():
 
 
 @pytest.mark.parametrize("tool", ["replay", pytest.param("compare", marks=pytest.mark.long)])
-def test_an_expected_error_stays_while_the_rest_is_rewritten(tool):
+def test_rewrite_keeps_an_expected_error_message_and_fills_in_missing_output(tool):
     if tool == "compare" and shutil.which("go") is None:
         pytest.skip("needs Go")
     text = "add-nodes 1 index=1\n----\nindex must be specified as > 1 due to bootstrap\n\nraft-state\n----\n"
@@ -81,7 +81,7 @@ def test_rewrite_stores_a_raft_error_as_expected_output(commands, refusal):
     assert TRACE.read_text().endswith(f"----\n{refusal}\n")
 
 
-def test_the_deliberate_mistakes_of_a_generated_script_are_stored():
+def test_rewrite_stores_a_typo_error_as_expected_output_in_a_generated_trace():
     generate(["--out", "."])
     (path,) = Path().iterdir()
     path.write_text("log-level loud\n----\n")
@@ -96,7 +96,7 @@ def test_data_with_an_equals_sign_is_refused_with_the_reason(command):
 
 
 @pytest.mark.parametrize("tool", ["replay", pytest.param("compare", marks=pytest.mark.long)])
-def test_a_folder_replays_after_a_trace_in_it_was_viewed(tool):
+def test_folder_replay_ignores_generated_html_pages_and_images(tool):
     shutil.copy(Path(rafttest.__file__).parent / "trace" / "election.txt", TRACE)
     assert main(["view", "a.txt"]) == 0
     Path("screenshot.png").write_bytes(b"\x89PNG\r\n")

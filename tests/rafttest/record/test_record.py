@@ -92,7 +92,7 @@ def test_segment_bytes_below_the_minimum_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_same_history_gives_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_identical_runs_write_byte_identical_recordings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _, one = recorded_history(monkeypatch, tmp_path / "one", "asynchronous", 5, segment_bytes=4096)
     _, other = recorded_history(monkeypatch, tmp_path / "other", "asynchronous", 5, segment_bytes=4096)
     assert [path.name for path in one] == [path.name for path in other]
@@ -131,7 +131,7 @@ def test_large_inputs_are_flushed_without_waiting_for_a_ready(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_ring_of_segments_stays_within_its_size(tmp_path: Path) -> None:
+def test_old_segments_are_deleted_to_keep_a_recording_within_its_size_limit(tmp_path: Path) -> None:
     alone = Alone(tmp_path, segment_bytes=4096, total_bytes=20_000)
     (tmp_path / "node-2-00000001.rec").write_bytes(b"another node's")
     (tmp_path / "node-1-notes.rec").write_bytes(b"somebody's")
@@ -177,7 +177,7 @@ def test_player_reads_back_the_recorded_time_and_notes(tmp_path: Path) -> None:
     assert player.milliseconds == 1_700_000_000_500
 
 
-def test_large_snapshots_are_not_copied(tmp_path: Path) -> None:
+def test_data_of_large_snapshots_is_left_out_of_the_recording(tmp_path: Path) -> None:
     """A stand-in replaces them in the Storage's answers, in messages, in Readys and in states."""
     data = Random(1).randbytes(20 * LARGE_BYTES)
     snapshot = Snapshot(data, SnapshotMetadata(ConfState((1, 2)), 10, 1))
@@ -408,7 +408,7 @@ def test_logger_exception_fails_the_node_in_the_replay_too(tmp_path: Path) -> No
 # -- arguments that are none
 
 
-def test_refused_arguments_are_noted_and_change_nothing(tmp_path: Path) -> None:
+def test_calls_with_invalid_arguments_are_recorded_as_notes_and_replay_still_matches(tmp_path: Path) -> None:
     alone = Alone(tmp_path)
     alone.lead()
     node = alone.node

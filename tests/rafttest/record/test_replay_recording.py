@@ -65,7 +65,7 @@ def copied(path: Path, directory: Path, data: bytes | None = None) -> Path:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("setting", SETTINGS)
-def test_every_segment_replays_alone_and_leads_to_the_next(
+def test_each_segment_replays_to_the_starting_state_of_the_next_segment(
     setting: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, paths = recorded_history(monkeypatch, tmp_path, setting, seed, segment_bytes=1024)
@@ -83,7 +83,9 @@ def test_every_segment_replays_alone_and_leads_to_the_next(
 
 
 @pytest.mark.slow
-def test_a_simulated_cluster_replays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recordings_of_a_simulated_cluster_replay_without_differences(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Crashes, lost messages and changed members, and nobody notices that they are recorded."""
     unrecorded = simulate(3)
     made: list[RecordingNode] = []
@@ -134,7 +136,7 @@ def last_hard_state(segment: Segment) -> tuple[int, int]:
     return position, 1 + sum(record.kind.is_input() for record in segment.records[:position])
 
 
-def test_a_planted_difference_is_found_at_its_input(scenario: Path) -> None:
+def test_altered_vote_in_a_recording_is_reported_as_a_difference_at_its_ready_call(scenario: Path) -> None:
     position, number = last_hard_state(read_segment(scenario))
     difference = Player(rewritten(scenario, position, with_vote)).play()
     assert difference is not None
@@ -147,7 +149,7 @@ def test_a_planted_difference_is_found_at_its_input(scenario: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["step.py", "test_recording.py"])
-def test_the_examples_of_the_manual_fail_on_a_difference(
+def test_documented_replay_examples_raise_assertion_error_on_an_altered_recording(
     name: str, scenario: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     example = code_of("docs/recording.md", name)
@@ -254,7 +256,7 @@ def test_a_tail_torn_at_any_byte_of_the_last_record_is_cut(scenario: Path) -> No
     [b"\0" * 5000, b"\xff" * 40, Random(1).randbytes(3000), b"\1\1\1\1\1"],
     ids=["zeros", "ones", "noise", "few"],
 )
-def test_garbage_at_the_end_is_cut(garbage: bytes, scenario: Path) -> None:
+def test_garbage_after_the_last_record_is_treated_as_a_torn_tail(garbage: bytes, scenario: Path) -> None:
     data = scenario.read_bytes()
     segment = parse_segment("file", data + garbage)
     assert segment.torn is not None
@@ -357,7 +359,7 @@ def survives(segment: Callable[[], Segment]) -> None:
 
 @pytest.mark.slow
 @given(st.binary(max_size=300))
-def test_any_bytes_are_a_typed_error_or_a_recording(data: bytes) -> None:
+def test_parsing_arbitrary_bytes_as_a_segment_raises_only_recording_errors(data: bytes) -> None:
     survives(lambda: parse_segment("stranger", data))
     survives(lambda: parse_segment("stranger", MAGIC + data))
 
@@ -520,7 +522,9 @@ def test_until_flag_prints_the_node_state_after_the_given_input(
     assert [line for line in lines if line.startswith("        16 ")]
 
 
-def test_until_picks_the_segment_that_has_the_input(files: list[Path], capsys: pytest.CaptureFixture[str]) -> None:
+def test_until_flag_selects_the_segment_containing_the_given_input_number(
+    files: list[Path], capsys: pytest.CaptureFixture[str]
+) -> None:
     of_one = [file for file in files if file.name.startswith("node-1-")]
     first_input = Player(read_segment(of_one[1])).opening.first_input
     code, out, _ = replay(capsys, of_one[0], of_one[1], "--until", first_input + 1)
@@ -562,7 +566,9 @@ def test_invalid_replay_arguments_exit_with_code_2(
     ],
     ids=["matches", "differs", "malformed"],
 )
-def test_traces_beside_recordings_are_replayed_and_other_files_named(text, expected, encoding, tmp_path, capsys):
+def test_folder_replay_runs_both_traces_and_recordings_and_lists_skipped_files(
+    text, expected, encoding, tmp_path, capsys
+):
     RecordingNode(Config(id=1, storage=MemoryStorage()), tmp_path / "recordings").close()
     (tmp_path / "trace.txt").write_bytes(text.encode(encoding))
     (tmp_path / "notes.txt").write_text("status of node 1: fine\n")
@@ -582,7 +588,9 @@ def test_traces_beside_recordings_are_replayed_and_other_files_named(text, expec
 
 
 @pytest.mark.long
-def test_a_cluster_of_processes_that_are_killed_replays(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recordings_of_killed_node_processes_replay_without_differences(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Three nodes under load; the leader is killed with SIGKILL, comes back, and in the end all are killed."""
     recording = tmp_path / "recording"
 

@@ -105,7 +105,7 @@ def test_command_accessors_return_argument_values_or_defaults() -> None:
     assert not command.flag("d")
 
 
-def test_an_option_of_one_value_must_not_have_several() -> None:
+def test_several_values_for_a_single_value_argument_raise_command_error() -> None:
     with pytest.raises(CommandError, match="a takes one value, not 2"):
         parse_command("do a=(1,2)").value("a")
 
@@ -167,7 +167,7 @@ def test_shape_check_accepts_a_well_formed_command(shape: Shape, line: str) -> N
 # -- files
 
 
-def test_a_trace_has_commands_with_input_and_expected_output() -> None:
+def test_parse_trace_returns_each_command_with_its_input_and_expected_output() -> None:
     trace = parse_trace("# what for\n\nfirst 1\n----\none\n  two\n\n  # more\nsecond\n  v1 v2  \n----\nthree")
     first, second = trace.directives
     assert (first.line, first.text, first.expected, first.block) == (3, "first 1", "one\n  two\n", range(3, 6))
@@ -190,7 +190,7 @@ def test_command_line_in_a_trace_file_parses_to_the_expected_command(text: str, 
     assert only(text) == parse_command(command)
 
 
-def test_comments_after_the_command_are_input() -> None:
+def test_comment_lines_after_a_command_are_parsed_as_its_input() -> None:
     assert only("do\n# no comment\n\n  x\n----\n").input == "# no comment\n\n  x"
 
 
@@ -363,7 +363,7 @@ def test_rewrite_formats_output_as_a_separator_delimited_block(output: str, bloc
     assert rewritten(parse_trace("do\n----"), {1: output}) == "do\n" + block
 
 
-def test_an_output_with_a_separator_cannot_be_written() -> None:
+def test_rewrite_rejects_output_containing_a_separator_line() -> None:
     with pytest.raises(MalformedTraceError, match="1: the output has a line of ----"):
         rewritten(parse_trace("do\n----"), {1: "a\n----\n"})
 

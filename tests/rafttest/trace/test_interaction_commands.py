@@ -50,7 +50,7 @@ def test_transition_option_decides_joint_configuration_and_auto_leave(
     assert (config.voters, config.voters_outgoing, config.auto_leave) == ((1, 2), voters_outgoing, auto_leave)
 
 
-def test_a_change_without_steps_leaves_a_joint_configuration() -> None:
+def test_empty_conf_change_exits_the_joint_configuration() -> None:
     env = run("propose-conf-change 1 transition=explicit\nl2", "stabilize", env=led(1))
     assert env.nodes[0].raw.status().config.is_joint()
     run("propose-conf-change 1", "stabilize", env=env)
@@ -92,16 +92,16 @@ def test_a_read_is_answered_in_a_later_ready() -> None:
     assert say(env, "process-ready 1") == ["Ready MustSync=false:", "ReadStates [{3 [97 98]}]"]
 
 
-def test_a_read_that_is_dropped_is_no_error() -> None:
+def test_read_index_without_a_leader_prints_ok() -> None:
     assert say(run("add-nodes 1 voters=(1,2) index=2"), "read-index 1 ab") == ["ok"]
 
 
-def test_leadership_is_transferred() -> None:
+def test_transfer_leadership_makes_the_target_the_leader_on_all_nodes() -> None:
     env = run("transfer-leadership from=1 to=3", "stabilize", env=led())
     assert [leader_of(env, node) for node in (1, 2, 3)] == [3, 3, 3]
 
 
-def test_a_follower_forgets_its_leader() -> None:
+def test_forget_leader_clears_the_leader_of_the_given_follower_only() -> None:
     env = led()
     assert say(env, "forget-leader 2") == ["ok"]
     assert [leader_of(env, node) for node in (1, 2, 3)] == [1, 0, 1]
@@ -140,12 +140,12 @@ def test_raft_state_prints_role_term_and_leader_of_every_node() -> None:
     ]
 
 
-def test_a_voter_of_the_outgoing_half_counts_as_voter() -> None:
+def test_raft_state_prints_an_outgoing_voter_of_a_joint_configuration_as_voter() -> None:
     env = run("propose-conf-change 1 transition=explicit\nv2 r1", "stabilize 1", env=led(1))
     assert say(env, "raft-state") == ["1: StateLeader (Voter) Term:1 Lead:1"]
 
 
-def test_only_a_leader_has_a_status_to_show() -> None:
+def test_status_command_prints_no_progress_for_a_follower() -> None:
     assert say(led(), "status 2") == ["ok"]
 
 
@@ -181,7 +181,7 @@ def campaigning() -> InteractionEnv:
     return run("add-nodes 3 voters=(1,2,3) index=2", "campaign 1", "process-ready 1")
 
 
-def test_messages_are_delivered_in_the_order_of_the_recipients_written() -> None:
+def test_deliver_msgs_delivers_to_nodes_in_argument_order() -> None:
     env = campaigning()
     assert say(env, "deliver-msgs 3 2") == ["1->3 MsgVote Term:1 Log:1/2", "1->2 MsgVote Term:1 Log:1/2"]
     assert env.messages == []
@@ -334,7 +334,7 @@ def test_stabilize_runs_until_no_work_or_message_is_left() -> None:
     assert env.handle("stabilize") == "ok"
 
 
-def test_stabilize_goes_phase_by_phase_over_all_nodes() -> None:
+def test_stabilize_alternates_ready_handling_and_message_delivery() -> None:
     env = run("propose 1 foo", env=led(2))
     headings = [line for line in say(env, "stabilize") if line.startswith(">")]
     assert headings == [
@@ -349,7 +349,7 @@ def test_stabilize_goes_phase_by_phase_over_all_nodes() -> None:
     ]
 
 
-def test_stabilize_leaves_other_nodes_alone() -> None:
+def test_stabilize_delivers_no_messages_to_nodes_missing_from_its_arguments() -> None:
     env = run("propose 1 foo", "stabilize 1 2", env=led())
     assert [last_index(env, node) for node in (1, 2, 3)] == [4, 4, 3]
     assert {message.to for message in env.messages} == {3}
@@ -361,7 +361,7 @@ def test_log_level_option_of_stabilize_holds_for_that_command_only() -> None:
     assert env.handle("raft-log 3").count("\n") == 2
 
 
-def test_a_change_that_cannot_be_decoded_is_an_error_of_the_command() -> None:
+def test_apply_thread_prints_an_error_and_no_response_for_a_malformed_conf_change() -> None:
     env = led(1, "async-storage-writes=true")
     work = Message(MessageType.MsgStorageApply, entries=[Entry(ENTRY_CONF_CHANGE, 1, 4, b"\xff")])
     env.nodes[0].apply_work.append(work)
@@ -382,7 +382,7 @@ def test_storage_error_during_apply_is_raised_from_stabilize() -> None:
         env.handle("stabilize")
 
 
-def test_a_snapshot_with_entries_is_refused() -> None:
+def test_append_thread_refuses_a_message_with_both_a_snapshot_and_entries() -> None:
     env = led(1, "async-storage-writes=true")
     env.nodes[0].append_work.append(
         Message(MessageType.MsgStorageAppend, entries=[Entry(term=1, index=4)], snapshot=env.nodes[0].storage.applied)

@@ -223,7 +223,7 @@ def test_log_level_none_suppresses_all_output_except_errors() -> None:
     assert env.handle("raft-state") == "1: StateFollower (Voter) Term:0 Lead:0\n"
 
 
-def test_an_unknown_level_is_refused() -> None:
+def test_unknown_log_level_prints_an_error_listing_the_valid_levels() -> None:
     refusal = "log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]"
     assert InteractionEnv().handle("log-level loud") == refusal
     assert InteractionEnv().handle("stabilize log-level=loud") == refusal
@@ -246,7 +246,7 @@ def test_set_election_timeout_holds_until_the_role_changes() -> None:
     assert say(env, "raft-state") == ["1: StateCandidate (Voter) Term:2 Lead:0"]
 
 
-def test_setting_a_time_out_changes_nothing_else() -> None:
+def test_set_randomized_election_timeout_changes_no_other_node_state() -> None:
     env = run("propose 1 foo", "process-ready 1", env=led())
     before = env.nodes[0].raw.export_state()
     run("set-randomized-election-timeout 1 timeout=77", env=env)

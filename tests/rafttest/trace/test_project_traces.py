@@ -76,13 +76,13 @@ def test_every_trace_begins_with_a_comment_and_expects_no_logger_lines(path: Pat
         assert directive.expected.splitlines() == significant_lines(directive.expected), directive.line
 
 
-def test_trace_folders_are_named_after_the_kinds_and_hold_only_traces() -> None:
+def test_each_trace_kind_has_a_folder_that_holds_only_trace_files() -> None:
     assert {path.parent.name for path in FILES} == KINDS.keys()
     assert sorted(path for path in TRACES.rglob("*") if path.is_file()) == FILES
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_every_command_and_option_occurs(kind: str) -> None:
+def test_traces_use_every_command_and_each_of_its_options(kind: str) -> None:
     used = {directive.command.name: set[str]() for directive in directives(kind)}
     for directive in directives(kind):
         used[directive.command.name] |= {argument.key for argument in directive.command.arguments if argument.values}
@@ -91,7 +91,7 @@ def test_every_command_and_option_occurs(kind: str) -> None:
         assert used[command] >= set(shape.options or ()), command
 
 
-def test_every_value_of_an_option_occurs() -> None:
+def test_traces_use_every_log_level_conf_change_variant_and_lease_based_reads() -> None:
     assert {word.upper() for command in commands("log-level") for word in command.words()} >= {*Level.__members__}
     assert {value for command in commands("add-nodes") for value in command.values("read-only")} >= {"lease-based"}
     changes = commands("propose-conf-change")
@@ -101,12 +101,12 @@ def test_every_value_of_an_option_occurs() -> None:
     assert letters >= {*"vlru"}
 
 
-def test_every_type_of_message_that_is_sent_occurs() -> None:
+def test_interaction_traces_cover_every_message_type_that_nodes_send() -> None:
     shown = {word for directive in directives("interaction") for word in directive.expected.split()}
     assert {*MessageType.__members__} - shown == UNSENT
 
 
-def test_every_reason_to_refuse_a_change_occurs() -> None:
+def test_confchange_traces_cover_every_error_for_an_invalid_conf_change() -> None:
     refused = {directive.expected.strip() for directive in directives("confchange")}
     assert refused >= REFUSED_CHANGES
 
@@ -126,7 +126,7 @@ def test_etcd_gives_the_same_output_for_every_project_trace(capfd: pytest.Captur
 
 
 @pytest.mark.slow
-def test_a_changed_character_of_a_trace_is_always_seen() -> None:
+def test_output_comparison_detects_a_changed_character_in_any_expected_block() -> None:
     """One character of each expected block, here and there, replaced by what it is not."""
     for path in FILES:
         for at, directive in enumerate(read_trace(path).directives):

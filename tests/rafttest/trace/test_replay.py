@@ -20,7 +20,9 @@ from rafttest.trace.environment import Environment
         pytest.param(GOOD_QUORUM, 1, id="quorum"),
     ],
 )
-def test_every_kind_of_trace_runs(tmp_path: Path, text: str, commands: int) -> None:
+def test_run_trace_matches_valid_interaction_confchange_and_quorum_traces(
+    tmp_path: Path, text: str, commands: int
+) -> None:
     path = write(tmp_path / "a.txt", text)
     assert run_trace(path) == TraceResult(str(path), commands, ())
     assert run_trace(path).matches()
@@ -68,7 +70,7 @@ def test_a_trace_with_a_changed_character_never_matches(tmp_path: Path, text: st
             continue
 
 
-def test_a_trace_continues_in_the_environment_given(tmp_path: Path) -> None:
+def test_run_trace_uses_the_existing_nodes_of_a_given_interaction_env(tmp_path: Path) -> None:
     env = InteractionEnv()
     env.handle("add-nodes 1 voters=(1) index=7")
     path = write(tmp_path / "a.txt", "raft-log 1\n----\nlog is empty: first index=8, last index=7\n")
@@ -88,7 +90,7 @@ class BrokenEnv(Environment):
         raise InvariantError("no way out") if command.name == "die" else ZeroDivisionError("no way up")
 
 
-def test_a_failure_of_the_core_is_a_difference_and_the_trace_goes_on(tmp_path: Path) -> None:
+def test_exception_in_a_command_is_reported_as_a_difference_and_replay_continues(tmp_path: Path) -> None:
     expected = "last step\nInvariantError: no way out\n"  # even so: a trace cannot expect it
     text = f"die\n----\n{expected}\nfall\n----\nok\n\ndie\n----\nok\n"
     first, second, third = run_trace(write(tmp_path / "a.txt", text), BrokenEnv()).differences
@@ -99,7 +101,7 @@ def test_a_failure_of_the_core_is_a_difference_and_the_trace_goes_on(tmp_path: P
     assert third.directive.line == 10
 
 
-def test_a_file_without_commands_does_not_match_in_a_given_environment(tmp_path: Path) -> None:
+def test_trace_without_commands_raises_malformed_trace_error_even_with_a_given_env(tmp_path: Path) -> None:
     (tmp_path / "empty.txt").write_text("# nothing\n")
     with pytest.raises(MalformedTraceError, match="there is no command"):
         run_trace(tmp_path / "empty.txt", InteractionEnv())

@@ -11,7 +11,7 @@ from rafttest.trace.interaction.cluster import InteractionCluster
 TWO_APPENDS = ("propose 1 a", "propose 1 b", "process-ready 1")
 
 
-def test_count_takes_the_oldest_messages_of_each_node_and_keeps_the_order_of_the_rest() -> None:
+def test_deliver_msgs_with_count_takes_the_oldest_messages_per_node_and_keeps_the_rest() -> None:
     env = run(*TWO_APPENDS, env=led())
     later = env.messages[2:]
     assert say(env, "deliver-msgs 2 drop=(3) count=1") == [
@@ -23,14 +23,14 @@ def test_count_takes_the_oldest_messages_of_each_node_and_keeps_the_order_of_the
     assert say(env, "deliver-msgs 2 count=1") == ["no messages"]
 
 
-def test_count_counts_only_messages_of_the_given_type() -> None:
+def test_count_option_of_deliver_msgs_counts_only_messages_of_the_given_type() -> None:
     env = run("tick-heartbeat 1", *TWO_APPENDS, env=led())
     (line,) = say(env, "deliver-msgs 2 type=MsgApp count=1")
     assert '"a"' in line
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_count_of_a_drop_skips_storage_responses(count: int) -> None:
+def test_deliver_msgs_with_drop_and_count_neither_drops_nor_counts_storage_responses(count: int) -> None:
     env = run("propose 1 a", "process-ready 1", "deliver-msgs 2 3", env=led(3, "async-storage-writes=true"))
     run("process-ready 2", "process-append-thread 2", *TWO_APPENDS, "tick-heartbeat 1", "process-ready 1", env=env)
     response, *sent = (message for message in env.messages if message.to == 2)
@@ -39,7 +39,7 @@ def test_count_of_a_drop_skips_storage_responses(count: int) -> None:
     assert [message for message in env.messages if message.to == 2] == [response, *sent[count:]]
 
 
-def test_a_subclass_that_overrides_take_sees_only_the_counted_messages() -> None:
+def test_count_option_of_deliver_msgs_limits_the_messages_that_a_cluster_subclass_sees() -> None:
     seen: list[Message] = []
 
     class Watching(InteractionCluster):

@@ -27,12 +27,12 @@ def test_a_file_of_mixed_encodings_is_refused_and_kept(tmp_path, capsys, first, 
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-be", "utf-32"])
-def test_a_file_of_one_encoding_is_read(tmp_path, encoding):
+def test_trace_file_in_utf_8_utf_16_or_utf_32_replays_without_differences(tmp_path, encoding):
     (path := tmp_path / "a.txt").write_bytes(f"{GOOD}\n# \u4e2d\u6587 \u0a97\u0ac1".encode(encoding))
     assert run_trace(path)
 
 
-def test_replay_of_a_directory_skips_python_files_but_no_misspelt_trace(tmp_path):
+def test_directory_replay_skips_python_files_but_exits_2_for_a_misspelt_command(tmp_path):
     write(tmp_path / "a.txt", GOOD)
     (tmp_path / "__pycache__").mkdir()
     for name in ("test_a.py", "old.pyc", "__pycache__/test_a.pyc.123"):

@@ -31,14 +31,14 @@ def test_documented_commands_fill_in_the_expected_output_of_a_trace(tmp_path, mo
 
 
 @pytest.mark.long
-def test_the_installed_trace_is_copied_replayed_and_drawn(tmp_path):
+def test_documented_commands_for_the_bundled_trace_succeed_and_write_an_html_page(tmp_path):
     script = f'rafttest() {{ python -m rafttest "$@"; }}\n{code_of(PAGE, "Try a trace")}'
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     subprocess.run(["sh", "-ec", script], cwd=tmp_path, env={**os.environ, "PATH": path}, check=True, timeout=60)
     assert (tmp_path / "election.txt.html").is_file()
 
 
-def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
+def test_documented_state_trace_example_writes_a_become_leader_event(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     exec(code_of(PAGE, "state_trace.py"), {})
     assert "BecomeLeader" in Path("run.ndjson").read_text()
