@@ -282,7 +282,7 @@ def test_next_leader_leaves_the_joint_configuration_after_a_crash_in_a_transfer(
     assert config(cluster[2]) == "voters=(1 2) learners=(4)"
 
 
-def test_transfer_target_leaves_the_joint_configuration_once_elected() -> None:
+def test_transfer_target_ends_joint_consensus_once_it_leads() -> None:
     cluster = _joint_during_a_transfer()
     cluster.loses = lambda m: False
     cluster[1].raw.transfer_leader(1)

@@ -421,7 +421,7 @@ def test_storage_error_during_status_neither_raises_nor_stops_the_node() -> None
 
 
 @pytest.mark.parametrize("error", [CompactedError(), UnavailableError()], ids=["compacted", "unavailable"])
-def test_compacted_or_unavailable_term_does_not_stop_the_node(error: Exception) -> None:
+def test_compacted_or_unavailable_error_from_storage_term_does_not_stop_the_node(error: Exception) -> None:
     made = far_ahead()
     made.trouble.happens = fails_during("term", error)
     made.raw.step(rejected(7, made.term, (0, 1)))

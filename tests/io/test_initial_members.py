@@ -64,7 +64,7 @@ def test_logs_of_one_bootstrapped_group_yield_no_initial_members_mismatch():
     assert not any(one.contradicts(other) for one, other in product(members, repeat=2))
 
 
-def test_logs_of_one_group_with_a_term_1_leader_yield_no_initial_members_mismatch():
+def test_members_of_one_group_with_term_1_snapshots_are_not_taken_for_different_groups():
     members = [
         log((1, 2), [1, 1], snapshot=2),
         log((1, 2), [1, 1, 1], snapshot=2),

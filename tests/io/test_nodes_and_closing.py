@@ -229,7 +229,7 @@ def test_transport_close_at_any_moment_ends_the_ready_loop_and_loses_no_ready(st
 
 
 @pytest.mark.parametrize("is_saving", [False, True])
-def test_transport_close_makes_wait_return_false(storage, is_saving):
+def test_closing_the_transport_ends_a_loop_that_waits_on_it(storage, is_saving):
     async def main():
         loop, duties, writes = ReadyLoop(), Saving(storage), []
         duties.persist = writes.append

@@ -33,7 +33,9 @@ def exit_code(arguments):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_starting", [True, False], ids=["at the start", "later"])
 @pytest.mark.parametrize(("cause", "code"), CAUSES.values(), ids=CAUSES)
-def test_failure_has_the_same_exit_code_at_startup_and_later(tmp_path, monkeypatch, capsys, cause, code, is_starting):
+def test_exit_code_depends_on_the_cause_of_a_failure_and_not_on_when_it_occurs(
+    tmp_path, monkeypatch, capsys, cause, code, is_starting
+):
     start, codes, started = node.Node.start, [], []
 
     async def fail(*_, **__):

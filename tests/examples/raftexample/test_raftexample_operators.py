@@ -188,7 +188,7 @@ def test_promotion_and_demotion_succeed_and_invalid_changes_get_409(tmp_path: Pa
 
 
 @pytest.mark.long
-def test_several_members_are_replaced_at_once(tmp_path: Path) -> None:
+def test_one_request_replaces_two_voters_and_a_new_voter_serves_the_old_data(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             await at.client.put(1, "key", b"value")

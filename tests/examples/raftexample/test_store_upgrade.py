@@ -74,7 +74,7 @@ class TestFormat:
         copy.install(store.capture()())
         assert (copy.format, copy.digest(), copy.max_bytes) == (4, store.digest(), LIMITS[4])
 
-    def test_advance_revision_command_requires_format_5(self):
+    def test_advance_revision_is_refused_until_the_store_is_upgraded_to_format_5(self):
         store, copy = Store(), Store()
         reply(store, raise_format(4))
         reply(store, command(put(b"a", b"")))
@@ -209,7 +209,7 @@ def test_existing_empty_store_keeps_its_format_on_restart(
 
 @pytest.mark.long
 @pytest.mark.parametrize("third", ["late", "announces 5", "announces nothing", "late in an old store"])
-def test_newest_format_is_adopted_only_in_a_new_store_if_all_initial_members_support_it(
+def test_store_upgrades_itself_only_when_it_is_new_and_all_initial_members_are_current(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, third: str
 ) -> None:
     ports = ClusterProcesses(tmp_path, 3)

@@ -197,7 +197,7 @@ def test_data_of_large_snapshots_is_left_out_of_the_recording(tmp_path: Path) ->
         assert player.state_differs(following.opening) == []
 
 
-def test_most_storage_responses_are_recorded_by_number_not_in_full(
+def test_recording_stores_over_90_percent_of_storage_responses_as_references(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, files = recorded_history(monkeypatch, tmp_path, "asynchronous", 1)

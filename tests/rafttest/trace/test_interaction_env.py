@@ -253,7 +253,7 @@ def test_set_randomized_election_timeout_changes_no_other_node_state() -> None:
     assert env.nodes[0].raw.export_state() == replace(before, randomized_election_timeout=77)
 
 
-def test_a_heartbeat_tick_brings_heartbeats() -> None:
+def test_tick_heartbeat_makes_the_leader_send_a_heartbeat_to_each_follower() -> None:
     env = run("tick-heartbeat 1", env=led())
     assert say(env, "process-ready 1") == [
         "Ready MustSync=false:",
