@@ -58,7 +58,7 @@ def sent_to(messages: list[Message], to: int = 2) -> list[tuple[int, int]]:
 @pytest.mark.parametrize(
     ("index", "progress"),
     [
-        pytest.param(5, "StateReplicate match=5 next=6", id="everything but the no-op, which follows"),
+        pytest.param(5, "StateReplicate match=5 next=7 inflight=1", id="everything but the no-op, which follows"),
         pytest.param(6, "StateReplicate match=6 next=7", id="everything"),
         pytest.param(3, "StateReplicate match=3 next=7 inflight=1", id="some of it"),
     ],
@@ -69,9 +69,7 @@ def test_an_ack_moves_a_follower_from_probe_to_replicate(index: int, progress: s
     sent = node.step(acked(index, 2))
     if index < 6:
         assert sent_to(sent) == [(index, 6 - index)]
-        assert str(node.progress(2)) == f"StateReplicate match={index} next=7 inflight=1"
-    else:
-        assert str(node.progress(2)) == progress
+    assert str(node.progress(2)) == progress
 
 
 def test_an_ack_of_index_0_moves_a_follower_from_probe_to_replicate() -> None:

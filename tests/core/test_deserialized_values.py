@@ -4,7 +4,7 @@ import json
 from fractions import Fraction
 
 import pytest
-from hypothesis import given
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from random_cluster import SETTINGS, RandomCluster, random_moves
 
@@ -33,6 +33,7 @@ def readies_with_restarts(setting, seed, load):
     return [repr(said) for said in cluster.said if isinstance(said, Ready)]
 
 
+@settings(phases=[Phase.generate])  # A smaller seed is no simpler history.
 @given(st.sampled_from(list(SETTINGS)), st.integers(0, 10**6))
 def test_a_log_that_went_through_json_gives_the_same_readies(setting, seed):
     clean = readies_with_restarts(setting, seed, lambda entry: entry)

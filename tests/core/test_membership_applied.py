@@ -34,7 +34,7 @@ from raftpb.enums import (
     MSG_TIMEOUT_NOW,
     ConfChangeTransition,
 )
-from raftpb.message import ConfState, Entry, Snapshot, SnapshotMetadata
+from raftpb.message import ConfState, Entry, Message, Snapshot, SnapshotMetadata
 
 
 @pytest.mark.parametrize("text", ["r1", "l1"], ids=["removed", "demoted"])
@@ -105,7 +105,9 @@ def test_removed_leader_does_not_count_its_own_ack_toward_commit() -> None:
             node.raw.step_storage(response)
         else:
             node.settle()
-        assert node.commit == 1
+        for follower, committed in (2, 1), (3, 2):  # With the leader's own ack, the first would make a quorum.
+            node.raw.step(Message(MSG_APP_RESP, 1, follower, node.term, index=2))
+            assert node.commit == committed
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
