@@ -1,33 +1,56 @@
-"""The manual's headline figures are those of the stored results."""
+"""The figures of the README, and of the manual's first two benchmarks, are those of the stored results."""
 
 import json
 from pathlib import Path
 from statistics import geometric_mean
 
+import pytest
+
 from benchmarks.versus.results import Run
+from benchmarks.versus.rows import PERCENTILES
 
 ROOT = Path(__file__).parents[2]
 RESULTS = ROOT / "benchmarks" / "results"
 PERFORMANCE = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
+README = " ".join((ROOT / "README.md").read_text(encoding="utf-8").split())
+VERSUS = {result.row.label: result for result in Run.read(RESULTS / "versus.json").results}
 
 
-def test_the_ratios_of_the_core():
+def cells(figures):
+    return f"| {' | '.join(figures)} |"
+
+
+def core_ratio(ours, theirs, digits=1):
+    """Return the mean of the core's rows, and their range."""
     rows = json.loads((RESULTS / "core" / "last.json").read_text())["rows"]
     times = [row["engines"] for row in rows if row["workload"] == "cluster"]
+    ratios = [row[theirs]["median"] / row[ours]["median"] for row in times]
+    return f"{geometric_mean(ratios):.{digits}f} ({min(ratios):.{digits}f} to {max(ratios):.{digits}f})"
 
-    def ratio(ours, theirs):
-        return geometric_mean(row[theirs]["median"] / row[ours]["median"] for row in times)
 
-    looped, own = ([f"{ratio(ours, theirs):.1f}" for theirs in ("go37", "go36", "rs")] for ours in "LI")
-    interpreted = [f"{ratio('P', 'go37'):.2f}"]
+def test_the_cores_ratios_are_the_stored_means_with_their_ranges():
+    looped, own = ([core_ratio(ours, theirs) for theirs in ("go37", "go36", "rs")] for ours in "LI")
+    interpreted = [core_ratio("P", "go37", digits=2)]
     for figures in looped, own, interpreted:
-        assert f"| {' | '.join(figures)} |" in PERFORMANCE
+        assert cells(figures) in PERFORMANCE
     for figure in own + interpreted:
-        assert f" {figure} times" in (ROOT / "README.md").read_text(encoding="utf-8")
+        assert f" {figure} times" in README
 
 
-def test_the_latencies_with_default_snapshots():
-    percentiles = Run.read(RESULTS / "180-seconds" / "versus.json").results
-    for side in "ours", "theirs":
-        p50, p99, p999 = (getattr(one, side)[0] for one in percentiles)
-        assert f"| default, {p50.snapshots} | {p50.figure:.1f} | {p99.figure:.0f} | {p999.figure:.0f} |" in PERFORMANCE
+@pytest.mark.parametrize("label", [label for label in VERSUS if "p50" in label])
+def test_the_latencies_are_the_stored_medians(label):
+    for figures in zip(*(VERSUS[label.replace("p50", kind)].shown() for kind in PERCENTILES), strict=True):
+        assert cells(figures) in PERFORMANCE
+
+
+def test_the_rates_are_the_stored_medians():
+    figures = [figure for one in VERSUS.values() if not one.row.ours.rate for figure in one.shown()]
+    assert [figure for figure in figures if cells([figure]) not in PERFORMANCE] == []
+
+
+@pytest.mark.parametrize(
+    "load", ["own_loop / dragonboat: propose", "host / dragonboat: propose", "raftexample / etcd: put"]
+)
+def test_the_readmes_ratios_of_durable_nodes_are_the_stored_ones(load):
+    callers = ("1", "256") if "etcd" in load else ("1", "256", "1,024")
+    assert cells(f"{VERSUS[f'{load} {count}'].ratio:.1f}" for count in callers) in README
