@@ -90,13 +90,17 @@ def test_closed_clients_leave_no_descriptor_or_thread_under_gevent(app):
 
 
 @contextmanager
-def tasks_are_freed_on_the_loop(loop):
-    """Check the tasks that begin in the block. Freed in the caller's thread, a task can swallow a Ctrl-C."""
+def tasks_are_freed_on_the_loop(loop, *functions):
+    """Check the new tasks of these functions. Freed in the caller's thread, a task can swallow a Ctrl-C.
+
+    The node's own tasks do not count, since they begin at any time and may run until it stops.
+    """
     finalizers, threads = [], set()
 
     def make_task(loop, coroutine, **more):
         task = asyncio.Task(coroutine, loop=loop, **more)
-        finalizers.append(weakref.finalize(task, lambda: threads.add(threading.current_thread())))
+        if getattr(coroutine, "__qualname__", "").startswith(functions):
+            finalizers.append(weakref.finalize(task, lambda: threads.add(threading.current_thread())))
         return task
 
     gc.disable()
@@ -119,7 +123,7 @@ async def fail(*_):
 
 
 def test_the_task_of_a_call_is_freed_in_the_loops_thread(node):
-    with tasks_are_freed_on_the_loop(node.run(running_loop)):
+    with tasks_are_freed_on_the_loop(node.run(running_loop), "LoopThread.run"):
         for _ in range(20):
             node.run(running_loop)
             with pytest.raises(LookupError):
@@ -127,16 +131,17 @@ def test_the_task_of_a_call_is_freed_in_the_loops_thread(node):
 
 
 def test_the_task_of_a_lock_is_freed_in_the_loops_thread(node):
-    with node.lock("first"):  # This starts the tasks that outlive a lock.
-        pass
-    block = node.lock("second")
-    with tasks_are_freed_on_the_loop(node.run(running_loop)), block:
+    block = node.lock("a")
+    with tasks_are_freed_on_the_loop(node.run(running_loop), "BlockingHold"), block:
         pass
 
 
 def test_a_blocking_hosts_future_keeps_no_finished_task():
     options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})
-    with BlockingHost(options) as host, tasks_are_freed_on_the_loop(host.call(running_loop()).result()):
+    with (
+        BlockingHost(options) as host,
+        tasks_are_freed_on_the_loop(host.call(running_loop()).result(), "sleep", "running_loop", "fail"),
+    ):
         futures = [host.call(asyncio.sleep(100)), host.call(running_loop()), host.call(fail())]
         assert isinstance(futures[2].exception(), LookupError)
         assert futures[0].cancel()
