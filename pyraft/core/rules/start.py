@@ -141,7 +141,8 @@ def _commit_changes(r: Raft) -> None:
         for entry in entries:
             if entry.type == ENTRY_NORMAL:
                 continue
-            if entry.type not in (ENTRY_CONF_CHANGE, ENTRY_CONF_CHANGE_V2):
+            loaded: object = entry.type
+            if loaded not in (ENTRY_CONF_CHANGE, ENTRY_CONF_CHANGE_V2):
                 unknown = entry.index
                 continue
             if entry.index == founded + 1 and entry.term == 1:
