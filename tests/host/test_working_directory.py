@@ -173,3 +173,17 @@ def test_a_recording_makes_and_deletes_its_segments_in_one_place(home, move):
     later = set(os.listdir(place / "recording"))
     assert min(len(earlier), len(later)) > 1
     assert earlier.isdisjoint(later)
+
+
+@pytest.mark.parametrize(("method", "verify"), [("backup", backup.verify), ("backup_all", backup.verify_all)])
+def test_an_admin_clients_backup_ends_where_it_began(home, method, verify):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    async def scenario():
+        async with await open_host("data") as host, await serve_admin(host, address), AdminClient(address) as admin:
+            await write_around_a_snapshot(host)
+            asyncio.get_running_loop().call_soon(leave, home)
+            await getattr(admin, method)("saved")
+
+    run(scenario())
+    assert verify(home / "saved")

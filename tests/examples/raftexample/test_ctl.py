@@ -122,6 +122,12 @@ def test_txn_with_a_dash_argument_reads_the_transaction_from_stdin(ctl, monkeypa
     assert (code, "expected a transaction in JSON" in said) == (3, True)
 
 
+def test_a_condition_with_a_wrong_type_is_refused_with_the_expected_types(ctl):
+    code, said = ctl("txn", '{"if": [{"key": "a", "revision": "7"}], "do": [{"delete": "a"}]}')
+    assert code == 3
+    assert '"revision": 7, "value": "1" and "exists": true' in said
+
+
 @pytest.mark.parametrize("command", ["scan", "watch"])
 def test_truncated_output_warns_once_and_only_in_a_pipe(ctl, monkeypatch, command):
     def warnings(key, value, *flags):
