@@ -12,6 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 from selectors import BaseSelector
 from typing import Any
+from weakref import finalize
 
 from pyraft.util import native
 
@@ -51,14 +52,22 @@ def start_thread(run: Callable[[], None], name: str) -> None:
 
 
 def end_hub() -> None:
-    """Under gevent, wait for the greenlets of this native thread, which is ending, and close its hub's descriptors.
+    """Under gevent, wait for the greenlets of this native thread, which is ending, and end its hub.
 
     The workers of the loop's thread pool are such greenlets. If one were left, Python would wait for it at exit.
+
+    The hub keeps its loop, with the loop's descriptors, until the hub is freed. A socket that was opened in this
+    thread, as by a logging handler, refers to the hub, and cannot be closed without the loop.
     """
     if _is_patched():
         gevent = import_module("gevent")
         gevent.wait()
-        gevent.get_hub().destroy()
+        hub = gevent.get_hub()
+        loop = hub.loop
+        hub.destroy(destroy_loop=False)
+        hub.loop = loop
+        hub.throw()  # `destroy` leaves the hub's greenlet suspended, and so it would never be freed.
+        finalize(hub, loop.destroy).atexit = False
 
 
 def new_selector() -> BaseSelector:

@@ -64,8 +64,15 @@ def test_a_worker_connects_by_name_after_the_main_thread_has_ended(app):
 UNDER_GEVENT = """
 from gevent import monkey
 monkey.patch_all()
-import gc, sys, time, psutil
+import gc, socket, sys, time, warnings, psutil
 from pyraft.service import connect
+
+warnings.filterwarnings("ignore", "libuv only supports millisecond")
+
+def wait_until(condition):
+    end = time.monotonic() + 10
+    while not condition() and time.monotonic() < end:
+        time.sleep(0.05)
 
 def resources():
     gc.collect()
@@ -73,20 +80,45 @@ def resources():
 
 time.sleep(0.01)  # This makes the main thread's hub.
 before = resources()
+"""
+
+MANY_CLIENTS = """
 for _ in range(10):
     with connect(addresses=sys.argv[1]) as client:
         client.kv.get("a")
-end = time.monotonic() + 10
-while resources() != before and time.monotonic() < end:
-    time.sleep(0.05)
+wait_until(lambda: resources() == before)
 print([now - then for now, then in zip(resources(), before)])
 """
 
 
 @pytest.mark.slow
-def test_closed_clients_leave_no_descriptor_or_thread_under_gevent(app):
+@pytest.mark.parametrize("loop", ["libev-cext", "libuv"])
+def test_closed_clients_leave_no_descriptor_or_thread_under_gevent(app, loop, monkeypatch):
     pytest.importorskip("gevent")
-    assert output_of(UNDER_GEVENT, app) == "[0, 0]\n"
+    monkeypatch.setenv("GEVENT_LOOP", loop)
+    assert output_of(UNDER_GEVENT + MANY_CLIENTS, app) == "[0, 0]\n"
+
+
+KEPT_SOCKETS = """
+async def open_sockets(_):
+    return socket.socketpair()
+
+with connect(addresses=sys.argv[1]) as client:
+    sender, receiver = client.run(open_sockets)
+wait_until(lambda: resources()[1] == before[1])
+with sender, receiver:
+    sender.sendall(b"late")
+    print(receiver.recv(4).decode())
+del sender, receiver
+wait_until(lambda: resources() == before)
+print(resources() == before)
+"""
+
+
+@pytest.mark.slow
+def test_a_socket_that_was_opened_in_the_clients_thread_outlives_the_client_under_gevent(app):
+    pytest.importorskip("gevent")
+    assert output_of(UNDER_GEVENT + KEPT_SOCKETS, app) == "late\nTrue\n"
 
 
 @contextmanager
