@@ -12,9 +12,10 @@ from collections.abc import Callable
 from importlib import import_module
 from selectors import BaseSelector
 from typing import Any
-from weakref import finalize
 
 from pyraft.util import native
+
+_kept_loops: list[object] = []
 
 
 def _is_patched() -> bool:
@@ -52,22 +53,27 @@ def start_thread(run: Callable[[], None], name: str) -> None:
 
 
 def end_hub() -> None:
-    """Under gevent, wait for the greenlets of this native thread, which is ending, and end its hub.
+    """Under gevent, wait for the greenlets of this native thread, which is ending, and close its hub's descriptors.
 
     The workers of the loop's thread pool are such greenlets. If one were left, Python would wait for it at exit.
 
-    The hub keeps its loop, with the loop's descriptors, until the hub is freed. A socket that was opened in this
-    thread, as by a logging handler, refers to the hub, and cannot be closed without the loop.
+    If anything else refers to the hub's loop, the descriptors stay open for good. A socket that was opened in this
+    thread, as by a logging handler, cannot be closed without that loop. Closing them later would be unsafe, because a
+    program that becomes a daemon closes all descriptors, and reuses their numbers.
     """
-    if _is_patched():
-        gevent = import_module("gevent")
-        gevent.wait()
-        hub = gevent.get_hub()
-        loop = hub.loop
-        hub.destroy(destroy_loop=False)
+    if not _is_patched():
+        return
+    gevent = import_module("gevent")
+    gevent.wait()
+    hub = gevent.get_hub()
+    loop, unshared = hub.loop, object()
+    hub.destroy(destroy_loop=False)
+    gevent.hub.set_loop(None)
+    if sys.getrefcount(loop) == sys.getrefcount(unshared):
+        loop.destroy()
+    else:
         hub.loop = loop
-        hub.throw()  # `destroy` leaves the hub's greenlet suspended, and so it would never be freed.
-        finalize(hub, loop.destroy).atexit = False
+        _kept_loops.append(loop)
 
 
 def new_selector() -> BaseSelector:

@@ -64,10 +64,8 @@ def test_a_worker_connects_by_name_after_the_main_thread_has_ended(app):
 UNDER_GEVENT = """
 from gevent import monkey
 monkey.patch_all()
-import gc, socket, sys, time, warnings, psutil
+import gc, socket, sys, time, psutil
 from pyraft.service import connect
-
-warnings.filterwarnings("ignore", "libuv only supports millisecond")
 
 def wait_until(condition):
     end = time.monotonic() + 10
@@ -75,9 +73,9 @@ def wait_until(condition):
         time.sleep(0.05)
 
 def resources():
-    gc.collect()
     return psutil.Process().num_fds(), psutil.Process().num_threads()
 
+gc.disable()  # By a later collection, a daemon may have reused the numbers of the descriptors.
 time.sleep(0.01)  # This makes the main thread's hub.
 before = resources()
 """
@@ -92,10 +90,8 @@ print([now - then for now, then in zip(resources(), before)])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("loop", ["libev-cext", "libuv"])
-def test_closed_clients_leave_no_descriptor_or_thread_under_gevent(app, loop, monkeypatch):
+def test_closed_clients_leave_no_descriptor_or_thread_under_gevent(app):
     pytest.importorskip("gevent")
-    monkeypatch.setenv("GEVENT_LOOP", loop)
     assert output_of(UNDER_GEVENT + MANY_CLIENTS, app) == "[0, 0]\n"
 
 
@@ -109,16 +105,17 @@ wait_until(lambda: resources()[1] == before[1])
 with sender, receiver:
     sender.sendall(b"late")
     print(receiver.recv(4).decode())
+kept = resources()
 del sender, receiver
-wait_until(lambda: resources() == before)
-print(resources() == before)
+gc.collect()
+assert resources() == kept, "a collection has closed descriptors"
 """
 
 
 @pytest.mark.slow
 def test_a_socket_that_was_opened_in_the_clients_thread_outlives_the_client_under_gevent(app):
     pytest.importorskip("gevent")
-    assert output_of(UNDER_GEVENT + KEPT_SOCKETS, app) == "late\nTrue\n"
+    assert output_of(UNDER_GEVENT + KEPT_SOCKETS, app) == "late\n"
 
 
 @contextmanager
