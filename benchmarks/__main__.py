@@ -40,7 +40,8 @@ QUICK: Final = Effort(seconds=0.12, rounds=3)
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure what the command line names.
 
-    Returns 1 if a row was refused or an engine failed, and 2 if no row matches. A missed target is only printed.
+    Returns 1 if a row was refused, an engine failed, or one that --engines names was left out; 2 if no row matches.
+    A missed target is only printed.
     """
     options = parse(arguments)
     console = Console(stderr=False, width=None if sys.stdout.isatty() else 200)
@@ -73,7 +74,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         console.print(f"written to {folder}")
     else:
         console.print(f"not written: only a whole run without failures replaces {RESULTS.name}/; see --output")
-    return int(failed)
+    left_out = set(options.engines) - {engine.name for engine in engines}
+    return 1 if failed or left_out else 0
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:

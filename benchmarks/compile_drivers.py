@@ -30,6 +30,7 @@ def main(drivers: list[str]) -> None:
     modules: list[Extension] = core.translate([*core.CORE_MODULES, *drivers])
     setuptools.setup(
         name="pyraft-benchmarks",
+        long_description=core.description(),  # pyproject.toml declares it as dynamic.
         ext_modules=modules,
         packages=[],
         cmdclass={"build_ext": core.ProfiledBuild},

@@ -360,6 +360,11 @@ class TestTheCommand:
         self.engines(monkeypatch, 1, digest=2)
         assert command.main(["--quick", "--look"]) == 1
 
+    def test_fails_without_an_engine_only_if_it_was_named(self, results, monkeypatch):
+        self.engines(monkeypatch, 1, count=1)
+        assert command.main(["--quick"]) == 0
+        assert command.main(["--quick", "--engines", "I,go37"]) == 1
+
     def test_needs_a_row(self, results: Path) -> None:
         assert command.main(["--match", "nothing is called this"]) == 2
 
