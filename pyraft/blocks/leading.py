@@ -7,6 +7,7 @@ import logging
 from abc import ABC, abstractmethod
 
 from pyraft.host import Listener
+from pyraft.util.cancellation import Cancellation
 
 logger = logging.getLogger(__name__)
 
@@ -17,7 +18,7 @@ class WhileLeading(Listener, ABC):
     """
 
     def __init__(self) -> None:
-        self._tasks: dict[asyncio.Task[None], int] = {}
+        self._tasks: dict[asyncio.Task[None], tuple[int, Cancellation]] = {}
         """The unfinished `lead` tasks, each with its term."""
 
     @abstractmethod
@@ -27,7 +28,7 @@ class WhileLeading(Listener, ABC):
     def leader_started(self, term: int) -> None:
         """Start `lead(term)` in a background task. The host calls this method when the node becomes the leader."""
         task = asyncio.create_task(self.lead(term))
-        self._tasks[task] = term
+        self._tasks[task] = term, Cancellation(task)
         task.add_done_callback(self._note_end)
 
     def leader_stopped(self, term: int) -> None:
@@ -36,12 +37,11 @@ class WhileLeading(Listener, ABC):
 
     def cancel(self) -> list[asyncio.Task[None]]:
         """Cancel any task that is running `lead`, and return the tasks that have not finished yet."""
-        for task in self._tasks:
-            if not task.cancelling():
-                task.cancel()
+        for _, cancellation in self._tasks.values():
+            cancellation.request()
         return list(self._tasks)
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
-        term = self._tasks.pop(task)
+        term, _ = self._tasks.pop(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("%s has failed in term %d", type(self).__name__, term, exc_info=error)

@@ -29,6 +29,7 @@ BESIDE: Final = (
     "pyraft.user_input",
     "pyraft.pem_files",
     "pyraft.util.paths",
+    "pyraft.util.cancellation",
     "pyraft.util.secret_files",
     "pyraft.processes",
     "pyraft.util.signatures",

@@ -44,6 +44,7 @@ from pyraft.service.statemachine.version_gate import Gate
 from pyraft.service.store.state import PartsState
 from pyraft.service.store.token_floor import FLOOR_LEVEL
 from pyraft.service.store.waiters import Waiters
+from pyraft.util.cancellation import Cancellation
 
 logger = logging.getLogger("pyraft.service.node")
 
@@ -104,8 +105,8 @@ class Node(AsyncParts):
         self._tls = host.options.tls if isinstance(settings.tls, Secret) else settings.tls
         self._term = 0
         """The term that this node leads; 0 if it does not."""
-        self._running: dict[asyncio.Task[None], None] = {}
-        self._leading: list[asyncio.Task[None]] = []
+        self._running: dict[asyncio.Task[None], Cancellation] = {}
+        self._leading: list[Cancellation] = []
         self._started_count = 0
         """How many of the `while_running` tasks have been started."""
         self._context = copy_context()
@@ -557,29 +558,27 @@ class Node(AsyncParts):
 
     # -- tasks
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> Cancellation:
         context = copy_context()
         context.run(CURRENT.set, self)
         task = self._loop.create_task(work, context=context)
-        self._running[task] = None
+        self._running[task] = cancellation = Cancellation(task)
         task.add_done_callback(self._running.pop)
-        return task
+        return cancellation
 
     def _cancel_tasks(self) -> None:
         if self._is_serving:
             self._is_serving = False
-            for task in self._running:
-                if not task.cancelling():
-                    task.cancel()
+            for cancellation in self._running.values():
+                cancellation.request()
 
     def _lead(self, term: int) -> None:
         """Record that this node leads in `term` (0: not the leader), and restart the leader's tasks."""
         self._term = term
         if self._port is not None:
             self._port.release_all()
-        for task in self._leading:
-            if not task.cancelling():
-                task.cancel()
+        for cancellation in self._leading:
+            cancellation.request()
         self._leading = []
         self._start_new_tasks()
 
@@ -625,13 +624,14 @@ async def _raise_floor_as_leader(node: Node, term: int) -> None:
             return
 
 
-async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: object) -> None:
+async def _keep_running(task: Callable[..., Awaitable[object]], node: Node, *arguments: object) -> None:
     this = asyncio.current_task()
+    assert this is not None
     while True:
         try:
-            await task(*arguments)
-        except (Exception, asyncio.CancelledError):  # it may have awaited a future that other code cancelled
-            if this is not None and this.cancelling():
+            await task(node, *arguments)
+        except (Exception, asyncio.CancelledError) as error:  # it may have awaited a future that other code cancelled
+            if this.cancelling() and (isinstance(error, asyncio.CancelledError) or node._running[this].is_requested):
                 return
             name = getattr(task, "__qualname__", task)
             logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)

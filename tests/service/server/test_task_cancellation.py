@@ -1,0 +1,124 @@
+"""A background task is cancelled exactly once, whatever its own timeouts and task groups do to `Task.cancelling`."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from pyraft.blocks import WhileLeading
+from pyraft.service import Service
+
+pytest_plugins = ["pytest_pyraft"]
+
+
+async def fail_in_a_task_group():
+    async def fail():
+        raise OSError("in a child")
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fail())
+
+
+async def survive_a_task_group():
+    with suppress(ExceptionGroup):
+        await fail_in_a_task_group()
+    await asyncio.Future()
+
+
+async def clean_up_after_timeouts():
+    while True:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                try:
+                    await asyncio.Future()
+                finally:
+                    await asyncio.sleep(1000)
+
+
+WORK = pytest.mark.parametrize("work", [clean_up_after_timeouts, survive_a_task_group])
+
+
+@WORK
+async def test_tasks_end_when_their_node_steps_down_or_stops(raft_cluster, caplog, work):
+    service, leading = Service(), []
+
+    @service.while_leading
+    async def lead(node, term):
+        leading.append(node.id)
+        try:
+            await work()
+        finally:
+            leading.remove(node.id)
+
+    @service.while_running
+    async def run(node):
+        await work()
+
+    nodes = await raft_cluster(service)
+    old, new = await nodes.leader(), (await nodes.followers())[0]
+    await old.run(old.node.group.transfer(new.id))
+    await asyncio.sleep(1)
+    assert leading == [new.id]
+    await new.stop()
+    assert "still runs" not in caplog.text
+
+
+async def test_a_task_whose_task_group_fails_starts_again(raft_cluster):
+    service, starts = Service(), []
+
+    @service.while_leading
+    async def lead(node, term):
+        starts.append(term)
+        if len(starts) == 1:
+            await fail_in_a_task_group()
+
+    await raft_cluster(service)
+    await asyncio.sleep(2)
+    assert starts == [starts[0]] * 2
+
+
+async def start_leading(work):
+    class Leader(WhileLeading):
+        async def lead(self, term):
+            await work()
+
+    listener = Leader()
+    listener.leader_started(1)
+    for _ in range(10):
+        await asyncio.sleep(0)
+    return listener
+
+
+@WORK
+def test_while_leading_cancels_its_task(work):
+    async def main():
+        (task,) = (await start_leading(work)).cancel()
+        await asyncio.wait([task], timeout=1)
+        assert task.cancelled()
+
+    asyncio.run(main())
+
+
+def cancel_all_tasks(_):
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+
+
+@pytest.mark.parametrize("cancel", [WhileLeading.cancel, cancel_all_tasks])
+def test_the_cleanup_after_a_cancellation_is_not_cancelled(cancel):
+    cleaned = []
+
+    async def work():
+        try:
+            await asyncio.Future()
+        finally:
+            cleaned.append(await asyncio.sleep(0.01, "all"))
+
+    async def main():
+        listener = await start_leading(work)
+        cancel(listener)
+        await asyncio.sleep(0)
+        await asyncio.wait(listener.cancel())
+
+    asyncio.run(main())
+    assert cleaned == ["all"]
