@@ -19,8 +19,8 @@ class Cancellation:
 
     @property
     def is_requested(self) -> bool:
-        """True if the task was told to end."""
-        return self._witness.cancelling() > 0
+        """True if the task was told to end, and has not undone that with `uncancel`."""
+        return self._witness.cancelling() > 0 and self._task.cancelling() > 0
 
     def request(self) -> None:
         """Cancel the task, unless it was told to end before."""

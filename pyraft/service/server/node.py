@@ -631,7 +631,8 @@ async def _keep_running(task: Callable[..., Awaitable[object]], node: Node, *arg
         try:
             await task(node, *arguments)
         except (Exception, asyncio.CancelledError) as error:  # it may have awaited a future that other code cancelled
-            if this.cancelling() and (isinstance(error, asyncio.CancelledError) or node._running[this].is_requested):
+            # Before Python 3.13, a TaskGroup that fails leaves its own cancel request pending.
+            if node._running[this].is_requested or (this.cancelling() and not isinstance(error, ExceptionGroup)):
                 return
             name = getattr(task, "__qualname__", task)
             logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)

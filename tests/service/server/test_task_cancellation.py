@@ -77,6 +77,23 @@ async def test_a_task_whose_task_group_fails_starts_again(raft_cluster):
     assert starts == [starts[0]] * 2
 
 
+async def test_a_task_that_the_program_cancels_does_not_start_again_if_its_cleanup_fails(raft_cluster):
+    service, starts = Service(), []
+
+    @service.while_leading
+    async def lead(node, term):
+        starts.append(term)
+        asyncio.current_task().cancel()
+        try:
+            await asyncio.Future()
+        finally:
+            raise OSError("in the cleanup")
+
+    await raft_cluster(service)
+    await asyncio.sleep(2)
+    assert len(starts) == 1
+
+
 async def start_leading(work):
     class Leader(WhileLeading):
         async def lead(self, term):
@@ -102,6 +119,22 @@ def test_while_leading_cancels_its_task(work):
 def cancel_all_tasks(_):
     for task in asyncio.all_tasks() - {asyncio.current_task()}:
         task.cancel()
+
+
+def test_a_task_that_has_cancelled_all_others_is_still_cancelled():
+    async def work():
+        for task in asyncio.all_tasks() - {asyncio.current_task(), *spared}:
+            task.cancel()
+        await asyncio.Future()
+
+    async def main():
+        spared.append(asyncio.current_task())
+        (task,) = (await start_leading(work)).cancel()
+        await asyncio.wait([task], timeout=1)
+        assert task.cancelled()
+
+    spared = []
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("cancel", [WhileLeading.cancel, cancel_all_tasks])
