@@ -38,7 +38,6 @@ from pyraft import (
     SnapshotStatus,
     StepError,
 )
-from pyraft.core.log_reader import UNKNOWN
 from raftpb.codec import decode_message, encode_conf_change_v2, encode_message
 from raftpb.enums import (
     ENTRY_CONF_CHANGE,
@@ -207,10 +206,7 @@ def step_anything(node: Host, m: Message) -> None:
     except ForwardedProposalDroppedError:
         assert node.raw.export_state() == before
     except StepError:
-        after, unstable = node.raw.export_state(), before.log.unstable
-        if unstable.base_term == UNKNOWN != after.log.unstable.base_term:  # Checking a snapshot may fill this cache.
-            unstable.base_term = node.storage.term(unstable.base - 1)
-        assert without_counters(after) == without_counters(before)
+        assert without_counters(node.raw.export_state()) == without_counters(before)
     check_laws(before, node.raw.export_state())
 
 
@@ -306,7 +302,8 @@ def test_a_node_still_applies_entries_after_long_sequences_of_random_messages(
             raise
 
 
-def test_a_refused_snapshot_changes_nothing_but_a_cached_term() -> None:
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the refusal fills the cache `Unstable.base_term`")
+def test_a_refused_snapshot_leaves_the_exported_state_unchanged() -> None:
     node = in_role(FOLLOWER)
     node.raw.step(append(node.term, (3, 4), log_of([4, 4], 5), 5))
     step_anything(node, Message(MSG_SNAP, 1, 2, 4, snapshot=Snapshot(b"s", SnapshotMetadata(MEMBERS, 4, 4))))
