@@ -632,7 +632,7 @@ async def _keep_running(task: Callable[..., Awaitable[object]], node: Node, *arg
             await task(node, *arguments)
         except (Exception, asyncio.CancelledError) as error:  # it may have awaited a future that other code cancelled
             # Before Python 3.13, a TaskGroup that fails leaves its own cancel request pending.
-            if node._running[this].is_requested or (this.cancelling() and not isinstance(error, ExceptionGroup)):
+            if this.cancelling() and (not isinstance(error, ExceptionGroup) or node._running[this].is_requested):
                 return
             name = getattr(task, "__qualname__", task)
             logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)
