@@ -254,9 +254,11 @@ def history_refusal(r: Raft, snapshot: Snapshot, from_: u64) -> StepError | None
     term: u64 = snapshot.metadata.term
     index: u64 = snapshot.metadata.index
     compared: u64 = index if index < r.log.committed else r.log.committed
+    cached: u64 = r.log.unstable.base_term
     known: u64 = r.log.term_or_unknown(compared)
     if known == UNKNOWN or (known <= term and (known == term or compared < index)):
         return None
+    r.log.unstable.base_term = cached  # The look-up may have filled this cache, which is part of the exported state.
     detail = f"its position ({term}, {index}) contradicts the committed entry ({known}, {compared})"
     if not r.anomalies.foreign_log_suspected:
         r.anomalies.foreign_log_suspected = (

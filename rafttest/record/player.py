@@ -7,6 +7,7 @@ RecordingError; a segment recorded by the same code replays identically, whether
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from dataclasses import dataclass
 from typing import Any, Final
@@ -143,6 +144,7 @@ class Player:
     def _open(self, cursor: Cursor) -> Opening:
         node, life, number, first_input = cursor.number(), cursor.number(), cursor.number(), cursor.number()
         writer = cursor.text()
+        self._is_before_0_10 = re.match(r"pyraft 0\.\d\.", writer) is not None
         replayed_logger = ReplayedLogger(self._script)
         around = Surroundings(self._storage, ReplayedRandom(self._script), replayed_logger, replayed_logger)
         config_fields = Fields(cursor)
@@ -302,6 +304,8 @@ class Player:
         arguments = one.arguments
         if one.call is calls.STEP:
             self.stepping(*arguments)
+            if self._is_before_0_10 and one.answers:
+                shortcuts.cache_compared_term(self.node, arguments[0], one.output)
             if self._is_of_release:
                 arguments = (shortcuts.without_old_position(self.node, *arguments),)
         elif one.call is calls.ADVANCE and self._is_of_release and not self._is_first_format:

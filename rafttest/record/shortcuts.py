@@ -1,7 +1,6 @@
-"""Emulates two optimizations of released cores, whose output in rare cases differed from etcd/raft's.
+"""Emulates optimizations of released cores that the current core skips in rare cases.
 
-The current core skips both optimizations in those cases. The player applies them, so that a recording from such a
-release still replays identically.
+The player applies them, so that a recording from such a release still replays identically.
 """
 
 from __future__ import annotations
@@ -10,12 +9,13 @@ from pyraft import RawNode, Role
 from pyraft.core.read_queue import CONTEXT_BYTES, position_of
 from raftpb.enums import MSG_APP_RESP, MSG_HEARTBEAT_RESP
 from raftpb.message import Message
+from rafttest.record import output
 
 
 def without_old_position(node: RawNode, m: Message) -> Message:
     """Return `m`, but without its read position if it is a heartbeat response whose position is already confirmed.
 
-    Both releases ignored such a position. With `recheck_reads` off, the current core may answer a queued read for it.
+    Releases up to 0.2 ignored it. With `recheck_reads` off, the current core may answer a queued read for it.
     """
     if m.type is MSG_HEARTBEAT_RESP and len(m.context) == CONTEXT_BYTES:
         if 0 < position_of(m.context) <= node._raft.reads.confirmed:
@@ -31,3 +31,11 @@ def skip_own_acks(node: RawNode) -> None:
     others = [progress.match for progress in r.tracker.peers if progress.id != r.id]
     if r.tracer is None and not (others and (r.tracker.is_singleton() or max(others) > r.log.committed)):
         node._builder.self_messages = own[-1:]
+
+
+def cache_compared_term(node: RawNode, m: Message, recorded_output: bytes) -> None:
+    """Before a `step` that read the Storage and refused a snapshot, cache the term that releases up to 0.9 cached."""
+    if m.snapshot is not None and output.describe(recorded_output)[0].startswith("raised InvalidMessageError"):
+        log = node._raft.log
+        if min(m.snapshot.metadata.index, log.committed) == log.unstable.base - 1:
+            log.term_or_unknown(log.unstable.base - 1)

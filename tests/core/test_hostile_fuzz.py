@@ -302,7 +302,6 @@ def test_a_node_still_applies_entries_after_long_sequences_of_random_messages(
             raise
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the refusal fills the cache `Unstable.base_term`")
 def test_a_refused_snapshot_leaves_the_exported_state_unchanged() -> None:
     node = in_role(FOLLOWER)
     node.raw.step(append(node.term, (3, 4), log_of([4, 4], 5), 5))
