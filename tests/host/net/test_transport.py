@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -300,7 +301,9 @@ class TestLoss:
             async def serve(_wire: Wire, _lane: Lane) -> None:
                 await asyncio.sleep(20)  # reads nothing
 
-            async with hosts(1, 2) as (one, two), stand_in(serve, node=3) as address:
+            # A busy machine needs time for the sends. Only the stall may end the connection, not a missing ping.
+            limits = replace(QUICK, write_seconds=3, ping_seconds=60)
+            async with hosts(1, 2, limits=limits) as (one, two), stand_in(serve, node=3) as address:
                 one.meet(3, address)
                 await until(lambda: one.connected(3))
                 for _ in range(200):  # until the system's own buffers are full
