@@ -94,6 +94,28 @@ async def test_a_task_that_the_program_cancels_does_not_start_again_if_its_clean
     assert len(starts) == 1
 
 
+@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="needs Python 3.12")
+async def test_an_eager_task_that_fails_before_its_first_await_starts_again(raft_cluster):
+    service, starts = Service(), []
+
+    @service.while_leading
+    async def lead(node, term):
+        starts.append(term)
+        if len(starts) == 1:
+            raise OSError("at once")
+
+    @service.while_running
+    async def make_tasks_eager(node):
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)  # Each node has its own factory.
+
+    nodes = await raft_cluster(service)
+    old, new = await nodes.leader(), (await nodes.followers())[0]
+    starts.clear()
+    await old.run(old.node.group.transfer(new.id))
+    await asyncio.sleep(2)
+    assert starts == [starts[0]] * 2
+
+
 async def start_leading(work):
     class Leader(WhileLeading):
         async def lead(self, term):
