@@ -23,6 +23,7 @@ from pyraft.host.backup import save
 from pyraft.host.recovery import recover
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import AsyncClient, NotServedError, Service, Settings, SettingsError, VersionError, connect
+from pyraft.service.calls.environment import WALL_CLOCK
 
 HERE = Path(__file__).parent
 PYRAFT = [sys.executable, "-m", "pyraft"]
@@ -136,10 +137,13 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("groups", [None, ["service"]])
-def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups):
+@pytest.mark.parametrize("clock", [time.time, lambda: 1_800_000_000], ids=["running clock", "stopped clock"])
+def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups, clock):
+    """Each term raises the tokens to the clock. If that has stopped, only the recovery's new epoch raises them."""
     settings, names = local(tmp_path), iter(range(3))
 
     async def token(settings, has_learner=False):
+        WALL_CLOCK.set(clock)
         async with Service(settings=settings) as service:
             await settled(service)
             if has_learner:  # a group of one needs no recovery
