@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError
 from pyraft.service.calls.callers import BlockingCaller
-from pyraft.service.calls.gevent_threads import real_lock, start_thread
+from pyraft.service.calls.gevent_threads import real_ident, real_lock, start_thread
 from pyraft.service.calls.usage_errors import NeedsWith, OneBlock
 from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, ThreadHolder
 from pyraft.service.locks.jobs import Turn
@@ -182,10 +182,18 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
                 holder = self._holder
                 if holder is None or not holder.can_be_interrupted:
                     return False
-                thread = ctypes.c_ulong(holder.thread)
+                thread, this_thread = ctypes.c_ulong(holder.thread), ctypes.c_ulong(real_ident())
                 raise_in_thread = ctypes.pythonapi.PyThreadState_SetAsyncExc
                 if holder.is_inside():
                     raise_in_thread(thread, ctypes.py_object(LockLostError))
+                    if sys.version_info < (3, 12):
+                        # While a blocked thread's exception is pending, CPython 3.11 spins at each call of a Python
+                        # function under a debugger, a profiler or coverage. Taking an exception here ends that, and the
+                        # holder still gets its own.
+                        try:  # noqa: SIM105  # `suppress` would be such a call
+                            raise_in_thread(this_thread, ctypes.py_object(InterruptedError))
+                        except InterruptedError:
+                            pass
                     return True
             finally:
                 self._mutex.release()

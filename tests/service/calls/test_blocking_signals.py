@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import subprocess
 import sys
 import threading
 import time
@@ -96,6 +97,30 @@ def test_a_handler_may_close_the_client_at_any_line_of_taking_and_leaving_a_lock
         return was_reached
 
     assert next(line for line in count() if not attempt(line)) > 20
+
+
+TRACED_HOLDER = """
+import sys, threading
+from pyraft.service import LockLostError, connect
+
+getattr(threading, sys.argv[2])(lambda *_: None)
+client = connect(addresses=sys.argv[1])
+try:
+    with client.lock(sys.argv[2]):
+        closer = threading.Timer(0.2, client.close)
+        closer.start()
+        closer.join()
+        print("not interrupted")
+except LockLostError:
+    print("lost")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hook", ["settrace", "setprofile"])
+def test_a_holder_that_waits_for_the_client_is_interrupted_under_a_debugger_or_profiler(address, hook):
+    command = [sys.executable, "-c", TRACED_HOLDER, address, hook]
+    assert subprocess.check_output(command, text=True, timeout=20) == "lost\n"
 
 
 @pytest.mark.slow
