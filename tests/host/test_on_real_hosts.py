@@ -16,6 +16,9 @@ pytest.importorskip("rocksdict")
 from on_real_hosts import cluster, offline
 from on_real_hosts.cluster import GROUP
 from on_real_hosts.steps import LOOPS, SETTINGS, Steps
+from waiting import until
+
+from rafttest.host_sim.calls import ROWS, Choices, play
 
 
 @contextmanager
@@ -55,6 +58,28 @@ def test_drawn_steps():
     run_state_machine_as_test(
         Steps, settings=settings(SETTINGS, derandomize=True, max_examples=1, stateful_step_count=4)
     )
+
+
+@pytest.mark.slow
+def test_the_last_node_may_end_in_the_middle_of_adding_a_node():
+    async def add_node():
+        await steps.cluster.settle()
+        (site,) = steps.cluster.sites()
+        rows = {repr(row): row for row in ROWS}
+        run = site.run
+
+        async def run_and_end(work):
+            site.run = run
+            await run(work)
+            site.node.is_wanted = False
+            await until(lambda: not steps.cluster.sites())
+
+        site.run = run_and_end
+        await play(steps.cluster, rows["add_node"], Choices.from_tape([]))
+        assert (steps.cluster.sites(), steps.cluster.broken) == ([], [])
+
+    with founded(size=1) as steps:
+        steps._run(add_node())
 
 
 def leave_a_task(steps, undo):

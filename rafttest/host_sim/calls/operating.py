@@ -201,7 +201,7 @@ async def upgrade(turn: Turn) -> None:
 async def add_node(turn: Turn) -> None:
     """Register a callback for join requests, and tell the host another node's address."""
     await turn.do(lambda: turn.site.host.watch_joiners(lambda *_: turn.world.count("joiners that asked")))
-    other = turn.choose.pick(turn.world.sites())
+    other = turn.choose.pick(turn.world.sites() or [turn.site])  # The last site may have ended during that call.
     id, address = turn.choose.rarely(other.id, 0, 2**63), other.host.address
     await turn.do(lambda: turn.site.host.add_node(id, address), (ValueError,) if id != other.id else ())
 
