@@ -12,6 +12,7 @@ import subprocess
 import sys
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 from each_port import TOKEN, opened, trusting
@@ -54,10 +55,18 @@ def soft_limit(count):
 @contextmanager
 def descriptors_left(count):
     """Use up all of 1,024 file descriptors, except for the last `count`."""
-    with soft_limit(1024), ExitStack() as stack:
+
+    def use_up():
         while (descriptor := os.open(os.devnull, os.O_RDONLY)) < 1024 - count:
             stack.callback(os.close, descriptor)
         os.close(descriptor)
+
+    def accept(listener, accept=socket.socket.accept):
+        use_up()  # The node may have closed a connection of its own meanwhile.
+        return accept(listener)
+
+    with soft_limit(1024), ExitStack() as stack, patch.object(socket.socket, "accept", accept):
+        use_up()
         yield
 
 
