@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
@@ -17,6 +18,8 @@ from rafttest.sim.deployment.operator import Site
 from rafttest.sim.deployment.options import MAX_REPLICAS, TICK_SECONDS
 
 _TRIES: Final = 20
+_BACKUP_BYTES: Final = 1 << 20
+"""The free space with which a backup must not be refused for lack of space."""
 
 
 class Procedures:
@@ -218,7 +221,13 @@ class Procedures:
 
     async def _take_backup(self, replica: Replica) -> None:
         async def read() -> bytes:
-            return b"".join([piece async for piece in replica.node.group.backup()])
+            free_before = replica.volume.files.free_bytes
+            try:
+                return b"".join([piece async for piece in replica.node.group.backup()])
+            except OSError as error:
+                if error.errno != errno.ENOSPC or min(free_before, replica.volume.files.free_bytes) >= _BACKUP_BYTES:
+                    raise
+                raise HostError("the volume has no space for the backup's snapshot") from error
 
         cluster_id = replica.cluster_id
         writes = dict(self._checker.acknowledged[cluster_id])

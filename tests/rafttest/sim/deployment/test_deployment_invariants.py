@@ -1,5 +1,6 @@
 """`rafttest sim-host --replicas`: its laws hold, and each of them fails for a planted bug."""
 
+import errno
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pyraft.admin import health, problems, state, status
-from pyraft.host import Host, NotServedError
+from pyraft.host import Group, Host, NotServedError
 from pyraft.host.snapshots.space import DiskSpace
 from pyraft.host.support import disk_space
 from pyraft.service.cluster.bootstrap import Template
@@ -244,3 +245,24 @@ def test_an_unknown_fault_is_refused(capsys):
     with pytest.raises(SystemExit):
         main(["sim-host", "--replicas", "--without", "rain"])
     assert "expected some of crash" in capsys.readouterr().err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("always", [False, True])
+def test_a_backup_may_be_refused_for_lack_of_space_only_on_a_full_volume(always, monkeypatch):
+    backup, refusals = Group.backup, []
+
+    async def watched(self):
+        try:
+            if always:
+                raise OSError(errno.ENOSPC, "planted")
+            async for piece in backup(self):
+                yield piece
+        except OSError as error:
+            refusals.append(error.errno)
+            raise
+
+    monkeypatch.setattr(Group, "backup", watched)
+    violation = simulate(ReplicasRun(21)).violation
+    assert errno.ENOSPC in refusals
+    assert "planted" in str(violation) if always else violation is None
