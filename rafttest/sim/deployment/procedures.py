@@ -18,8 +18,6 @@ from rafttest.sim.deployment.operator import Site
 from rafttest.sim.deployment.options import MAX_REPLICAS, TICK_SECONDS
 
 _TRIES: Final = 20
-_BACKUP_BYTES: Final = 1 << 20
-"""The free space with which a backup must not be refused for lack of space."""
 
 
 class Procedures:
@@ -225,7 +223,7 @@ class Procedures:
             try:
                 return b"".join([piece async for piece in replica.node.group.backup()])
             except OSError as error:
-                if error.errno != errno.ENOSPC or min(free_before, replica.volume.files.free_bytes) >= _BACKUP_BYTES:
+                if error.errno != errno.ENOSPC or min(free_before, replica.volume.files.free_bytes) > 0:
                     raise
                 raise HostError("the volume has no space for the backup's snapshot") from error
 
