@@ -301,8 +301,8 @@ class TestLoss:
             async def serve(_wire: Wire, _lane: Lane) -> None:
                 await asyncio.sleep(20)  # reads nothing
 
-            # A busy machine needs time for the sends. Only the stall may end the connection, not a missing ping.
-            limits = replace(QUICK, write_seconds=3, ping_seconds=60)
+            # Only the stall may end the connection, not a missing ping.
+            limits = replace(QUICK, ping_seconds=60)
             async with hosts(1, 2, limits=limits) as (one, two), stand_in(serve, node=3) as address:
                 one.meet(3, address)
                 await until(lambda: one.connected(3))
