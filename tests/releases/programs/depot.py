@@ -222,7 +222,7 @@ async def write(apps):
 
 
 def record_digests():
-    """Return a list that gets what the host knows at each digest, even while the node replays its log."""
+    """Return a list that gets what the host knows at each digest, even before the node has started."""
     recorded, digest = [], Machine.digest
 
     def recording(machine):
@@ -235,6 +235,13 @@ def record_digests():
     return recorded
 
 
+def stop_timers():
+    """Stop the event loop's clock, so that the leader logs no further step of the leases' clock."""
+    loop = asyncio.get_running_loop()
+    now = loop.time()
+    loop.time = lambda: now
+
+
 async def first_digest(app, recorded):
     held, group = AsyncExitStack(), app.node.group
     await group.campaign()  # its ticks are slow
@@ -242,6 +249,8 @@ async def first_digest(app, recorded):
         await fill(app, "early", held)
         while not group.status().digest_index:  # the containers become larger than the window that a digest covers
             number = group.status().applied
+            if number > 1000:  # the log must end at the digest's index
+                stop_timers()
             await (app.kv.set(f"many/{number}", number) if number % 3 else app.call(Depot.note, str(number), 3))
     await group.read()
     return recorded[-1:], held
