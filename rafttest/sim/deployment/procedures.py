@@ -101,7 +101,7 @@ class Procedures:
         async with AsyncExitStack() as reserved:
             for replica in cluster.all:  # A crash would end the request.
                 await reserved.enter_async_context(site.nemesis.take(replica))
-            if await self._is_healthy():
+            if await self._is_healthy() and len(cluster) > 1:  # a careless `shrink` can leave fewer than are listed
                 last = cluster.all[-1]
                 await self._empty_twice(last, self._random.choice(site.others(last)[: cluster.listed]))
 

@@ -266,3 +266,8 @@ def test_a_backup_may_be_refused_for_lack_of_space_only_on_a_full_volume(always,
     violation = simulate(ReplicasRun(21)).violation
     assert errno.ENOSPC in refusals
     assert "planted" in str(violation) if always else violation is None
+
+
+@pytest.mark.long
+def test_no_join_request_is_delayed_in_a_cluster_that_has_shrunk_to_one_replica():
+    assert simulate(ReplicasRun(113)).violation is None
