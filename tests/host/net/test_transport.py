@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -51,14 +47,6 @@ def body(frame: bytes) -> bytes:
 
 def incoming(me: Host) -> Incoming:
     return me.transport._incoming
-
-
-@contextmanager
-def clock_stopped() -> Iterator[None]:
-    """Stop the clock of asyncio's loop, for at most 10 s so that a failing wait ends. uvloop's timers ignore this."""
-    now = time.monotonic()
-    with patch.object(asyncio.BaseEventLoop, "time", lambda _loop: max(now, time.monotonic() - 10)):
-        yield
 
 
 class TestFrames:
@@ -318,15 +306,14 @@ class TestLoss:
             async with hosts(1, 2, limits=limits) as (one, two), stand_in(serve, node=3) as address:
                 one.meet(3, address)
                 await until(lambda: one.connected(3))
-                with clock_stopped():
-                    for _ in range(200):  # until the system's own buffers are full
-                        one.send(0, append(1, 3, 60_000))
-                        await asyncio.sleep(0)
-                    for _ in range(200):
-                        one.send(1, append(1, 3, size))  # Group 0 has overflowed, so it can add nothing.
-                        one.send(0, append(1, 2, 10))
-                        await asyncio.sleep(0)
-                    await until(lambda: len(two.received) == 200, every=0)
+                for _ in range(200):  # until the system's own buffers are full
+                    one.send(0, append(1, 3, 60_000))
+                    await asyncio.sleep(0)
+                for _ in range(200):
+                    one.send(1, append(1, 3, size))  # Group 0 has overflowed, so it can add nothing.
+                    one.send(0, append(1, 2, 10))
+                    await asyncio.sleep(0)
+                await until(lambda: len(two.received) == 200)
                 status = one.transport.peers()[3]
                 assert status.connected
                 assert status.queued_bytes <= QUICK.queued_bytes
