@@ -42,6 +42,7 @@ _NONE_CHECK = re.compile(
 _PROPERTY_SETTER = re.compile(r"PyObject \*value, void \*closure\)\s*\{(?=\s*char retval)")
 _SETTER_IN_TABLE = re.compile(r"\(setter\)\s*(\w+)")
 _GUARDED_SETTER = re.compile(r"(\w+)\(\w+ \*self, PyObject \*value, void \*closure\)\s*\{\s*if \(value == NULL\)")
+_THROW = re.compile(r"(?P<call>PyObject_CallFunctionObjArgs\(_m, )type, value, traceback, NULL\)")
 _LAST_INCLUDE = re.compile(r'#include "__native_internal_\w+\.h"\n')
 _MODULE = re.compile(r'(?P<before>PyModuleDef_HEAD_INIT,\s*"(?P<module>[\w.]+)",\s*)NULL, /\* docstring \*/')
 _ORDINARY_CLASS = re.compile(
@@ -109,6 +110,24 @@ def take_out_checks(extension: Extension) -> None:
         if "value for final name" in text and not (checks and includes):
             sys.exit(f"{source}: mypyc writes checks otherwise than it did; see take_out_checks in c_passes.py")
         source.write_text(text, encoding="utf-8")
+
+
+def throw_one_argument(sources: Iterable[Path], runtime: Path) -> None:
+    """Let a compiled `await` pass an exception on with `throw(error)`, as Python does.
+
+    Mypyc 2.4.1 calls `throw(type, error, traceback)`, which is deprecated from Python 3.12 on (mypyc#1214). The call is
+    in a file of the folder `runtime`, so a corrected copy of that file takes the place of its `#include`.
+    """
+    library = (runtime / "misc_ops.c").read_text(encoding="utf-8")
+    corrected, calls = _THROW.subn(r"\g<call>value, NULL)", library)
+    includes = 0
+    for source in sources:
+        before, include, after = source.read_text(encoding="utf-8").partition("#include <misc_ops.c>")
+        if include:
+            includes += 1
+            source.write_text(before + corrected + after, encoding="utf-8")
+    if (calls, includes) != (1, 1):
+        sys.exit("mypyc passes exceptions on otherwise than it did; see throw_one_argument in c_passes.py")
 
 
 class Documented(NamedTuple):

@@ -2,8 +2,8 @@
 
 `PYRAFT_COMPILE` decides. `auto`, the default: compile, and if that fails for any reason, install the plain source with
 the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: compile, or fail. `0`: do not compile.
-`all` is another name for `1`. A checkout, a source distribution and a wheel all compile MODULES. On Windows, `auto`
-does not compile.
+`all` is another name for `1`. A checkout, a source distribution and a wheel all compile MODULES. `auto` does not
+compile on Windows, or on free-threaded Python.
 
 `PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`.
 """
@@ -149,6 +149,8 @@ def extensions() -> list[Extension]:
         WHY_INTERPRETED.append("it was built with PYRAFT_COMPILE=0.")
     elif wanted() == "auto" and sys.platform == "win32":
         WHY_INTERPRETED.append("the compiled build is untested on Windows.")
+    elif wanted() == "auto" and sysconfig.get_config_var("Py_GIL_DISABLED"):
+        WHY_INTERPRETED.append("a compiled MemoryStorage needs the GIL, and this Python is free-threaded.")
     elif is_build():
         with or_interpreted("preparing the compilation"):
             if wanted() == "auto" and (problem := problem_of_compiler("-c")):
@@ -167,7 +169,7 @@ def copy_applications(root: Path) -> None:
 
 def translate(modules: list[str]) -> list[Extension]:
     """Translate the group to C."""
-    from mypyc.build import mypycify
+    from mypyc.build import include_dir, mypycify
 
     made = mypycify([*modules, *MYPY_FLAGS], opt_level="3", debug_level="0", group_name="pyraft_core")
     found = [extension for extension in made if isinstance(extension, Extension)]
@@ -177,7 +179,9 @@ def translate(modules: list[str]) -> list[Extension]:
         c_passes.refuse_deletions(extension)
         if sys.platform != "win32":
             c_passes.take_out_checks(extension)
-    c_passes.put_in_docstrings({Path(source) for extension in found for source in extension.sources}, modules)
+    sources = {Path(source) for extension in found for source in extension.sources}
+    c_passes.put_in_docstrings(sources, modules)
+    c_passes.throw_one_argument(sources, Path(include_dir()))  # Last: the other passes must not see what it inserts.
     if sys.platform != "win32":
         for extension in found:
             extension.extra_compile_args = [*extension.extra_compile_args, *FLAGS]  # mypyc gives all of them one list

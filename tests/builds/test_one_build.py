@@ -1,12 +1,15 @@
 """There is one compiled build. Above the core nothing public is compiled, and every build gives the same outcome."""
 
 import ast
+import asyncio
 import inspect
 import os
 import re
 import runpy
 import subprocess
 import sys
+import sysconfig
+import warnings
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import SimpleNamespace
@@ -16,6 +19,7 @@ from interpreted import INTERPRETED_PYTHON
 from public_api import LIBRARY, ROOT, compiled_modules, public_things
 
 import pyraft
+from pyraft.host.log.writer import LogWriter
 
 DIFFERENCES_OF_THE_CORE = {
     "core/test_deserialized_values.py": "compiled classes refuse fields of a wrong type",
@@ -31,6 +35,7 @@ DIFFERENCES_OF_THE_CORE = {
 def test_each_way_to_ask_for_it_compiles_the_same_modules(choice, monkeypatch):
     extensions = runpy.run_path(str(ROOT / "setup.py"))["extensions"]
     monkeypatch.setitem(extensions.__globals__, "translate", lambda modules: modules)
+    monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", 0)
     monkeypatch.setitem(extensions.__globals__, "problem_of_compiler", lambda *flags: "")
     monkeypatch.setattr(sys, "argv", ["setup.py", "bdist_wheel"])
     monkeypatch.setenv("PYRAFT_COMPILE", choice)
@@ -45,6 +50,43 @@ def test_on_windows_the_default_is_interpreted_and_says_why(monkeypatch):
     monkeypatch.delenv("PYRAFT_COMPILE", raising=False)
     assert setup["extensions"]() == []
     assert setup["WHY_INTERPRETED"] == ["the compiled build is untested on Windows."]
+
+
+def test_free_threaded_python_is_interpreted_and_says_why_unless_compiling_is_demanded(monkeypatch):
+    setup = runpy.run_path(str(ROOT / "setup.py"))
+    monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", 1)
+    monkeypatch.setitem(setup["extensions"].__globals__, "translate", lambda modules: modules)
+    monkeypatch.setattr(sys, "argv", ["setup.py", "bdist_wheel"])
+    monkeypatch.setenv("PYRAFT_COMPILE", "1")
+    assert (setup["extensions"](), setup["WHY_INTERPRETED"]) == (setup["MODULES"], [])
+    monkeypatch.delenv("PYRAFT_COMPILE")
+    assert setup["extensions"]() == []
+    assert "free-threaded" in setup["WHY_INTERPRETED"][0]
+
+
+def test_a_compiled_await_passes_on_a_cancellation_without_a_warning():
+    async def cancel_a_wait():
+        writer = LogWriter(SimpleNamespace(maintain=lambda: None, load=lambda group: None, close=lambda: None))
+        waiting, cancellation = writer.load(1), asyncio.CancelledError("the reason")
+        waiting.send(None)
+        try:
+            with warnings.catch_warnings(action="error"), pytest.raises(asyncio.CancelledError) as raised:
+                waiting.throw(cancellation)
+            assert raised.value is cancellation
+        finally:
+            await writer.close()
+
+    asyncio.run(cancel_a_wait())
+
+
+@pytest.mark.parametrize("changed", ["group.c", "misc_ops.c"])
+def test_the_build_stops_if_it_cannot_correct_how_mypyc_throws(changed, tmp_path):
+    throw_one_argument = runpy.run_path(str(ROOT / "c_passes.py"))["throw_one_argument"]
+    (tmp_path / "group.c").write_text("#include <misc_ops.c>")
+    (tmp_path / "misc_ops.c").write_text("PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)")
+    (tmp_path / changed).write_text("what a later mypyc writes")
+    with pytest.raises(SystemExit, match="throw_one_argument"):
+        throw_one_argument([tmp_path / "group.c"], tmp_path)
 
 
 def test_an_older_python_is_told_which_version_it_needs(monkeypatch):
