@@ -256,6 +256,11 @@ def main() -> int:
         asyncio.run(run(directory, scenario))
     except (NodeDiedError, ProtocolError, RefusedError, UnknownOutcomeError, TimeoutError) as error:
         scenario.check(f"the scenario goes on ({type(error).__name__}: {error})", False)
+    except KeyboardInterrupt as interrupt:
+        remove_tree(directory)
+        # Only an unhandled interrupt makes Python die of SIGINT, which tells a calling script to stop too.
+        sys.tracebacklimit = 0
+        raise interrupt from None
     if scenario.failures:
         print(f"\n{len(scenario.failures)} of the claims above do not hold; the nodes' logs are in {directory}.")
         return 1
