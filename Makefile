@@ -29,8 +29,12 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## print this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
+# `uv sync` removes packages from .venv, but not our marks. A mark is out of date if a package that it stands for is missing.
+if_missing = $(if $(wildcard $(VENV)/lib/python*/site-packages/$(1)-*.dist-info),,FORCE)
+.PHONY: FORCE
+
 # Two sizes of one environment: what the library and its examples run with, and what developers need besides.
-$(VENV)/.runs: requirements.txt
+$(VENV)/.runs: requirements.txt $(call if_missing,aiohttp)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "pyraft needs Python 3.11 or later; try: make PYTHON=python3.12 $(MAKECMDGOALS)"; exit 1; }
 	@$(PYTHON) -m venv --clear $(VENV) || \
@@ -39,7 +43,7 @@ $(VENV)/.runs: requirements.txt
 	@.ci/install $(PY) -r requirements.txt
 	@touch $@
 
-$(VENV)/.ready: requirements-dev.txt pyproject.toml $(VENV)/.runs
+$(VENV)/.ready: requirements-dev.txt pyproject.toml $(VENV)/.runs $(call if_missing,pytest)
 	@echo "installing the pinned tools into $(VENV) (once)"
 	@.ci/install $(PY) -r requirements-dev.txt
 	@.ci/install $(PY) --no-build-isolation --no-deps --editable .
@@ -127,8 +131,8 @@ dist: $(VENV)/.ready  ## build what a release publishes into dist/, and try each
 compiled: $(VENV)/.ready  ## install as the README says; then the traces, the tests and the simulators
 	@.ci/compiled
 
-interpreters:  ## all tests on the oldest and the newest Python that is installed, interpreted and compiled
-	@.ci/interpreters
+interpreters:  ## the README's install and the quick tests on each supported Python (needs micromamba)
+	@.ci/extended $$(.ci/extended --list | grep '^python-')
 
 bench: $(VENV)/.ready  ## compare the speed with other libraries, in under an hour; the machine must be idle
 	@$(PY) -m benchmarks; code=$$?; $(PY) -m benchmarks.versus || code=1; exit $$code

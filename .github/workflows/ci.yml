@@ -3,6 +3,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_dispatch:
   schedule:
     - cron: "17 3 * * 1"
 
@@ -27,8 +28,40 @@ jobs:
           cache-dependency-path: rafttest/etcd/go.sum
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
-      - run: .ci/extended
-        if: github.event_name == 'schedule'
+
+  list-extended:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v6
+      - id: list
+        run: echo "steps=$(.ci/extended --list | jq --raw-input --null-input --compact-output '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  extended:
+    needs: list-extended
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.list-extended.outputs.steps) }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the releases, and the baseline of the instruction counts
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends valgrind libc6-dbg wine wine64
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache-dependency-path: rafttest/etcd/go.sum
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/extended ${{ matrix.step }}
 
   interpreters:
     strategy:
