@@ -10,13 +10,16 @@ import importlib
 import os
 import random
 import sys
+import warnings
 from typing import Final
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 if os.environ.get("PYRAFT_TESTS_ON") == "uvloop":  # .ci/compiled has the command
-    asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
+    # Policies are deprecated from Python 3.14 on, but nothing else changes the loop of each `asyncio.run`.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
 
 settings.register_profile(
     "fast", max_examples=60, stateful_step_count=40, deadline=None, derandomize=True, database=None
@@ -70,6 +73,12 @@ def pytest_collection_finish() -> None:
     gc.freeze()
     gc.enable()
     gc.set_threshold(50_000, 20, 10)
+
+
+def pytest_report_collectionfinish(config):
+    """Tell the user of a plain `pytest` that there is a quicker way."""
+    selects_tests = config.option.file_or_dir or config.option.markexpr or config.option.keyword
+    return [] if selects_tests else ["This runs every test, which takes hours. For the quick tests, run `make test`."]
 
 
 def pytest_runtest_setup(item):

@@ -2,6 +2,7 @@
 
 import io
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -415,15 +416,14 @@ class TestInstructions:
 
 def test_the_baseline_is_a_commit_of_this_project() -> None:
     """Else nothing would ever be compared."""
-    asked = subprocess.run(
-        ["git", "-C", str(ROOT), "rev-parse", "--is-shallow-repository"], capture_output=True, text=True, check=False
-    )
-    if asked.stdout.strip() != "false":
+    first_release = "ae89cbd"
+    if not instructions.has_commit(ROOT, first_release):
         pytest.skip("needs a clone with all commits")
     assert instructions.has_commit(ROOT, instructions.BASELINE.read_text().strip())
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_a_baseline_is_checked_out_for_as_long_as_it_is_needed(tmp_path: Path) -> None:
     def git(*arguments: str) -> str:
         names = ("-c", "user.name=a", "-c", "user.email=a@b")

@@ -7,6 +7,7 @@ import inspect
 import runpy
 from collections.abc import Callable, Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -69,6 +70,8 @@ def sources() -> Iterator[tuple[str, Path]]:
         for path in sorted(set(folder.rglob("*.py")) - {folder / "util" / "native" / "windows.py"}):
             name = ".".join((package.__name__, *path.relative_to(folder).with_suffix("").parts))
             is_outside = name.startswith(("pyraft.examples.", "pyraft.util.pyinstaller.hook-"))
+            if name.endswith("rocksdb") and not find_spec("rocksdict"):
+                continue
             if path.stem not in {"__main__", "raft_pb2"} and not is_outside:
                 yield name.removesuffix(".__init__"), path
 

@@ -123,4 +123,6 @@ def test_each_public_parameter_is_tried():
     }
     excused = {name for names in NOT_TRIED.values() for name in names.split()}
     assert sorted(name for name in lacking if not {name, name.partition(".")[0] + ".*"} & excused) == []
+    if not find_spec("rocksdict"):
+        excused.remove("RocksStateMachine.*")
     assert excused <= lacking | {name.partition(".")[0] + ".*" for name in lacking}

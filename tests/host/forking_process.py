@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 import sys
+import warnings
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -24,7 +25,9 @@ from pyraft.host import (
 from pyraft.processes import free_ports
 
 if os.environ.get("PYRAFT_TESTS_ON") == "uvloop":
-    asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
+    # Policies are deprecated from Python 3.14 on, but nothing else changes the loop of each `asyncio.run`.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
 
 root, log, state = Path(sys.argv[1]).resolve(), sys.argv[2], sys.argv[3]
 

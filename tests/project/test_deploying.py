@@ -325,9 +325,10 @@ def test_compose_knows_the_file_and_demands_the_secret():
 def test_systemd_knows_the_unit(tmp_path):
     units = ("shop.service", "shop-backup.service", "shop-backup.timer")
     for name in units:
-        text = (DEPLOY / name).read_text().replace("/opt/shop/env/bin/uvicorn", sys.executable)
+        text = (DEPLOY / name).read_text().replace("/opt/shop/env/bin/uvicorn", "/bin/sh")
         assert "%d" not in text, "it needs systemd 251"
         (tmp_path / name).write_text(text)
     command = ["systemd-analyze", "verify", "--man=no", *(tmp_path / name for name in units)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0, done.stderr
+    assert not any(name in done.stderr for name in units), done.stderr  # It may warn about the machine's own units.

@@ -24,6 +24,7 @@ import pyraft
 from examples.raftexample.__main__ import main as raftexample
 from examples.raftexample.api import MAX_VALUE_BYTES
 from examples.raftexample.ctl import main
+from pyraft.command import shell_word
 from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[3]
@@ -377,7 +378,7 @@ def test_invalid_command_line_exits_2_with_an_explanation(
 def test_certs_and_recover_run_without_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     certs = tmp_path / "certs"
     assert main(["--json", "certs", str(certs), "--nodes", "1"]) == 0
-    assert f"--peer-trusted-ca-file {certs}/ca.pem" in capsys.readouterr().out
+    assert f"--peer-trusted-ca-file {shell_word(str(certs))}/ca.pem" in capsys.readouterr().out
     assert main(["certs", str(certs)]) == 1
     assert "choose an empty directory" in capsys.readouterr().err
     assert main(["recover", str(tmp_path)]) == 1

@@ -10,7 +10,6 @@ import importlib
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -123,8 +122,9 @@ def test_systemd_unit_uses_a_valid_node_config() -> None:
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
 def test_systemd_unit_passes_systemd_analyze_verify(tmp_path: Path) -> None:
-    text = (DEPLOY / "raftexample.service").read_text().replace("/opt/raftexample/bin/raftexample", sys.executable)
+    text = (DEPLOY / "raftexample.service").read_text().replace("/opt/raftexample/bin/raftexample", "/bin/sh")
     (tmp_path / "raftexample.service").write_text(text)
     command = ["systemd-analyze", "verify", "--man=no", str(tmp_path / "raftexample.service")]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0, done.stderr
+    assert "raftexample.service" not in done.stderr  # It may warn about the machine's own units.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import signal
 import subprocess
 import sys
@@ -110,7 +111,7 @@ def test_processes_are_killed_and_nothing_is_lost(tmp_path: Path) -> None:
     [
         ("--state leveldb", "sqlite, rocksdb, memory"),
         ("--admin-tokens tokens", "needs --admin"),
-        (f"--state-dir {__file__}", "got the file"),
+        (f"--state-dir {shlex.quote(__file__)}", "got the file"),
         ("--log file", "segments, sqlite, rocksdb"),
         ("--min-free-bytes 1,5GB", "such as 4096, 64MiB"),
         ("--tick-seconds 0", "tick_seconds is 0"),
@@ -123,7 +124,7 @@ def test_a_wrong_setting_is_refused_before_anything_is_made(
 ) -> None:
     monkeypatch.setattr(serve.logging, "basicConfig", lambda **_: None)
     with pytest.raises(SystemExit):
-        serve.main(["--id", "1", "--data-dir", str(tmp_path / "data"), *flags.split()])
+        serve.main(["--id", "1", "--data-dir", str(tmp_path / "data"), *shlex.split(flags)])
     assert reason in capsys.readouterr().err
     assert not (tmp_path / "data").exists()
 

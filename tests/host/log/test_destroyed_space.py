@@ -29,6 +29,8 @@ class Lines:
 @pytest.mark.parametrize("is_interleaved", [False, True])
 @pytest.mark.parametrize("log", ["segments", "rocksdb"])
 def test_an_idle_node_frees_the_space_and_keeps_its_other_group(tmp_path, monkeypatch, log, is_interleaved):
+    if log == "rocksdb":
+        pytest.importorskip("rocksdict")
     monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 64 << 10)
     monkeypatch.setattr(files, "ZEROED_BYTES", 4 << 10)
     founders = {1: f"127.0.0.1:{free_ports(1)[0]}"}

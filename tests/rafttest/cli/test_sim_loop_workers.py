@@ -1,5 +1,6 @@
 """The worker processes of `rafttest sim-loop` leave no directory behind when they are killed."""
 
+import multiprocessing
 import os
 import signal
 from itertools import count
@@ -33,6 +34,8 @@ def notes(tmp_path, monkeypatch):
     path = tmp_path / "notes"
     path.touch()
     monkeypatch.setenv("NOTES", str(path))
+    # A fork server, the default from Python 3.14 on, would give its workers the $NOTES of an earlier test.
+    monkeypatch.setattr(processes, "multiprocessing", multiprocessing.get_context("spawn"))
     return path
 
 

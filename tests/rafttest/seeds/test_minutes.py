@@ -136,6 +136,19 @@ def test_an_error_in_a_worker_is_raised(play):
         play(["is slow", "raises"], "--jobs", "2")
 
 
+def shorten_the_hang_limit_while_a_seed_runs(monkeypatch, folder, seed):
+    """The usual limit holds before and after, because a worker that is not forked can take seconds to start."""
+    wait, usual, hung = processes.wait, processes.HANG_SECONDS, []
+
+    def wait_and_set_the_limit(connections, seconds):
+        if not hung and (folder / f"begun {seed}").exists():
+            hung.extend(connections)
+        monkeypatch.setattr(processes, "HANG_SECONDS", 0.2 if connections == hung else usual)
+        return wait(connections, seconds)
+
+    monkeypatch.setattr(processes, "wait", wait_and_set_the_limit)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("outcomes", "corpus", "seed"),
@@ -147,8 +160,8 @@ def test_an_error_in_a_worker_is_raised(play):
         ([], ["blocks"], 101),
     ],
 )
-def test_a_seed_that_hangs_fails_the_search(play, monkeypatch, outcomes, corpus, seed):
-    monkeypatch.setattr(processes, "HANG_SECONDS", 0.2)
+def test_a_seed_that_hangs_fails_the_search(play, monkeypatch, tmp_path, outcomes, corpus, seed):
+    shorten_the_hang_limit_while_a_seed_runs(monkeypatch, tmp_path, seed)
     code, said, _ = play(outcomes, corpus=corpus)
     assert code == 1
     assert f"seed {seed} hangs" in said
@@ -166,7 +179,7 @@ def test_the_oldest_seed_that_a_dask_cluster_has_left_is_run_here(play, monkeypa
 
     monkeypatch.setattr(campaign, "spread_on_cluster", finish_one_of_three)
     if outcome == "blocks":
-        monkeypatch.setattr(processes, "HANG_SECONDS", 0.2)
+        shorten_the_hang_limit_while_a_seed_runs(monkeypatch, tmp_path, 2)
     code, said, begun = play(["passes", outcome], "--dask", "a cluster")
     assert (code, begun) == (expected, {1, 2})
     assert "not counted: --seed 3\n" in said

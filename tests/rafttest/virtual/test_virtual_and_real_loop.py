@@ -1,4 +1,4 @@
-"""The virtual loops do what asyncio's own loop does, or refuse the call. `.ci/newest` runs this file too."""
+"""The virtual loops do what asyncio's own loop does, or refuse the call. `.ci/extended newest` runs this file too."""
 
 import asyncio
 import inspect
