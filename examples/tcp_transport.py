@@ -3,17 +3,21 @@
 python -m examples.tcp_transport
 
 In a new program, use `pyraft.io.Transport`, which calls the node directly: see docs/guide/own-loop.md.
+This transport reaches only fixed peers, so it cannot answer a member that has joined since. `grpc_node.py` can.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Role, SnapshotStatus, StepError
 from raftpb import DecodeError, EntryType, Message, MessageType, decode_change, decode_message, encode_message
+
+logger = logging.getLogger(__name__)
 
 MAX_FRAME_BYTES = 16 << 20
 _QUEUED = 1024
@@ -26,7 +30,8 @@ class Transport:
 
     A frame is a four-byte big-endian length followed by an encoded message. Messages that cannot be sent are dropped,
     since Raft retries. `received` is called with each incoming message, `sent` with each sent one, and `failed` with
-    each dropped one.
+    each dropped one. Only the peers that you pass to `connect` are reached. The receiver refuses a message above
+    `MAX_FRAME_BYTES`, even a snapshot, and logs an error.
     """
 
     def __init__(
@@ -110,13 +115,16 @@ class Transport:
         """Read frames until the peer closes the connection or sends an invalid frame."""
         self._accepted.add(writer)
         try:
-            with suppress(asyncio.IncompleteReadError, OSError, DecodeError):
+            with suppress(asyncio.IncompleteReadError, OSError):
                 while (size := int.from_bytes(length := await reader.readexactly(4), "big")) <= MAX_FRAME_BYTES:
                     data = await reader.readexactly(size)
                     if _Bridge.is_hello(data):
                         await self._open_bridge().serve(length + data, reader, writer)
-                        break
+                        return
                     self._received(decode_message(data))
+                logger.error("refused a frame of %d bytes, because MAX_FRAME_BYTES is %d", size, MAX_FRAME_BYTES)
+        except DecodeError as error:
+            logger.error("refused a frame that is not a message: %s", error)
         finally:
             self._accepted.discard(writer)
             writer.close()

@@ -469,6 +469,7 @@ class Node:
         """Tell the node whether a snapshot was delivered. Only a leader acts on this report.
 
         Call it for every `MsgSnap`. Otherwise the leader may never send entries to that follower again.
+        If later appends can overtake the snapshot, report success only on its arrival, or each heartbeat resends it.
 
         Args:
             id: The id of the follower.

@@ -59,7 +59,7 @@ class Duties:
         """Return a function that sends a list of messages to the node with the id `to`.
 
         Return None for an unknown id, and the loop drops the messages. Expect any id, because even the vote requests of
-        a removed node get a reply.
+        a removed node get a reply. A leader that has contacted this node needs a reply even if your log lacks its id.
 
         The receiving side must pass the messages to `DrivenNode.receive`. For a node in the same process, return that
         method itself. Messages may be lost. If the destination cannot be reached, call `report_unreachable`.

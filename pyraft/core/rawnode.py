@@ -506,6 +506,8 @@ class RawNode:
     def campaign(self) -> CampaignRefusal | None:
         """Start an election now, without waiting for the election timeout.
 
+        A restarted node that has its members only in its log is `NOT_A_VOTER` until you have applied those entries.
+
         Returns:
             None if the election has started, or else the reason why it has not.
         """
@@ -592,6 +594,7 @@ class RawNode:
         """Tell the node whether a snapshot was delivered. Only a leader acts on this report.
 
         Call it for every `MsgSnap`. Otherwise the leader may never send entries to that follower again.
+        If later appends can overtake the snapshot, report success only on its arrival, or each heartbeat resends it.
 
         Args:
             id: The id of the follower.

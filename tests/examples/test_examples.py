@@ -130,6 +130,24 @@ def test_messages_travel_over_tcp(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "".join(f"node {id} applied: hello, over TCP\n" for id in (1, 2, 3))
 
 
+@pytest.mark.parametrize(
+    ("frame", "reason"),
+    [((tcp_transport.MAX_FRAME_BYTES + 1).to_bytes(4), "MAX_FRAME_BYTES"), (b"\0\0\0\1\xff", "not a message")],
+    ids=["too large", "undecodable"],
+)
+def test_the_tcp_transport_logs_a_frame_that_it_refuses(caplog, frame, reason):
+    async def send():
+        transport = tcp_transport.Transport(print, print, print)
+        reader, writer = await asyncio.open_connection("127.0.0.1", await transport.listen("127.0.0.1"))
+        writer.write(frame)
+        assert await reader.read() == b""
+        writer.close()
+        await transport.close()
+
+    asyncio.run(send())
+    assert [(record.levelname, reason in record.message) for record in caplog.records] == [("ERROR", True)]
+
+
 def test_the_smallest_loop_is_small() -> None:
     assert len(LOOP.read_text().splitlines()) <= 80
 

@@ -1,4 +1,4 @@
-"""pyraft.io.Transport, by the ten rules of docs/transport.md. All ports are the tests' own, on loopback."""
+"""pyraft.io.Transport, by the rules of docs/transport.md. All ports are the tests' own, on loopback."""
 
 import asyncio
 import functools

@@ -1,0 +1,260 @@
+"""A replicated dict on `ReadyLoop` and `SqliteStorage`, with gRPC as a transport of its own. It needs no protoc.
+
+python -m examples.grpc_node 1 127.0.0.1:7101 --first-start --founders 127.0.0.1:7101
+
+docs/transport.md starts three nodes and calls them. It also has the limits, and the rules that the comments cite.
+"""
+
+import argparse
+import asyncio
+import io
+import json
+import logging
+import re
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import grpc
+from grpc import StatusCode
+
+import pyraft
+import raftpb
+from pyraft.io import SqliteStorage
+from raftpb import Entry, Message
+
+SERVICE = "example.Dict"  # Give each Raft group another name, so that it refuses the others' nodes (rule 8).
+OPTIONS = [
+    ("grpc.max_receive_message_length", 1 << 30),  # The default of 4 MiB would refuse a larger snapshot (rule 9).
+    ("grpc.max_reconnect_backoff_ms", 500),  # Reach a restarted peer soon.
+    ("grpc.so_reuseport", 0),  # Refuse a port that another node has.
+    ("grpc.enable_http_proxy", 0),
+]
+ID_BYTES = 16  # A command in the log is a random request id of this length, and then the client's JSON.
+
+
+def to_json(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
+
+
+def from_json(data: bytes) -> object:
+    with suppress(ValueError, RecursionError):
+        return json.loads(data.decode())
+    return None
+
+
+def is_valid_peer(id: int, address: str) -> bool:
+    port = re.fullmatch(r"(?:[\w.-]{1,253}|\[[\w:]{2,45}]):(\d{1,5})", address, re.ASCII)
+    return type(id) is int and 0 < id < 2**63 and port is not None and 0 < int(port[1]) < 2**16
+
+
+class Link:
+    """Sends messages to one peer, and reports to Raft what became of them."""
+
+    def __init__(self, raft: pyraft.RawNode, own_address: str, address: str) -> None:
+        self.raft = raft
+        self.sender = [("sender-bin", to_json([raft.config.id, own_address]))]
+        self.channel = grpc.aio.secure_channel(address, grpc.local_channel_credentials(), OPTIONS)
+        self.step = self.channel.unary_unary(f"/{SERVICE}/Step")
+        self.queue: asyncio.Queue[Message] = asyncio.Queue(maxsize=4096)
+
+    def send(self, messages: list[Message]) -> None:
+        for message in messages:
+            try:
+                self.queue.put_nowait(message)
+            except asyncio.QueueFull:  # Never wait for a slow peer (rules 2 and 3).
+                self.raft.report_unreachable(message.to)
+
+    async def run(self) -> None:
+        """Deliver one batch at a time, which keeps the messages in order (rule 5)."""
+        while True:
+            batch = [await self.queue.get()]
+            batch += [self.queue.get_nowait() for _ in range(min(self.queue.qsize(), 100))]
+            await self.deliver(batch, seconds=5)
+
+    async def send_snapshot(self, message: Message) -> None:
+        """Bypass the queue, so that heartbeats go on. Appends could overtake too, so report on arrival (rule 4)."""
+        has_arrived = await self.deliver([message], seconds=300)
+        status = pyraft.SnapshotStatus.SnapshotFinish if has_arrived else pyraft.SnapshotStatus.SnapshotFailure
+        self.raft.report_snapshot(message.to, status)
+
+    async def deliver(self, batch: list[Message], seconds: float) -> bool:
+        frame = b"".join(len(data).to_bytes(4) + data for data in map(raftpb.encode_message, batch))
+        try:
+            await self.step(frame, metadata=self.sender, timeout=seconds)
+        except grpc.RpcError as error:
+            if error.code() is not StatusCode.UNAVAILABLE:  # A peer may be down, but a refusal needs you (rule 9).
+                logging.warning("node %d has not accepted a frame: %s", batch[0].to, error.details())
+            self.raft.report_unreachable(batch[0].to)
+            return False
+        return True
+
+
+class Node(pyraft.Duties):
+    """One member of the group. All its methods run in one event loop, so it needs no lock."""
+
+    def __init__(self, id: int, address: str, storage: SqliteStorage) -> None:
+        self.address, self.storage = address, storage
+        self.values: dict[str, str] = {}  # The replicated state is the dict,
+        self.members: dict[int, str] = {}  # and the address of each member.
+        self.senders: dict[int, str] = {}  # Each sender names its address too, as our log may lack it (rule 11).
+        self.links: dict[str, Link] = {}
+        self.requests: dict[bytes, asyncio.Future[tuple[StatusCode, str]]] = {}
+        self.has_input = asyncio.Event()
+        self.tasks = asyncio.TaskGroup()  # If one task fails, the node stops.
+        if not storage.snapshot().is_empty():
+            self.restore(storage.snapshot())
+        self.raft = pyraft.RawNode(pyraft.Config(id=id, storage=storage, max_entry_size=2 << 20, batch_append=True))
+        self.loop = pyraft.ReadyLoop()
+        self.driven = self.loop.add(self.raft, None, self)
+
+    async def run(self) -> None:
+        async with self.tasks:
+            self.tasks.create_task(self.keep_ticking())
+            while await self.has_input.wait():
+                self.has_input.clear()
+                self.loop.run()
+                if self.storage.needs_snapshot(self.driven):
+                    self.storage.make_snapshot(self.driven, to_json([self.values, list(self.members.items())]))
+
+    async def keep_ticking(self) -> None:
+        while True:
+            self.loop.tick()
+            self.has_input.set()
+            await asyncio.sleep(0.1)
+
+    def link_to(self, id: int) -> Link | None:
+        address = self.members.get(id) or self.senders.get(id, "")
+        if address and address not in self.links:
+            self.links[address] = Link(self.raft, self.address, address)
+            self.tasks.create_task(self.links[address].run())
+        return self.links.get(address)
+
+    def answer(self, command: bytes, status: StatusCode = StatusCode.OK, reason: str = "") -> None:
+        if (outcome := self.requests.get(command[:ID_BYTES])) and not outcome.done():
+            outcome.set_result((status, reason))
+
+    # -- called by the ReadyLoop
+
+    def persist(self, write: pyraft.LogWrite) -> None:
+        self.storage.save(write)
+        write.finish()
+
+    def channel(self, to: int) -> Callable[[list[Message]], None] | None:
+        return link.send if (link := self.link_to(to)) else None
+
+    def send_snapshot(self, message: Message) -> bool | None:
+        if link := self.link_to(message.to):
+            self.tasks.create_task(link.send_snapshot(message))
+        return None if link else False  # None: the link will report the outcome.
+
+    def restore(self, snapshot: raftpb.Snapshot) -> None:
+        values, members = json.loads(snapshot.data)
+        self.values, self.members = values, dict(members)
+
+    def apply(self, entries: list[Entry]) -> None:
+        for entry in entries:
+            self.execute(entry.data)
+
+    def apply_change(self, entry: Entry, conf_state: raftpb.ConfState, error: Exception | None) -> None:
+        self.execute(raftpb.decode_change(entry).context)
+
+    def execute(self, command: bytes) -> None:
+        match from_json(command[ID_BYTES:]):  # A new leader's empty entry matches no case.
+            case ["put", str(key), str(value)]:
+                self.values[key] = value
+                self.answer(command)
+            case ["add", int(id), str(address)] if is_valid_peer(id, address):
+                if self.members.setdefault(id, address) == address:
+                    self.answer(command)
+                else:
+                    self.answer(command, StatusCode.ALREADY_EXISTS, f"node {id} is at {self.members[id]}")
+
+    def refuse_changes(self, refused: Sequence[pyraft.RefusedConfChange]) -> None:
+        for refusal in refused:
+            self.answer(refusal.change.context if refusal.change else b"", StatusCode.ABORTED, refusal.reason)
+
+    def answer_reads(self, reads: Sequence[pyraft.ReadState]) -> None:
+        for read in reads:
+            self.answer(read.context)
+
+    def abort_reads(self, reads: Sequence[pyraft.AbortedRead]) -> None:
+        for read in reads:
+            self.answer(read.context, StatusCode.UNAVAILABLE, read.reason.value)
+
+    # -- called by gRPC
+
+    async def step(self, frame: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        """Receive a frame from a peer. Each message in it follows its length."""
+        match from_json(dict(context.invocation_metadata()).get("sender-bin", b"")):
+            case [int(id), str(address)] if is_valid_peer(id, address):
+                self.senders[id] = address
+            case _:
+                await context.abort(StatusCode.INVALID_ARGUMENT, "expected [id, address] in the metadata sender-bin")
+        stream = io.BytesIO(frame)
+        try:
+            while length := stream.read(4):
+                self.driven.receive([raftpb.decode_message(stream.read(int.from_bytes(length)))])
+        except raftpb.DecodeError as error:
+            await context.abort(StatusCode.INVALID_ARGUMENT, str(error))
+        self.has_input.set()
+        return b""
+
+    async def call(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        """Serve the JSON of a client: ["put", key, value], ["get", key] or ["add", id, address]."""
+        request_id, key = secrets.token_bytes(ID_BYTES), None
+        outcome = self.requests[request_id] = asyncio.get_running_loop().create_future()
+        try:
+            match from_json(request):
+                case ["put", str(), str()]:
+                    self.raft.propose(request_id + request)
+                case ["get", str(key)]:
+                    self.raft.read_index(request_id)
+                case ["add", int(id), str(address)] if is_valid_peer(id, address):
+                    self.raft.propose_conf_change(raftpb.ConfChange(node_id=id, context=request_id + request))
+                case _:
+                    self.answer(request_id, StatusCode.INVALID_ARGUMENT, "expected a valid put, get or add in JSON")
+            self.has_input.set()
+            status, reason = await asyncio.wait_for(outcome, timeout=5)
+        except (pyraft.ProposalDroppedError, pyraft.ReadDroppedError) as error:
+            is_too_large = error.reason is pyraft.DropReason.TOO_LARGE
+            status, reason = StatusCode.RESOURCE_EXHAUSTED if is_too_large else StatusCode.UNAVAILABLE, str(error)
+        except TimeoutError:
+            status, reason = StatusCode.DEADLINE_EXCEEDED, "the group has not answered; a write may still be applied"
+        finally:
+            del self.requests[request_id]
+        if status is not StatusCode.OK:
+            await context.abort(status, reason)
+        return to_json(None if key is None else self.values.get(key))
+
+
+async def serve(id: int, address: str, founders: list[str], first_start: bool) -> None:
+    with SqliteStorage(f"node-{id}.db", create=first_start, strict=True) as storage:
+        storage.claim(id, SERVICE)
+        node = Node(id, address, storage)
+        if founders and storage.last_index() == 0:
+            adds = {one: bytes(ID_BYTES) + to_json(["add", one, at]) for one, at in enumerate(founders, 1)}
+            node.raft.bootstrap([pyraft.Peer(one, command) for one, command in adds.items()])
+        unary = grpc.unary_unary_rpc_method_handler
+        methods = grpc.method_handlers_generic_handler(SERVICE, {"Step": unary(node.step), "Call": unary(node.call)})
+        server = grpc.aio.server(handlers=[methods], options=OPTIONS)
+        server.add_secure_port(address, grpc.local_server_credentials())  # Only this machine may connect (rule 8).
+        await server.start()
+        try:
+            await node.run()
+        finally:
+            await server.stop(grace=None)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description="Run one node of a replicated dict.")
+    parser.add_argument("id", type=int)
+    parser.add_argument("address", help="HOST:PORT on this machine")
+    parser.add_argument("--founders", nargs="+", default=[], help="the addresses of nodes 1, 2, ...; none for a joiner")
+    parser.add_argument("--first-start", action="store_true", help="create the file node-ID.db")
+    flags = parser.parse_args()
+    peers = dict(enumerate(flags.founders, 1)) or {flags.id: flags.address}
+    if peers.get(flags.id) != flags.address or not all(is_valid_peer(*peer) for peer in peers.items()):
+        parser.error("expected addresses as HOST:PORT, and an id above 0 that is this node's place among any founders")
+    with suppress(KeyboardInterrupt):
+        asyncio.run(serve(**vars(flags)))
