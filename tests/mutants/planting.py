@@ -45,7 +45,8 @@ def _edit(target: Path, row: Row, edit: Edit) -> None:
     path = target / edit.file
     try:
         text = edit.apply(path.read_text())
-        compile(text, edit.file, "exec")
+        if path.suffix == ".py":  # A bug can also be planted in a program of the manual.
+            compile(text, edit.file, "exec")
     except (OSError, ValueError, SyntaxError) as error:
         raise CopyError(f"row {row.id} does not apply: {error}") from error
     path.write_text(text)

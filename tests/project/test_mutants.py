@@ -43,7 +43,9 @@ def test_each_row_applies_to_the_source_as_it_is() -> None:
     for row in PLANTED:
         for edit in row.edits:
             try:
-                compile(edit.apply(text_of(ROOT / edit.file)), edit.file, "exec")
+                planted = edit.apply(text_of(ROOT / edit.file))
+                if edit.file.endswith(".py"):
+                    compile(planted, edit.file, "exec")
             except (ValueError, SyntaxError, OSError) as error:
                 problems.append(f"row {row.id}: {error}")
     assert problems == []
