@@ -110,13 +110,14 @@ class _RecordingSession:
             self.progress.advance()
         self.progress.clear()
         counts = self.counts
-        if self.until is not None and not self.shown and not counts.damaged:
-            self._complain(f"input {self.until} is in none of these segments")
+        lacks_the_input = self.until is not None and not self.shown
+        if lacks_the_input and not counts.damaged:
+            print(f"input {self.until} is in none of these segments", file=sys.stderr)
         print(
             f"{counts.same} of {len(self.files)} segments replay the same, {counts.differing} differ, "
             f"{counts.damaged} damaged; {counts.inputs} inputs"
         )
-        if counts.damaged:
+        if counts.damaged or lacks_the_input:
             return EXIT_DAMAGED
         return EXIT_DIFFERS if counts.differing else EXIT_SAME
 

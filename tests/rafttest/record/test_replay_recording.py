@@ -534,6 +534,7 @@ def test_until_flag_selects_the_segment_containing_the_given_input_number(
     code, out, err = replay(capsys, files[0].parent, "--until", 10**9)
     assert code == 2
     assert err == "input 1000000000 is in none of these segments\n"
+    assert "0 differ, 0 damaged;" in out
 
 
 @pytest.mark.parametrize(
