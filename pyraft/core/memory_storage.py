@@ -205,8 +205,8 @@ class MemoryStorage(LogReader):
 
         Args:
             index: The index of the last entry that is applied to the state.
-            conf_state: The members at that index, from the last `apply_conf_change` or else from the previous snapshot.
-                An outdated value would lose members.
+            conf_state: The members at that index. Take both values from `applied_state()`, because an outdated or
+                empty list loses members.
             data: Your encoded state. If it is a bytearray or a memoryview, the snapshot gets a copy.
 
         Raises:
@@ -215,7 +215,7 @@ class MemoryStorage(LogReader):
 
         Example:
             ```python
-            applied = node.basic_status().applied
+            applied, conf_state = node.applied_state()
             storage.create_snapshot(applied, conf_state, json.dumps(state).encode())
             storage.compact(applied)
             ```

@@ -104,7 +104,8 @@ class LogFile:
         name = self._path.name
         if isinstance(error, DirectoryLockedError):
             return StorageLockedError(
-                f"{self._path} is in use; stop the node that has it, or give each node its own file"
+                f"{self._path} is in use; stop the node that has it, or give each node its own file. If another "
+                "SqliteStorage of this process has it, call its close()"
             )
         if error.way_out == MEMBER_IS_LOST:
             return StorageDamagedError(

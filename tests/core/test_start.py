@@ -555,3 +555,20 @@ def test_bootstrap_rejects_a_peer_id_above_63_bits() -> None:
     assert not node.has_ready()
     node.bootstrap([Peer(1), Peer(MAX_INTEGER)])
     assert node.status().config.voters == (1, MAX_INTEGER)
+
+
+@pytest.mark.parametrize(
+    ("index", "stored", "given", "warns"),
+    [
+        pytest.param(7, ConfState(), None, True, id="no members anywhere"),
+        pytest.param(7, ConfState(), MEMBERS, False, id="members in the config"),
+        pytest.param(7, ConfState((2, 3)), None, False, id="a removed node"),
+        pytest.param(0, ConfState(), None, False, id="an empty joiner"),
+    ],
+)
+def test_a_start_warns_only_if_it_has_a_snapshot_and_no_members(caplog, index, stored, given, warns):
+    storage = MemoryStorage()
+    if index:
+        storage.apply_snapshot(Snapshot(b"state", SnapshotMetadata(stored, index, 2)))
+    RawNode(Config(id=1, storage=storage, conf_state=given))
+    assert ["Config.conf_state" in message for message in caplog.messages] == [True] * warns

@@ -178,7 +178,7 @@ def test_corrupted_write_ahead_log_raises_storage_damaged_error_on_open(tmp_path
 @pytest.mark.slow
 def test_open_storage_file_is_locked_against_a_second_open(tmp_path):
     with SqliteStorage(tmp_path / "log"):
-        with pytest.raises(StorageLockedError):
+        with pytest.raises(StorageLockedError, match=r"close\(\)"):
             SqliteStorage(tmp_path / "log")
         code = "import pyraft.io; pyraft.io.SqliteStorage('log')"
         other = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -83,7 +83,7 @@ class Member:
 
     def compact(self, spare: int) -> None:
         exec(code_of(SNAPSHOTS, "compact.py"), self.scope)
-        self.scope["snapshot_and_compact"](self.node, self.log, self.conf, b" ".join(self.applied), spare)
+        self.scope["snapshot_and_compact"](self.node, self.log, b" ".join(self.applied), spare)
 
     def running(self) -> bool:
         self.left -= 1

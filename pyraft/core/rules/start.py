@@ -51,6 +51,13 @@ def new_raft(config: Config) -> Raft:
         r.stored.commit = r.log.committed
     if config.conf_state is None:
         _check_no_change_is_skipped(r, covered)
+        if covered != 0 and conf_state.is_empty():
+            r.logger.warning(
+                "%x: the storage has a snapshot at %d, but no members, so this node cannot campaign; start it with "
+                "the members in Config.conf_state, and take those of each snapshot from applied_state()",
+                r.id,
+                covered,
+            )
     elif config.applied == 0 and covered != 0:
         _check_snapshot_was_restored(r, config.conf_state, conf_state, covered)
     transitions.become_follower(r, r.term, NONE_ID)
