@@ -27,7 +27,7 @@ class WhileLeading(Listener, ABC):
 
     def leader_started(self, term: int) -> None:
         """Start `lead(term)` in a background task. The host calls this method when the node becomes the leader."""
-        task = asyncio.create_task(self.lead(term))
+        task = asyncio.create_task(self.lead(term), name=f"{type(self).__name__}.lead")
         self._tasks[task] = term, Cancellation(task)
         task.add_done_callback(self._note_end)
 

@@ -389,6 +389,7 @@ class ServiceParts(AsyncParts, Tasks):
             async def run(node: LocalNode, term: int) -> None:
                 await run_job(job, self._locks, node, term, chosen, every, ttl)
 
+            run.__qualname__ = chosen  # The node names the task after it.
             self.while_leading(run)
             return job
 

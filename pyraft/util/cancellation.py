@@ -1,8 +1,18 @@
 """Cancel a background task exactly once, so that it ends and its cleanup is not interrupted."""
 
 import asyncio
+import logging
+from typing import Final
 
-__all__ = ["Cancellation"]
+__all__ = ["WHY_IT_RUNS_ON", "Cancellation"]
+
+logger = logging.getLogger("pyraft.tasks")
+
+WHY_IT_RUNS_ON: Final = (
+    "Unless its cleanup takes that long, it has dropped the cancellation: look for a bare `except:`, and on Python "
+    "3.11 replace asyncio.wait_for with asyncio.timeout"
+)
+_CLEANUP_SECONDS: Final = 10.0
 
 
 class Cancellation:
@@ -16,6 +26,7 @@ class Cancellation:
     def __init__(self, task: asyncio.Task[None]) -> None:
         self._task = task
         self._witness = task.get_loop().create_task(asyncio.wait([task]))
+        self._is_watched = False
 
     @property
     def is_requested(self) -> bool:
@@ -23,7 +34,18 @@ class Cancellation:
         return self._witness.cancelling() > 0 and self._task.cancelling() > 0
 
     def request(self) -> None:
-        """Cancel the task, unless it was told to end before."""
+        """Cancel the task, unless it was told to end before. Log one warning if it does not end in time."""
         if not self.is_requested:
             self._witness.cancel()
             self._task.cancel()
+        if not self._is_watched and not self._task.done() and not self._task.get_loop().is_closed():
+            self._is_watched = True
+            warning = self._task.get_loop().call_later(_CLEANUP_SECONDS, self._warn)
+            self._task.add_done_callback(lambda _: warning.cancel())
+
+    def _warn(self) -> None:
+        if not self._task.done():
+            name = self._task.get_name()
+            logger.warning(
+                "the task %r runs on %g s after its cancellation. %s", name, _CLEANUP_SECONDS, WHY_IT_RUNS_ON
+            )

@@ -152,7 +152,8 @@ async def start_cluster(
     loop = asyncio.get_running_loop()
     if not isinstance(loop, _Loop):
         raise RuntimeError(
-            "a virtual cluster needs virtual time: use the fixture raft_cluster, or rafttest.service.run"
+            "a virtual cluster needs virtual time: use the fixture raft_cluster, or rafttest.service.run. Beside "
+            "pytest-asyncio, an async fixture needs pytest-asyncio 1.1 or later"
         )
     if not isinstance(service, Service):
         raise TypeError(f"expected a pyraft.service.Service, got {service!r}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
@@ -48,6 +49,10 @@ class LocalNode(Protocol):
 
     async def changed(self) -> None:
         """Wait until the state may have changed."""
+        ...
+
+    def _has_told_to_end(self, task: asyncio.Task[None]) -> bool:
+        """Return True if the node has cancelled `task`, which is one of its background tasks."""
         ...
 
 

@@ -9,6 +9,7 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 from pyraft.host import NotServedError
 from pyraft.service.calls.callers import Caller, LocalNode
 from pyraft.service.store.state import PartsState
+from pyraft.util.leftover_cancels import time_limit
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,7 +55,7 @@ async def _wait_here(node: LocalNode, query: str, arguments: tuple[Any, ...]) ->
     if not node.group.closed:
         remove = node.waiters.add(query, arguments, woken.set)
         try:
-            async with asyncio.timeout(_QUIET_SECONDS):
+            async with time_limit(_QUIET_SECONDS):
                 await (node.changed() if remove is None else woken.wait())
         except TimeoutError:
             if not node.group.leader or node.group.is_removed:

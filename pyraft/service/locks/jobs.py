@@ -24,6 +24,7 @@ from pyraft.service.locks.commands import Outcome
 from pyraft.service.locks.holders import Holder
 from pyraft.service.locks.lock import MAY_BE_APPLIED, MIN_TTL, Locks
 from pyraft.service.store.state import PartsState
+from pyraft.util.leftover_cancels import clear_leftover_cancels
 from pyraft.util.signatures import signature_of
 
 logger = logging.getLogger("pyraft.service.parts.jobs")
@@ -127,19 +128,25 @@ async def run_job(
 ) -> None:
     """Run a job repeatedly while this node leads in `term`. Without `every`, stop after one successful run."""
     this = asyncio.current_task()
-    while node.group.term == term and node.group.leader == node.id:  # a job may swallow its cancellation
+    assert this is not None
+
+    def may_run() -> bool:  # A job may swallow its cancellation, or raise another error in its place.
+        return node.group.term == term and node.group.leader == node.id and not node._has_told_to_end(this)
+
+    while may_run():
+        clear_leftover_cancels(this)
         turn = None
         try:
             async with take_turn(locks, name, every, ttl, term=term) as turn:
                 await job(turn)
         except (Exception, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError) and this is not None and this.cancelling():
+            if isinstance(error, asyncio.CancelledError) and this.cancelling():
                 raise
             if turn is not None:
                 logger.exception("turn %d of the job %s has failed", turn.number, name)
             elif not isinstance(error, HostError):
                 raise
-            if turn is None or every is None:
+            if (turn is None or every is None) and may_run():
                 await asyncio.sleep(_RETRY_SECONDS)
         else:
             if every is None:

@@ -20,10 +20,12 @@ from pyraft.service.calls.lease_time import milliseconds
 from pyraft.service.calls.long_poll import wait_for
 from pyraft.service.calls.usage_errors import NeedsAsyncWith, OneBlock
 from pyraft.service.locks.commands import NotingCalls, Outcome
-from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, OwnTask, TaskHolder
+from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, OwnTask, TaskHolder, ThreadHolder
 from pyraft.service.locks.keyed_lock import KeyedLock
 from pyraft.service.store.errors import LockTimeoutError
 from pyraft.service.store.state import PartsState, Place
+from pyraft.util.cancellation import WHY_IT_RUNS_ON
+from pyraft.util.leftover_cancels import time_limit
 
 T = TypeVar("T")
 
@@ -106,7 +108,7 @@ class Locks:
     async def settle(self, is_ending: Callable[[asyncio.Task[Any]], object] = asyncio.Task.cancelling) -> None:
         """Wait briefly for pending releases, and for those of the tasks for which `is_ending` is true."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_CLOSE_SECONDS):
+            async with time_limit(_CLOSE_SECONDS):
                 while ends := [
                     end
                     for end, use in self._unfinished_here().items()
@@ -142,7 +144,7 @@ class Locks:
             raise NotServedError(_CLOSED, may_still_happen=False)
         async with AsyncExitStack() as stack:
             try:
-                async with asyncio.timeout(timeout or None) as limit:
+                async with time_limit(timeout or None) as limit:
                     use = _Use(asyncio.current_task(), lambda: None if limit.expired() else limit.reschedule(0))
                     stack.callback(self._end_use, end := asyncio.get_running_loop().create_future())
                     self._unfinished[end] = use
@@ -156,7 +158,7 @@ class Locks:
             if self.is_closed:
                 renewal.cancel()
             try:
-                async with _interrupted(held, renewal, owner, interrupt):
+                async with _interrupted(held, ttl, renewal, owner, interrupt):
                     yield held
             finally:
                 await self._leave(held, ttl, renewal, outcome)
@@ -245,7 +247,7 @@ class Locks:
         """Wait in the queue; return False if the token's lease ends first."""
         while place is Place.WAITING and held.is_held:
             with suppress(TimeoutError):
-                async with asyncio.timeout(held.seconds_left):
+                async with time_limit(held.seconds_left):
                     place = await wait_for(self.caller, Place.WAITING.__ne__, PartsState.place, held.name, held.token)
         return place is Place.FIRST and held.is_held
 
@@ -338,19 +340,33 @@ def _warn_interrupted(held: Held, task: asyncio.Task[Any]) -> None:
     )
 
 
+def _warn_runs_on(held: Held, task: asyncio.Task[Any]) -> None:
+    """Log a holder that has outlived its cancellation. A second cancellation could cut a correct cleanup short."""
+    logger.warning(
+        "the task %r runs on in the block of the lost lock %r with token %d, one ttl after its cancellation, and "
+        "another may hold the lock now. %s",
+        task.get_name(),
+        held.name,
+        held.token,
+        WHY_IT_RUNS_ON,
+    )
+
+
 class _Interruption:
     """Cancels the running task, but only while it waits inside the block of its lock."""
 
-    def __init__(self, held: Held, owner: Holder | None, may_cancel: bool) -> None:
+    def __init__(self, held: Held, ttl: float, owner: Holder | None, may_cancel: bool) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._task = task
         self._held = held
+        self._ttl = ttl
         self._owner = owner
         self._may_cancel = may_cancel
         self._earlier_cancellations = task.cancelling()
         self._has_cancelled = False
         self._is_over = False
+        self._warning: asyncio.TimerHandle | None = None
 
     def interrupt(self, _: object = None) -> None:
         """Mark the lock as lost, and cancel the task if that is allowed: now, or when it is back in the block."""
@@ -369,18 +385,22 @@ class _Interruption:
             self._has_cancelled = self._task.cancel()
             if self._has_cancelled and isinstance(self._owner, TaskHolder):
                 _warn_interrupted(self._held, self._task)
+            if self._has_cancelled and not isinstance(self._owner, ThreadHolder):  # A thread has its own warnings.
+                self._warning = self._task.get_loop().call_later(self._ttl, _warn_runs_on, self._held, self._task)
         elif not self._task.done():
             self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self._cancel_inside)
 
     def end(self) -> bool:
         """Undo the cancellation. Return True if this object cancelled the task and nothing else did."""
         self._is_over = True
+        if self._warning is not None:
+            self._warning.cancel()
         return self._has_cancelled and self._task.uncancel() <= self._earlier_cancellations
 
 
 @asynccontextmanager
 async def _interrupted(
-    held: Held, renewal: asyncio.Task[None], owner: Holder | None, may_cancel: bool
+    held: Held, ttl: float, renewal: asyncio.Task[None], owner: Holder | None, may_cancel: bool
 ) -> AsyncIterator[None]:
     """When `renewal` ends, cancel the block and raise LockLostError, in the manner of `asyncio.timeout`.
 
@@ -393,7 +413,7 @@ async def _interrupted(
             f"the lock {held.name!r} with token {held.token} {why}; another may have it now, and {MAY_BE_APPLIED}"
         )
 
-    interruption = _Interruption(held, owner, may_cancel)
+    interruption = _Interruption(held, ttl, owner, may_cancel)
     renewal.add_done_callback(interruption.interrupt)
     try:
         yield

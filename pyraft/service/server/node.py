@@ -8,6 +8,7 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
+from functools import partial
 from threading import get_ident
 from typing import Any, Concatenate, Final, cast
 
@@ -45,6 +46,7 @@ from pyraft.service.store.state import PartsState
 from pyraft.service.store.token_floor import FLOOR_LEVEL
 from pyraft.service.store.waiters import Waiters
 from pyraft.util.cancellation import Cancellation
+from pyraft.util.leftover_cancels import clear_leftover_cancels, comes_from_cancellation
 
 logger = logging.getLogger("pyraft.service.node")
 
@@ -58,6 +60,7 @@ ONE_PROCESS: Final = (
 )
 FORKED: Final = f"the service was started before this process was forked. {ONE_PROCESS}"
 
+_STAYS_ENDED: Final = "the task %s was cancelled by something other than its node, and stays ended"
 _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
 _DRAIN_SECONDS: Final = 2.0
@@ -566,6 +569,9 @@ class Node(AsyncParts):
         task.add_done_callback(self._running.pop)
         return cancellation
 
+    def _has_told_to_end(self, task: asyncio.Task[None]) -> bool:
+        return task in self._running and self._running[task].is_requested  # An eager task starts before it is listed.
+
     def _cancel_tasks(self) -> None:
         if self._is_serving:
             self._is_serving = False
@@ -625,20 +631,31 @@ async def _raise_floor_as_leader(node: Node, term: int) -> None:
 
 
 async def _keep_running(task: Callable[..., Awaitable[object]], node: Node, *arguments: object) -> None:
+    """Run a background task until it returns or is cancelled. All runs share one asyncio task, as programs expect."""
     this = asyncio.current_task()
     assert this is not None
+    function = task.func if isinstance(task, partial) else task
+    this.set_name(getattr(function, "__qualname__", type(function).__qualname__))
+    name = getattr(task, "__qualname__", task)
     while True:
         try:
             await task(node, *arguments)
-        except (Exception, asyncio.CancelledError) as error:  # it may have awaited a future that other code cancelled
-            # Before Python 3.13, a TaskGroup that fails leaves its own cancel request pending.
-            if this.cancelling() and (not isinstance(error, ExceptionGroup) or node._running[this].is_requested):
-                return
-            name = getattr(task, "__qualname__", task)
-            logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)
-            await asyncio.sleep(_RESTART_SECONDS)
-        else:
             return
+        except (Exception, asyncio.CancelledError) as error:  # it may have awaited a future that other code cancelled
+            if node._has_told_to_end(this):
+                return
+            if not comes_from_cancellation(error):
+                clear_leftover_cancels(this)
+            if this.cancelling() and not isinstance(error, ExceptionGroup):
+                logger.warning(_STAYS_ENDED, name, exc_info=True)
+                return
+            logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)
+        try:
+            await asyncio.sleep(_RESTART_SECONDS)
+        except asyncio.CancelledError:
+            if not node._has_told_to_end(this):
+                logger.warning(_STAYS_ENDED, name)
+            raise
 
 
 class _Events(Listener):

@@ -22,6 +22,7 @@ from pyraft.service.store.errors import ContentionError, LocksFullError
 from pyraft.service.tables.attempt import Attempt, HotName, Rerun, find
 from pyraft.service.tables.hot_lock_task import LockHolder
 from pyraft.service.tables.hot_locks import HotLocks
+from pyraft.util.leftover_cancels import time_limit
 
 T = TypeVar("T")
 
@@ -210,7 +211,8 @@ class HotKeyWait:
         seconds = self._queues.caller.call_seconds
         self._deadline = self._deadline or asyncio.get_running_loop().time() + seconds
         try:
-            async with asyncio.timeout_at(self._deadline):
+            async with time_limit(None) as limit:
+                limit.reschedule(self._deadline)
                 return await waiting
         except TimeoutError:
             raise ContentionError(name.text, seconds) from None
