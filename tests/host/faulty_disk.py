@@ -27,7 +27,7 @@ class FaultyDisk:
         self.environment = {
             **os.environ,
             "PYTHONPATH": str(HERE.parents[1]),
-            "LD_PRELOAD": str(library),
+            "LD_PRELOAD": disks.preload_path(library),
             "FAULTY_DIRECTORY": str(directory),
             "FAULTY_TRIGGER": str(self.trigger),
             "FAULTY_LOG": str(self.log),

@@ -6,6 +6,7 @@ Disk faults need Linux and a C compiler; otherwise none are injected.
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -26,12 +27,20 @@ def compile_library(target: Path) -> bool:
     return True
 
 
+def preload_path(library: Path) -> str:
+    """Return a path to `library` that LD_PRELOAD, which has no quoting, takes whole while this process lives."""
+    if " " not in str(library) and ":" not in str(library):
+        return str(library)
+    descriptor = os.open(library, os.O_RDONLY)
+    return f"/proc/{os.getpid()}/fd/{descriptor}"
+
+
 class Disks:
     """The disks of all nodes, whose directories lie in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         library = directory / "faulty_disk.so"
-        self.environment = {"LD_PRELOAD": str(library)} if compile_library(library) else {}
+        self.environment = {"LD_PRELOAD": preload_path(library)} if compile_library(library) else {}
         """Environment variables that preload the library into a process and its children; empty if unavailable."""
         self._directory = directory
         self._generation = 0

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -12,6 +14,7 @@ import pytest
 from store_node import run
 from waiting import until
 
+from examples.raftexample.chaos.disks import Disks
 from examples.raftexample.chaos.links import Links
 from examples.raftexample.chaos.rivals import Contest, Read, State, Write, check_contest
 from examples.raftexample.chaos.timeline import COLOURS, Timeline
@@ -179,3 +182,12 @@ class TestTimeline:
 
     def test_empty_timeline_draws_well_formed_svg(self) -> None:
         ElementTree.fromstring(Timeline().draw("nothing"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["My Projects", "run-12:00"])
+def test_the_faulty_disk_is_preloaded_from_a_path_with_a_space_or_colon(tmp_path, name):
+    (tmp_path / name).mkdir()
+    if not (variables := Disks(tmp_path / name).environment):
+        pytest.skip("needs Linux and a C compiler")
+    assert b"faulty_disk.so" in subprocess.check_output(["cat", "/proc/self/maps"], env=os.environ | variables)

@@ -95,7 +95,7 @@ def test_a_start_on_a_full_disk_ends_with_74(tmp_path, monkeypatch, log, blocks)
     if not disks.compile_library(tmp_path / "disk.so"):
         pytest.skip("needs Linux and a C compiler")
     (tmp_path / "trigger").write_text(f"1 full {blocks}")
-    monkeypatch.setenv("LD_PRELOAD", str(tmp_path / "disk.so"))
+    monkeypatch.setenv("LD_PRELOAD", disks.preload_path(tmp_path / "disk.so"))
     monkeypatch.setenv("FAULTY_DIRECTORY", str(tmp_path / "d"))
     monkeypatch.setenv("FAULTY_TRIGGER", str(tmp_path / "trigger"))
     command = [sys.executable, "-m", "examples.raftexample", *alone(tmp_path, "--log", log)]
