@@ -238,7 +238,8 @@ class Client:
 
         docs/raftexample.md describes the format of `transaction`, and `write_all` builds one.
         """
-        body = json.dumps(transaction).encode()
+        # Compact UTF-8, because the node limits the body. Only a lone surrogate is escaped, for the node to refuse.
+        body = json.dumps(transaction, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")
         answer = await self._ask("POST", node, "/-/txn", body, _headers(once))
         return int(answer.json["revision"])
 
@@ -262,9 +263,10 @@ class Client:
         try:
             async with await self._open_stream(url) as response:
                 async for line in response.content:
-                    changes = _changes(url, line)
-                    revision = changes.revision
-                    yield changes
+                    if line.endswith(b"\n"):  # Behind a proxy, a node's death can look like the end of its answer.
+                        changes = _changes(url, line)
+                        revision = changes.revision
+                        yield changes
         except (aiohttp.ClientError, OSError, TimeoutError, _CutOffError) as error:
             raise UnavailableError(f"the watch at {url} has ended: {_reason(error)}") from error
         if until is None or revision < until:

@@ -21,7 +21,7 @@ from pyraft.host.log.directory import DATA, DataDirectoryError
 from pyraft.host.log.migration import migrate
 from pyraft.host.log.offline import has_drawn_id
 from pyraft.host.membership import list_ids
-from pyraft.host.recovery import move, readmit, recover, show
+from pyraft.host.recovery import is_removed, move, readmit, recover, show
 from pyraft.host.snapshots.archive import ArchiveError
 from pyraft.host.snapshots.archive_set import is_list
 from pyraft.host.snapshots.store import SnapshotDamagedError
@@ -46,6 +46,10 @@ _STAYS = "the other survivors are no longer members of these groups, and stay in
 _LISTED = (
     "this directory must start at an address that PYRAFT_FOUNDERS lists, so move it there if it was a learner's: the "
     "empty replicas look for it nowhere else, and may bootstrap a new cluster without its data"
+)
+_REMOVED = (
+    "warning: this node was removed from its groups, so this command recovers none of them. Recover another survivor, "
+    "or give this one a new id with --as ID"
 )
 _BACKUP = "the backup file of one group, or a directory written by `backup --all`"
 _DIRECTORY = "the data directory of a stopped node"
@@ -200,7 +204,10 @@ def _recover(options: Namespace) -> int:
     for group in recovered:
         _say(f"group {group.name}: this node {outcome} {list_ids(group.removed) or 'nobody'}")
         print(f"  last entry {group.last} of term {group.term}; {group.unsure} were not known to be committed")
-    if not recovered:
+    needs_new_id = not recovered and not options.groups and is_removed(options.directory)
+    if needs_new_id:
+        print(_REMOVED)
+    elif not recovered:
         print("no group needs recovery here: this node is their only member already, or no member")
     if options.new_id is not None:
         print(f"start it as node {options.new_id} afterwards; under this id it is a member of no other group")
@@ -209,7 +216,8 @@ def _recover(options: Namespace) -> int:
     if not options.yes:
         print(_WARNING.format(others=_STAYS if options.groups else _LEAVES))
         return 1
-    print("done; start this node, and let new nodes join it, with new ids and empty directories")
+    if not needs_new_id:
+        print("done; start this node, and let new nodes join it, with new ids and empty directories")
     return 0
 
 

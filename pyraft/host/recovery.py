@@ -219,6 +219,23 @@ def _table(identity: Identity, text: str) -> NodeTable:
     return table
 
 
+def is_removed(directory: StrPath) -> bool:
+    """Return True if the node was removed from a group and belongs to no other, so that `recover` needs `new_id`.
+
+    Raises DataDirectoryError, SnapshotDamagedError or ValueError.
+    """
+    directory = as_path(directory, "directory")
+    has_left = False
+    with reading(directory) as view:
+        node = view.contents.identity.node
+        for record in _named(directory, view, None):
+            members = Replay(directory, view, record).members
+            if node in members.ids:
+                return False
+            has_left = has_left or node in members.removed
+    return has_left
+
+
 def recover(
     directory: StrPath, groups: Collection[str] | None = None, *, new_id: int | None = None, dry_run: bool = False
 ) -> list[Recovered]:

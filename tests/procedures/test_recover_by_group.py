@@ -7,6 +7,7 @@ import pytest
 from deployment import LOGS, MACHINES, simulate
 from manual import records, refuse, run, succeed
 
+from examples.raftexample.ctl import main as ctl
 from pyraft.host import RemovedError
 from pyraft.host.log.interface import Write
 from pyraft.host.log.offline import changing
@@ -324,5 +325,43 @@ def test_the_old_quorum_that_returns_stops_serving(seconds, tmp_path):
         await asyncio.sleep(10)
         assert [await cluster.begin_write(id, "a") for id in (1, 2, 3)] == [True, False, False]
         await cluster.check("a", cluster.acks["a"])
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.long
+def test_recovering_a_removed_node_does_not_say_done_and_names_the_new_id_that_works(tmp_path, capsys):
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3]})
+        await stop_all(cluster)
+        old = place(cluster, 1)
+        append(old, change=(3, (REMOVE, 1)), is_committed=True)
+        before = show(old)
+        assert ctl(["recover", str(old), "--yes"]) == 1
+        assert "pyraft recover --as" in capsys.readouterr().err
+        assert show(old) == before
+
+        said = succeed(command("recover", old, "--yes"))
+        assert ("--as ID" in said, "done;" in said) == (True, False)
+        assert show(old) != before  # It is a new cluster, in which a program may open new groups.
+
+        new = cluster.nodes[cluster.add_node(["g"], via=[1])]
+        shutil.copytree(old, new.directory)
+        assert "done;" in succeed(command("recover", new.directory, "--as", new.id, "--yes"))
+        await cluster.start(new.id)
+        await cluster.check("g", cluster.acks["g"])
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.long
+def test_ctl_recovers_a_node_that_was_removed_from_only_one_of_its_groups(tmp_path, capsys):
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3], "h": [1, 2, 3]})
+        await cluster.call(2, cluster.group(2, "g").change(remove=[1]))
+        await stop_all(cluster)
+        assert ctl(["recover", str(place(cluster, 1)), "--yes"]) == 0
+        said = capsys.readouterr().out
+        assert ("group g" in said, "group h" in said, "done;" in said) == (False, True, True)
 
     simulate(scenario, tmp_path)

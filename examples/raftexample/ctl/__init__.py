@@ -11,16 +11,16 @@ Its modules:
     backup_file      the backup file format
     cluster          Cluster: failover between nodes, and exactly-once writes
     output           tables and JSON
+    streams          standard streams that are closed, full or endless
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
-from contextlib import suppress
+from argparse import Namespace
 from typing import Final
 
-from pyraft.user_input import InputError, printable_lines
+from pyraft.user_input import InputError
 
 from ..client import (
     ConditionFailedError,
@@ -31,9 +31,10 @@ from ..client import (
 )
 from .arguments import parse
 from .cluster import Cluster
-from .commands import COMMANDS
+from .commands import COMMANDS, replace_dash_with_input
 from .local_commands import LOCAL_COMMANDS
-from .output import Output
+from .output import Output, complain
+from .streams import guarded_streams
 
 EXIT_NO: Final = 1
 """The key is absent, or the condition does not hold."""
@@ -45,9 +46,12 @@ EXIT_UNKNOWN: Final = 4
 
 def main(arguments: list[str]) -> int:
     """Run one command and return the exit status."""
-    options = parse(arguments)
-    if options.command in LOCAL_COMMANDS:
-        return LOCAL_COMMANDS[options.command](options)
+    with guarded_streams():
+        options = parse(arguments)
+        return LOCAL_COMMANDS.get(options.command, _run_on_cluster)(options)
+
+
+def _run_on_cluster(options: Namespace) -> int:
     output = Output(is_json=options.json)
 
     async def run() -> int:
@@ -61,6 +65,7 @@ def main(arguments: list[str]) -> int:
                 return _complain(f"the store was changed, but the command did not finish: {error}", EXIT_UNKNOWN)
 
     try:
+        replace_dash_with_input(options)  # Within the event loop, the first Ctrl-C would not interrupt the read.
         return asyncio.run(run())
     except ConditionFailedError as error:
         return _complain(error, EXIT_NO)
@@ -73,13 +78,11 @@ def main(arguments: list[str]) -> int:
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:  # the reader, such as `head`, closed the pipe
-        with suppress(OSError):
-            sys.stdout.close()
         return 0
     except OSError as error:  # from a backup file or the CA file
         return _complain(f"{error.filename}: {error.strerror}" if error.filename else error, EXIT_REFUSED)
 
 
 def _complain(problem: object, code: int) -> int:
-    print(printable_lines(f"ctl: {problem}"), file=sys.stderr)
+    complain(str(problem))
     return code

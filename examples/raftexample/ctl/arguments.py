@@ -21,7 +21,8 @@ _EPILOG: Final = """exit codes:
   1  the key does not exist, or the condition is false
   2  the command line is wrong
   3  nothing was changed: refused, or no node serves
-  4  unknown: it may have happened"""
+  4  unknown: it may have happened
+130  interrupted by Ctrl-C: it may have happened"""
 
 AddCommand = Callable[..., argparse.ArgumentParser]
 

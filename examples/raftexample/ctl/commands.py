@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from pyraft.user_input import decode_text, parse_json
+from pyraft.user_input import parse_json
 
 from ..client import (
     Found,
@@ -24,8 +24,9 @@ from ..json_bytes import from_bytes
 from .backups import backup, restore
 from .cluster import Cluster, Effect
 from .formats import advance_revision, upgrade
-from .output import Output, readable, table, warn
+from .output import Output, complain, readable, table, warn
 from .status import status
+from .streams import read_input
 
 _PAGE_KEYS: Final = 1000
 _CONFIRM_SECONDS: Final = 2.0
@@ -34,10 +35,20 @@ _CONFIRM_SECONDS: Final = 2.0
 Command = Callable[[Cluster, Namespace, Output], Awaitable[bool]]
 
 
+def replace_dash_with_input(options: Namespace) -> None:
+    """Read the standard input into the argument that asks for it. Raises RefusedError, OSError."""
+    if options.command == "txn" and options.transaction == "-":
+        options.transaction = read_input()
+    elif options.command in ("put", "cas") and options.value == b"-":
+        if options.command == "put" or options.stdin:
+            options.value = read_input()
+        else:
+            warn("the new value is the character `-`; add --stdin to read it from the standard input")
+
+
 async def put(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Write a value."""
-    value = sys.stdin.buffer.read() if options.value == b"-" else options.value
-    revision = await cluster.write(lambda node, once: cluster.client.put(node, options.key, value, once=once))
+    revision = await cluster.write(lambda node, once: cluster.client.put(node, options.key, options.value, once=once))
     output.show({"revision": revision}, f"revision {revision}")
     return True
 
@@ -53,17 +64,13 @@ async def compare_and_set(cluster: Cluster, options: Namespace, output: Output) 
     """Write a value if the key is as expected."""
     expected = {"revision": options.revision} if options.old is None else {"value": from_bytes(options.old)}
     condition = {"key": from_bytes(options.key)} | expected
-    if options.value == b"-" and not options.stdin:
-        warn("the new value is the character `-`; add --stdin to read it from the standard input")
-    value = sys.stdin.buffer.read() if options.value == b"-" and options.stdin else options.value
-    return await _transact(cluster, output, write_all({options.key: value}, [condition]))
+    return await _transact(cluster, output, write_all({options.key: options.value}, [condition]))
 
 
 async def transact(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Run the transaction given as JSON on the command line or the standard input."""
     try:
-        text = decode_text(sys.stdin.buffer.read()) if options.transaction == "-" else options.transaction
-        transaction = parse_json(text)
+        transaction = parse_json(options.transaction)
     except ValueError as error:
         raise RefusedError(f"expected a transaction in JSON: {error}") from None
     return await _transact(cluster, output, transaction)
@@ -79,7 +86,7 @@ async def get(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Print a value."""
     found = await cluster.ask(lambda node: cluster.client.find(node, options.key, max_age=options.max_age))
     if found is None:
-        print(f"ctl: there is no key {readable(options.key)}", file=sys.stderr)
+        complain(f"there is no key {readable(options.key)}")
         return False
     output.value(_described(found), found.value, end=b"" if options.no_newline else b"\n")
     return True

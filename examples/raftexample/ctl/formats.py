@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from argparse import Namespace
 from collections.abc import Iterable
 from contextlib import suppress
@@ -11,7 +10,7 @@ from typing import Final
 from ..client import RefusedError, UnavailableError
 from ..revisions import revision_beyond
 from .cluster import Cluster, Effect
-from .output import Output
+from .output import Output, complain
 
 _FIRST_FORMAT: Final = 3
 """The format assumed for old releases whose status does not report one."""
@@ -44,7 +43,7 @@ async def skip_revisions(cluster: Cluster, known: int) -> int:
         if to < _SKIPPING_FORMAT:
             raise RefusedError("the members run a version that cannot skip revisions: start the new one there first")
         if to > now:
-            print(f"ctl: the store was upgraded to format {to}, which can skip revisions", file=sys.stderr)
+            complain(f"the store was upgraded to format {to}, which can skip revisions")
     goal = revision_beyond(known)
     return await cluster.ask(lambda node: cluster.client.advance_revision(node, goal), Effect.REPEATED)
 

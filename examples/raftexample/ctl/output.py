@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import io
 import json
 import sys
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from pyraft.user_input import for_terminal, printable, printable_lines
+
+from .streams import write_error
 
 _LONGEST: Final = 60
 """Maximum characters that `readable` shows of a key or value."""
@@ -52,18 +53,19 @@ class Output:
         """Print `document` in JSON mode, otherwise `value` and `end`. `value` is escaped only for a terminal."""
         if self.is_json:
             self.show(document)
-        else:
+        elif sys.stdout is not None:
             sys.stdout.buffer.write(for_terminal(value, sys.stdout) + end)
             sys.stdout.flush()
 
 
 def warn(text: str) -> None:
-    """Print a warning to the standard error. If that is closed or on a full disk, the command still succeeds."""
-    try:
-        if sys.stderr:  # With None, `print` would put the warning among the data.
-            print(f"ctl: warning: {printable(text)}", file=sys.stderr)
-    except OSError:
-        sys.stderr = io.StringIO()  # Otherwise Python would try again at its exit, and end with status 120.
+    """Print a warning of one line to the standard error."""
+    complain(f"warning: {printable(text)}")
+
+
+def complain(text: str) -> None:
+    """Print a message to the standard error. If that is closed or on a full disk, the command goes on."""
+    write_error(printable_lines(f"ctl: {text}") + "\n")
 
 
 def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
 from functools import partial
@@ -10,7 +9,7 @@ from typing import Any, Final
 
 from ..client import Client, UnavailableError, UnknownOutcomeError
 from .cluster import Cluster
-from .output import Output, table
+from .output import Output, complain, table
 
 _COLUMNS: Final = (
     "ID",
@@ -52,7 +51,7 @@ async def status(cluster: Cluster, _: Namespace, output: Output) -> bool:
         problems.append("the node that was asked knows no members: it has not joined yet")
     if not output.is_json:
         for problem in problems:
-            print(f"ctl: {problem}", file=sys.stderr)
+            complain(problem)
     return not problems
 
 

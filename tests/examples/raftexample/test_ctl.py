@@ -176,6 +176,73 @@ def test_a_warning_that_cannot_be_written_changes_neither_output_nor_status(ctl,
     assert [line.split()[1] for line in output.splitlines()] == ["KEY", "unheard"]
 
 
+@pytest.mark.long
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_full_or_closed_stream_changes_neither_the_exit_code_nor_the_output(endpoints, monkeypatch, unbuffered):
+    monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
+    command = shlex.join([sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", endpoints])
+    for words, code in {
+        "put unprinted v >/dev/full 2>&1": 4,
+        "get unprinted >&-": 0,
+        "get absent 2>&-": 1,
+        "put unread - <&- 2>/dev/full": 3,
+        "mistyped 2>&-": 2,
+        "recover /dev/null/absent 2>/dev/full": 1,
+    }.items():
+        done = subprocess.run(f"{command} {words}", shell=True, cwd=ROOT, capture_output=True, check=False)
+        assert (done.returncode, done.stdout, done.stderr) == (code, b"", b""), words
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["put huge -", "cas huge - --stdin --revision 0", "txn -"])
+def test_ctl_stops_reading_and_refuses_its_input_at_64_mib(ctl, monkeypatch, words):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(bytes(65 << 20))))
+    code, said = ctl(*words.split())
+    assert (code, "input is too large" in said, sys.stdin.buffer.tell()) == (3, True, 64 << 20)
+
+
+def test_the_first_ctrl_c_ends_the_wait_for_input_and_writes_nothing(ctl, monkeypatch):
+    class Terminal(io.BytesIO):
+        def read(self, size=-1):
+            signal.raise_signal(signal.SIGINT)
+            pytest.fail("the read goes on")
+
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(Terminal()))
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert ctl("put", "interrupted", "-") == (130, "")
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert ctl("get", "interrupted")[0] == 1
+
+
+@pytest.mark.slow
+def test_cas_stores_almost_1_mib_of_non_ascii_text_unchanged(ctl):
+    text = "\ufeff\r\n\ufeff\x85\u2028" + "чай\N{TEACUP WITHOUT HANDLE}" * 100_000
+    assert ctl("cas", "letters", text, "--revision", "0")[0] == 0
+    assert ctl("get", "letters", "--no-newline") == (0, text)
+    assert ctl("delete", "letters")[0] == 0
+
+
+def test_watch_drops_a_line_that_a_proxy_has_cut_and_resumes_with_it(capsys):
+    lines = [json.dumps({"revision": at, "changes": [{"key": "k", "value": "v"}]}).encode() + b"\n" for at in (7, 8)]
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response_only(200)
+            self.end_headers()
+            self.wfile.write(lines[1] if "from=8" in self.path else lines[0] + lines[1][:20])
+
+    with HTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            result = Shell(f"127.0.0.1:{proxy.server_port}", capsys)("watch", "--count", "2")
+        finally:
+            proxy.shutdown()
+    assert result == (0, "7  k  = v\n8  k  = v\n")
+
+
 @pytest.mark.parametrize(("has_route", "code"), [(True, 1), (False, 3)])
 def test_get_distinguishes_a_proxys_own_404_from_a_missing_key(endpoints, has_route, code):
     class Proxy(BaseHTTPRequestHandler):

@@ -1,0 +1,53 @@
+"""The standard streams. One that is closed, full or endless changes neither the exit status nor the data."""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from ..client import RefusedError
+
+_BLOCK_BYTES: Final = 1 << 20
+_REFUSED_BYTES: Final = 64 << 20
+"""Far above a node's limit, because a transaction in UTF-16 or with escapes shrinks before it is sent."""
+
+
+def read_input() -> bytes:
+    """Return the standard input. Raises RefusedError if it is closed or too large."""
+    if sys.stdin is None:
+        raise RefusedError("the standard input is closed")
+    data = bytearray()
+    while len(data) < _REFUSED_BYTES:
+        block = sys.stdin.buffer.read(_BLOCK_BYTES)  # A read reserves all the memory that it asks for.
+        if block is None:
+            raise RefusedError("the standard input is non-blocking, and has no data yet")
+        data += block
+        if len(block) < _BLOCK_BYTES:
+            return bytes(data)
+    raise RefusedError("the standard input is too large: a node takes at most 1 MiB")
+
+
+def write_error(text: str) -> None:
+    """Write to the standard error, if that is possible."""
+    if sys.stderr is not None:
+        with suppress(OSError):
+            sys.stderr.write(text)
+
+
+@contextmanager
+def guarded_streams() -> Iterator[None]:
+    """Keep Python and argparse from reacting to a broken output stream in their own ways."""
+    if sys.stderr is None:
+        sys.stderr = io.StringIO()  # Otherwise argparse would print its usage among the data.
+    try:
+        yield
+    finally:
+        for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr)):
+            try:
+                if stream is not None:
+                    stream.flush()
+            except (OSError, ValueError):
+                setattr(sys, name, io.StringIO())  # Otherwise Python would try again at its exit, and end with 120.
