@@ -14,6 +14,7 @@ import re
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 import grpc
 from grpc import StatusCode
@@ -37,10 +38,9 @@ def to_json(value: object) -> bytes:
     return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
 
 
-def from_json(data: bytes) -> object:
-    with suppress(ValueError, RecursionError):
+def from_json(data: bytes) -> Any:
+    with suppress(ValueError, RecursionError):  # Anything but JSON becomes None.
         return json.loads(data.decode())
-    return None
 
 
 def is_valid_peer(id: int, address: str) -> bool:
@@ -202,13 +202,13 @@ class Node(pyraft.Duties):
 
     async def call(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
         """Serve the JSON of a client: ["put", key, value], ["get", key] or ["add", id, address]."""
-        request_id, key = secrets.token_bytes(ID_BYTES), None
+        request_id, words = secrets.token_bytes(ID_BYTES), from_json(request)
         outcome = self.requests[request_id] = asyncio.get_running_loop().create_future()
         try:
-            match from_json(request):
+            match words:
                 case ["put", str(), str()]:
                     self.raft.propose(request_id + request)
-                case ["get", str(key)]:
+                case ["get", str()]:
                     self.raft.read_index(request_id)
                 case ["add", int(id), str(address)] if is_valid_peer(id, address):
                     self.raft.propose_conf_change(raftpb.ConfChange(node_id=id, context=request_id + request))
@@ -225,7 +225,7 @@ class Node(pyraft.Duties):
             del self.requests[request_id]
         if status is not StatusCode.OK:
             await context.abort(status, reason)
-        return to_json(None if key is None else self.values.get(key))
+        return to_json(self.values.get(words[1]) if words[0] == "get" else None)
 
 
 async def serve(id: int, address: str, founders: list[str], first_start: bool) -> None:
