@@ -187,3 +187,21 @@ def test_an_admin_clients_backup_ends_where_it_began(home, method, verify):
 
     run(scenario())
     assert verify(home / "saved")
+
+
+def test_an_admin_client_rereads_its_key_and_certificate_after_chdir(home, tmp_path):
+    address, trusted, untrusted = f"127.0.0.1:{free_ports(1)[0]}", trustme.CA(), trustme.CA()
+    of_port, of_client = files(tmp_path, "node-1", trusted), files(Path(), "admin", untrusted)
+    relative = {"certificate": of_client.certificate, "key": of_client.key}
+
+    async def scenario():
+        async with (
+            await open_host(tmp_path / "data") as host,
+            await serve_admin(host, address, tls=of_port),
+            AdminClient(address, authority=of_port.authority, **relative) as client,
+        ):
+            earlier_directory = leave(home)
+            files(earlier_directory, "admin", trusted)
+            assert len((await client.status()).nodes) == 1
+
+    run(scenario())

@@ -9,6 +9,7 @@ import json
 import logging
 import socket
 from collections.abc import AsyncIterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -469,8 +470,32 @@ def test_idle_clients_are_disconnected_at_the_client_limit(tmp_path: Path, caplo
 
 @pytest.mark.slow
 def test_longest_idle_client_is_disconnected_at_the_client_limit(tmp_path: Path) -> None:
-    """Not the one that came first."""
+    async def scenario() -> None:
+        async with serving(tmp_path, "--max-clients", "3") as ask:
 
+            async def is_served(reader, writer):
+                writer.write(b"PUT /key HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
+                return (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 204")
+
+            async def connect():
+                connection = await asyncio.open_connection("127.0.0.1", ask.node.client_port)
+                writers.callback(connection[1].close)
+                assert await is_served(*connection)
+                return connection
+
+            with ExitStack() as writers:
+                first, longest_idle, third = [await connect() for _ in range(3)]
+                assert await is_served(*first)
+                await connect()
+                assert await is_served(*first)
+                assert await is_served(*third)
+                assert await asyncio.wait_for(longest_idle[0].read(), 10) == b""  # before its idle timeout
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_a_client_that_has_sent_nothing_is_disconnected_at_the_client_limit(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--max-clients", "3") as ask:
             reader, silent = await asyncio.open_connection("127.0.0.1", ask.node.client_port)

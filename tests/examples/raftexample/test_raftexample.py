@@ -157,7 +157,10 @@ def test_a_leader_that_is_asked_to_stop_hands_over(tmp_path: Path) -> None:
         async with running(tmp_path, 3, "--tick-ms", "500") as at:  # an election would take 5 to 10 s
             others = [id for id in at.cluster.nodes if id != at.leader]
             assert await asyncio.to_thread(at.cluster.stop, at.leader) == 0
-            assert "no other node has taken the lead" not in at.cluster.nodes[at.leader].log.read_text()
+            log = at.cluster.nodes[at.leader].log.read_text()
+            assert "no other node has taken the lead" not in log
+            after_its_election = log.rpartition(f"node {at.leader} leads term")[2]
+            assert any(f"node {id} leads term" in after_its_election for id in others), "it ended without a successor"
             await put_at_last(at.client, others[0], "key", b"value")
             assert at.cluster.stop(others[0]) == 0
 

@@ -6,13 +6,14 @@ import subprocess
 import sys
 import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
 from waiting import blocking_until
 
 from pyraft.host import BlockingHost, HostOptions
-from pyraft.service import BlockingNode, NotServedError, Service, Settings
+from pyraft.service import BlockingNode, NotServedError, Service, Settings, connect
 
 
 @pytest.fixture(scope="module")
@@ -184,3 +185,18 @@ def test_a_cancelled_call_does_not_report_an_open_node_as_closed(node):
         node.run(cancelled)
     assert raised.value.may_still_happen
     assert node.kv.get("absent") is None
+
+
+def test_a_call_that_close_interrupts_after_its_write_says_that_it_may_still_happen(app):
+    has_written = threading.Event()
+
+    async def write_and_hang(inner):
+        await inner.kv.set("written before close", True)
+        has_written.set()
+        await asyncio.Future()
+
+    with ThreadPoolExecutor() as pool, connect(addresses=app.node.client_address) as client:
+        call = pool.submit(client.run, write_and_hang)
+        blocking_until(has_written.is_set)
+    assert isinstance(call.exception(), NotServedError)
+    assert call.exception().may_still_happen
