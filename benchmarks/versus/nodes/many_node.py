@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.admin import serve_admin
-from pyraft.host import Group, Host, HostOptions, NotServedError, Request, new_event_loop
+from pyraft.host import Group, Host, HostOptions, NotServedError, Request, new_event_loop, tune_garbage_collector
 
 _PERIOD_SECONDS: Final = 0.5
 _WRITERS: Final = 256
@@ -67,6 +67,7 @@ async def run(arguments: Sequence[str]) -> None:
     options = HostOptions(cluster="many", node=int(id), data_dir=Path("data"), founders=dict(enumerate(peers, start=1)))
     async with await Host.open(options) as host, asyncio.TaskGroup() as tasks:
         await serve_admin(host, admin)
+        tune_garbage_collector()  # as docs/performance.md advises
         groups = await asyncio.gather(*(host.open_group(f"group-{number}", Nothing()) for number in range(int(count))))
         figures = {"served": 0}
         served = asyncio.Event()
