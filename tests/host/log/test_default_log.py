@@ -1,4 +1,4 @@
-"""Without a choice, a directory keeps its kind of log, and a new one gets segments."""
+"""The default log kind: an existing data directory keeps its kind, and a new one gets a segment log."""
 
 import shutil
 from importlib.util import find_spec

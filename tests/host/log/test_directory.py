@@ -1,4 +1,4 @@
-"""Data directories: a refusal changes nothing stored, lost files are noticed, and a used one is not taken for new."""
+"""Data and state directories: refusing to open one changes no file, and lost files are detected."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_refusing_another_node_changes_no_file(tmp_path: Path, log: str) -> None
 
 @pytest.mark.slow
 def test_refusing_a_state_changes_none_of_its_files(tmp_path: Path, kind: Kind) -> None:
-    """Its write-ahead log is damaged in the middle, and its node has lost its log."""
+    """The state machine's write-ahead log is damaged in the middle, and the node has lost its Raft log."""
     with closing(kind(tmp_path / "live")) as sums:
 
         async def first_life() -> None:

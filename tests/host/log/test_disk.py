@@ -1,4 +1,4 @@
-"""Log stores: what was written is there after any end, and a write that breaks an invariant is refused."""
+"""Log stores and `LogWriter`: writes survive a close or a kill, and a write that breaks an invariant is refused."""
 
 import asyncio
 import errno
@@ -141,7 +141,7 @@ def test_a_new_directory_is_private_and_empty(tmp_path: Path) -> None:
 def test_a_directory_may_lie_in_one_whose_names_cannot_be_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int, opens: bool
 ) -> None:
-    """Such as the root of a machine whose system can only be read. A disk error is another matter."""
+    """A data directory's parent may be impossible to sync, such as the root of a read-only file system."""
 
     def sync(path: Path) -> None:
         if path == tmp_path.parent:

@@ -1,4 +1,4 @@
-"""Logs in databases: a directory that is somebody else's, or corrupt, is refused; a torn write is not."""
+"""SQLite and RocksDB logs: a foreign or corrupt directory is refused, and a torn last write is dropped."""
 
 import shutil
 import sqlite3
@@ -221,7 +221,7 @@ def test_a_damaged_directory_is_refused(tmp_path: Path, file: str, problem: str,
 
 @pytest.mark.parametrize("torn", [0, 512])
 def test_one_half_of_the_mark_suffices(tmp_path: Path, crashed: Path, torn: int) -> None:
-    """Both to read what is there, and to see what is missing."""
+    """The file `raft.mark` has two slots for the number of acknowledged transactions. The test overwrites one."""
     whole = killed(crashed, tmp_path / "whole")
     cut_short = killed(crashed, tmp_path / "cut")
     (cut_short / "raft.db-wal").unlink()
@@ -347,7 +347,7 @@ def test_a_torn_write_after_the_last_acknowledged_one_is_dropped(tmp_path: Path,
 
 
 def test_a_transaction_torn_before_it_was_acknowledged_is_dropped_whole(tmp_path: Path) -> None:
-    """A crash in the middle of a write: any part of its frames may be there, and nobody was told of it."""
+    """A crash in the middle of a commit can leave any prefix of that commit's frames in the write-ahead log."""
     with closing(open_log(tmp_path / "live")) as log:
         write_all(log, WRITES)
         killed(tmp_path / "live", tmp_path / "before")
@@ -376,7 +376,6 @@ def test_a_transaction_torn_before_it_was_acknowledged_is_dropped_whole(tmp_path
 def test_no_flipped_bit_changes_what_is_read(
     tmp_path: Path, request: pytest.FixtureRequest, state: str, file: str
 ) -> None:
-    """It is refused, or it hit a place that does not matter: all that was written is there."""
     source: Path = request.getfixturevalue(state)
     whole = outcome(killed(source, tmp_path / "whole"))
     data = (source / file).read_bytes()
@@ -398,7 +397,7 @@ def test_no_flipped_bit_changes_what_is_read(
 
 
 def test_groups_behind_a_damaged_block_are_not_forgotten(tmp_path: Path) -> None:
-    """A group that was destroyed has nothing but its record: no other one would miss it."""
+    """The groups are destroyed, so each has only its group record, and no other data would reveal its loss."""
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     place = PLACES["rocksdb"](tmp_path / "node")
     ids = range(1, 301)

@@ -1,4 +1,4 @@
-"""A disk that fails its sync, fills up, or is slow: nothing is acknowledged after it, and what was is there again.
+"""Logs on a failing, full or slow disk: nothing is acknowledged after a failure, and earlier writes survive.
 
 `faulty_disk.c`, preloaded into real processes, makes their system calls fail.
 """
@@ -121,7 +121,7 @@ LIVES = {
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "limit"), LIVES.values(), ids=LIVES)
 def test_no_single_failed_call_loses_anything(library: Path, tmp_path: Path, kind: str, limit: int) -> None:
-    """Each write and each sync of a short life fails in turn, from the first start to the close."""
+    """Each write and each sync system call fails in turn, from the log's first opening to its close."""
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else tmp_path) as home:
         faults = FaultyDisk(library, Path(home), Path(home) / "node")
         command = [sys.executable, str(HERE / "disk_process.py"), "sweep", home, kind, str(limit)]
@@ -146,7 +146,7 @@ def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, serve
 
 @pytest.mark.slow
 def test_every_write_to_rocksdb_is_synced(faults: FaultyDisk, servers: list[Server]) -> None:
-    """And not by rocksdict, which would keep the GIL meanwhile."""
+    """The log must not leave the sync to rocksdict, which would hold the GIL meanwhile."""
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     server = start(servers, faults, "rocksdb")
     faults.synced()
@@ -163,7 +163,7 @@ def test_every_write_to_rocksdb_is_synced(faults: FaultyDisk, servers: list[Serv
 
 
 def test_a_database_that_gets_no_write_ahead_log_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SQLite says nothing if the disk is full at that moment; what it does then is not durable."""
+    """On a full disk, SQLite silently fails to switch to WAL mode, and its commits are then not durable."""
     others = tuple(setting for setting in sqlite._SETTINGS if setting != "journal_mode=WAL")
     monkeypatch.setattr(sqlite, "_SETTINGS", others)
     with pytest.raises(DataDirectoryError, match="SQLite did not make a write-ahead log"):

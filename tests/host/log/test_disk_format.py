@@ -1,4 +1,4 @@
-"""The format of a data directory: what an earlier version has written is read, or refused with the way out.
+"""On-disk log formats: a directory from an earlier version is read, or refused with advice on what to do.
 
 The files `format_N.sql` hold the tables of a directory of each format. A format that has been released is
 never changed: a new one gets a new number, and a file of its own here.
@@ -88,7 +88,7 @@ def test_a_log_keeps_its_format_and_takes_any_index(tmp_path: Path, format: int,
 @pytest.mark.parametrize("groups", [1, 3])
 @pytest.mark.parametrize("size", [200, 1000, 1350, 2030, 4060, 6130, 65536])
 def test_a_log_takes_little_more_than_twice_its_data(tmp_path: Path, size: int, groups: int) -> None:
-    """1,350, 2,030 and 6,130 bytes are sizes from which a page holds a row less."""
+    """At entry sizes of 1,350, 2,030 and 6,130 bytes, one row fewer fits into an SQLite page."""
     count = 600_000 // size // groups
     with closing(open_log(tmp_path)) as log:
         log.commit([group(id + 1) for id in range(groups)])

@@ -1,4 +1,4 @@
-"""The directory of a node that is stopped: described, and mended."""
+"""Offline access to the data directory of a stopped node, with `describe` and `changing`."""
 
 import os
 import sqlite3

@@ -1,4 +1,4 @@
-"""Log stores: who a node is, its groups from the first record to the last, and where the others are."""
+"""Records in log stores: the node's identity, its groups, and the table of other nodes."""
 
 import sqlite3
 import tracemalloc
@@ -198,7 +198,6 @@ def test_the_memory_of_a_destroyed_group_is_free(place: Place) -> None:
 
 
 def test_a_thousand_groups_are_read_together(tmp_path: Path) -> None:
-    """As many queries as for one group."""
     with closing(open_log(tmp_path)) as log:
         log.commit(
             [record for id in range(1000) for record in (group(id), Write(id, entries(1, 3), HardState(1, 0, 2)))]

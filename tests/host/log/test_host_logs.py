@@ -1,4 +1,4 @@
-"""Hosts on each kind of log: a node that was away gets from the disks of others what they have in memory no more."""
+"""Hosts on each kind of log: old entries are dropped from memory, and read from disk for a lagging follower."""
 
 import gc
 from importlib.util import find_spec
@@ -52,7 +52,6 @@ def test_a_node_that_was_away_catches_up_from_the_log(
 def test_a_new_group_does_not_keep_its_whole_log_in_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    """Only a group that was opened again had the bound."""
     monkeypatch.setattr(tail, "MEMORY_BYTES", 4096)
     line = b"an entry of this test " * 500
 

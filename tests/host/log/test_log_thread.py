@@ -1,4 +1,4 @@
-"""The thread of a log: order, errors, and its end."""
+"""`LogThread`: the order of jobs, their errors, and shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changing the kind of log: everything is in the new one, and the old one counts until it is."""
+"""Migration between log kinds: all data is copied, and the old log stays valid until the copy is complete."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -77,7 +77,6 @@ STEPS = {
 def test_whatever_ends_it_leaves_one_whole_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, when: str
 ) -> None:
-    """A crash before or after each step; then it is done again."""
     with closing(open_kind("sqlite", tmp_path)) as store:
         write_all(store, WRITES)
     before = found("sqlite", tmp_path)

@@ -1,4 +1,4 @@
-"""What only a failure reads of a user's log store need not have the declared type, in either build."""
+"""Error paths tolerate a custom log store whose attributes lack the declared types, compiled or interpreted."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""SegmentLog: space is used again, old entries are read back, and what was acknowledged is there, or refused."""
+"""`SegmentLog`: reuse of disk space, reading old entries, damage, and the file format."""
 
 import os
 import random
@@ -88,7 +88,7 @@ def mirror(storage: MemoryStorage, write: Write) -> None:
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.usefixtures("short")
 def test_nothing_is_lost_when_segments_go(tmp_path: Path, seed: int) -> None:
-    """Groups of which some rest, beside a log in memory that is given the same; killed, reopened, read back."""
+    """A segment log and a memory log get the same random writes, and are compared after kills and reopenings."""
     chance = random.Random(seed)
     place, expected = SegmentsPlace(tmp_path / "node"), MemoryPlace(tmp_path).open()
     log = place.open()
@@ -242,7 +242,7 @@ def test_a_slow_follower_reads_from_the_disk_as_much_as_it_asks_for(tmp_path: Pa
 
 
 def test_entries_that_were_compacted_meanwhile_are_not_there(tmp_path: Path) -> None:
-    """The loop has not heard of the compaction yet."""
+    """The store has compacted the log, but the storage that the event loop reads has not been told yet."""
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [Write(1, entries(index, index), HardState(1, 0, index)) for index in range(1, 11)])
         storage = log.load(1)
@@ -255,7 +255,6 @@ def test_entries_that_were_compacted_meanwhile_are_not_there(tmp_path: Path) -> 
 @pytest.mark.slow
 @pytest.mark.usefixtures("short")
 def test_entries_are_read_while_others_are_written(tmp_path: Path) -> None:
-    """In another thread, while segments come and go."""
     problems: list[object] = []
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [Write(1, entries(1, 50), HardState(1, 0, 50)), Write(2, [])])
@@ -342,7 +341,7 @@ def test_a_damaged_log_is_refused(node: Path, problem: str, damage: Damage) -> N
 
 
 def test_old_entries_that_are_damaged_while_the_log_is_open_are_an_error_of_the_log(node: Path) -> None:
-    """The node then stops as it does after a failed write."""
+    """A `LogError` from a read stops the node, as a failed write does."""
     with closing(SegmentsPlace(node).open()) as log:
         storage = log.load(3)
         flip(1, 500)(node)
@@ -352,7 +351,7 @@ def test_old_entries_that_are_damaged_while_the_log_is_open_are_an_error_of_the_
 
 @pytest.mark.usefixtures("short")
 def test_entries_that_were_replaced_do_not_come_back_when_a_segment_is_lost(tmp_path: Path) -> None:
-    """Nothing would be missing: the entries of an old leader have the same indexes."""
+    """Losing the newer segment leaves no gap in the log, because the old leader's entries have the same indexes."""
     place = SegmentsPlace(tmp_path)
     writes = [Write(1, entries(1, 9), HardState(1, 0, 3)), Write(1, entries(4, 9, term=2), HardState(2, 0, 9))]
     with closing(place.open()) as log:
@@ -367,7 +366,6 @@ def test_entries_that_were_replaced_do_not_come_back_when_a_segment_is_lost(tmp_
 
 @pytest.mark.long
 def test_no_flipped_bit_changes_what_is_found(node: Path, tmp_path: Path) -> None:
-    """Anywhere in any segment: it is refused, or was never part of the log."""
     with closing(SegmentsPlace(killed(node, tmp_path / "whole")).open()) as log:
         expected = contents(log)
     chance = random.Random(1)
@@ -389,7 +387,6 @@ def test_no_flipped_bit_changes_what_is_found(node: Path, tmp_path: Path) -> Non
 
 @pytest.mark.slow
 def test_a_torn_end_is_cut_and_overwritten(tmp_path: Path) -> None:
-    """A process that is killed, or a machine that loses power, in the middle of its last write."""
     with closing(SegmentsPlace(tmp_path / "node").open()) as log:
         write_all(log, [LOG])
         before = log._chain.last.end
@@ -409,7 +406,7 @@ def test_a_torn_end_is_cut_and_overwritten(tmp_path: Path) -> None:
 
 
 def test_a_write_that_was_never_synced_may_be_gone_though_a_later_one_is_there(tmp_path: Path) -> None:
-    """A power failure writes what it likes of what nobody has synced."""
+    """After a power failure, any subset of the unsynced writes may be on the disk."""
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [LOG])
         begin = log._chain.last.end
@@ -444,7 +441,9 @@ def test_old_records_of_a_file_that_is_used_again_are_not_found(tmp_path: Path) 
 def test_a_segment_that_was_being_prepared_is_not_missed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
 ) -> None:
-    """The process ends before the log goes on there; also in a file that was used before."""
+    """The process ends after it has prepared the next segment, possibly in a reused file, but before it commits
+    there.
+    """
     place = SegmentsPlace(tmp_path / "node")
     log = place.open()
     log.commit([group(1)])
@@ -526,7 +525,7 @@ def test_entries_that_do_not_fill_their_record_are_damage(tmp_path, count, entri
 
 
 def test_format_1_is_written_and_read_as_it_ever_was(tmp_path: Path) -> None:
-    """`segments_1.hex` is a segment; a format that was released is never changed, a new one gets a new number."""
+    """The file `segments_1.hex` holds a segment. A released format never changes: a new one gets a new number."""
     with closing(SegmentsPlace(tmp_path / "node").open()) as log:
         write_all(log, [LOG, Write(1, snapshot=snapshot(5, term=2), compact_to=3)])
         log.commit([GroupRecord(2, "group 2", 7, is_destroyed=True), NodesRecord("1 a:1")])

@@ -1,4 +1,4 @@
-"""Connections that are slow, that end in the middle, and peers that answer what nobody asked for."""
+"""Peer connections: framing, keep-alive, slow links, invalid replies, and closing."""
 
 from __future__ import annotations
 
@@ -114,8 +114,6 @@ def test_closing_does_not_wait_for_a_stranger_who_was_refused(monkeypatch: pytes
 
 
 def test_nodes_come_and_go_without_a_trace() -> None:
-    """Tasks, connections and descriptors are given back."""
-
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
             before = (len(asyncio.all_tasks()), len(one.transport._open_ones), len(two.transport._open_ones))
@@ -186,7 +184,7 @@ def watched(unsent=lambda: 0, is_tls=False):
 @pytest.mark.parametrize("is_tls", [False, True])
 @pytest.mark.parametrize("asks", [False, True])
 def test_a_long_message_has_time_to_arrive_over_a_slow_link(asks, is_tls) -> None:
-    """The answer to a ping comes after it. A follower never got it: the connection was cut each time."""
+    """A ping queues behind a large message, so on a slow link the pong cannot arrive before that message is sent."""
 
     async def scenario() -> None:
         now = asyncio.get_running_loop().time
@@ -260,7 +258,7 @@ def test_finishing_after_a_reset_that_the_loop_has_not_seen() -> None:
 
 
 def test_a_tls_transport_that_was_closed_twice_can_be_ended():
-    """An opening that is cancelled does that. The transport is as in Python 3.11.2."""
+    """A cancelled connection attempt closes its TLS transport twice. The mock behaves as in Python 3.11.2."""
 
     async def test():
         transport = Mock(get_extra_info=lambda _: None)

@@ -1,4 +1,4 @@
-"""Frames as bytes: the format of this version for ever, and whatever else may arrive."""
+"""Encoding and decoding of frames between nodes: golden bytes, limits, and malformed input."""
 
 from __future__ import annotations
 
@@ -206,7 +206,9 @@ class TestBodies:
         assert list(encode_nodes([])) == [encode_frame(Kind.NODES)]
 
     def test_too_many_nodes_in_a_frame(self) -> None:
-        """Their addresses are read in one turn of the event loop."""
+        """The number of nodes in a frame is limited because all their addresses are parsed in one event loop
+        iteration.
+        """
         one = next(iter(encode_nodes([Node(id=1, address="10.0.0.1:1")])))[9:]
         assert len(decode_nodes(one * 1000)) == 1000
         with pytest.raises(FrameError, match="at most 1000 nodes"):

@@ -1,4 +1,4 @@
-"""Links that are given more than their queues hold."""
+"""Peer links whose send queues overflow."""
 
 import asyncio
 

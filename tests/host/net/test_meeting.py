@@ -1,4 +1,4 @@
-"""Who speaks to whom: every mistake of an operator has one answer, the same on both sides, and a way out."""
+"""The handshake between nodes: refusals of misconfigured peers, joining, address changes, and load."""
 
 from __future__ import annotations
 

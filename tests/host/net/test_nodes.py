@@ -1,4 +1,4 @@
-"""The table of nodes by itself: what it learns, what overrules what, and what is left after a restart."""
+"""`NodeTable`: which information about a node takes precedence, limits, persistence, and admission."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificates and keys as people have them."""
+"""Loading certificates and keys: file encodings, kinds of CA, and error messages."""
 
 import os
 import ssl
@@ -100,7 +100,9 @@ def test_an_intermediate_authority_admits_its_own_nodes_and_no_others(tmp_path):
 
 
 def test_an_authority_without_key_usage_works_on_every_python(tmp_path):
-    """As `openssl req -x509` makes it. Python's default context refuses it from 3.13 on."""
+    """A CA made by `openssl req -x509` has no key usage extension, which Python's default context requires from
+    3.13.
+    """
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name.from_rfc4514_string("CN=ca")
     made = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(1))

@@ -1,4 +1,4 @@
-"""Log lines that a peer can cause: each is seen, and none fills a disk."""
+"""`QuietLog`: rate limiting of the warnings that a peer can cause."""
 
 from __future__ import annotations
 

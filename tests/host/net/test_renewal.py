@@ -26,7 +26,9 @@ async def shown(address, tls):
 
 @pytest.mark.slow
 def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path):
-    """Whoever starts afterwards trusts only the new one, so both sides of each connection must have changed."""
+    """The restarted node trusts only the new CA, so the running node must have reloaded both its certificate
+    and its CA.
+    """
 
     async def scenario():
         old, new = trustme.CA(), trustme.CA()

@@ -1,4 +1,4 @@
-"""Names that the system looks up for minutes hold up nobody."""
+"""Host name resolution: a slow or failing DNS lookup does not block the transport."""
 
 from __future__ import annotations
 
@@ -74,8 +74,6 @@ def test_a_name_is_looked_up_again_for_each_attempt(look_ups: LookUps) -> None:
 
 
 def test_a_look_up_that_gets_no_thread_fails_alone(look_ups: LookUps, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The process had as many as it may have."""
-
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 

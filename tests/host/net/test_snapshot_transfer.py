@@ -1,4 +1,4 @@
-"""Snapshots on their way: resumed, checked, limited, and refused."""
+"""Snapshot transfer between nodes: resuming, checksums, limits, timeouts, and refusals."""
 
 from __future__ import annotations
 
@@ -263,7 +263,7 @@ def test_a_newer_snapshot_takes_the_place_of_one_that_arrives() -> None:
 
 @pytest.mark.slow
 def test_one_that_is_offered_again_while_it_is_finished_waits_for_that() -> None:
-    """Otherwise the second would write into files that the first takes away."""
+    """Without waiting, a second transfer of the same snapshot would write into files that the first one moves away."""
 
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
@@ -334,7 +334,7 @@ async def ping(wire: Wire) -> None:
 @pytest.mark.parametrize("pings", [False, True], ids=["silent", "pings for ever"])
 @pytest.mark.parametrize("taken", [None, 1, 6], ids=["at once", "after a block", "after the last block"])
 def test_a_peer_that_takes_nothing_more_is_given_up(taken: int | None, pings: bool) -> None:
-    """It would keep the place of a snapshot for others."""
+    """A stalled transfer would otherwise occupy an outgoing snapshot slot that other peers need."""
 
     async def test() -> None:
         async def serve(wire: Wire, lane: Lane) -> None:
@@ -387,7 +387,7 @@ def test_a_node_that_has_lost_its_state_asks_for_one() -> None:
 
 @pytest.mark.long
 def test_snapshots_that_are_asked_for_and_one_that_is_offered_do_not_end_each_other() -> None:
-    """A node may have lost the states of many groups, and lead others whose followers need theirs."""
+    """A node may have lost the states of many groups, while it leads other groups whose followers need snapshots."""
 
     async def test() -> None:
         async with hosts(1, 2, limits=replace(QUICK, handshake_seconds=10.0)) as (one, two):
@@ -404,7 +404,9 @@ def test_snapshots_that_are_asked_for_and_one_that_is_offered_do_not_end_each_ot
 
 
 def test_a_large_manifest_has_the_time_of_a_block() -> None:
-    """Over a slow link it would never arrive within that of a handshake, and the snapshot never begin."""
+    """On a slow link, a large manifest cannot arrive within the handshake timeout, so the transfer would never
+    begin.
+    """
 
     async def test() -> None:
         async with alone() as one, intruder(one, Lane.SNAPSHOT) as wire:
@@ -420,7 +422,9 @@ def test_a_large_manifest_has_the_time_of_a_block() -> None:
 
 @pytest.mark.slow
 def test_a_node_that_has_lost_its_state_waits_while_another_makes_files_of_it() -> None:
-    """If it gave up and asked again, the files would be too old by then, and be made anew for ever."""
+    """If the fetching node timed out and asked again, the peer's snapshot files would be outdated and rebuilt
+    each time.
+    """
 
     async def test() -> None:
         async with hosts(1, 2, limits=replace(BRIEF, snapshot_bytes=2**40)) as (one, two):

@@ -1,4 +1,4 @@
-"""Every implementation of Streams passes one suite, and the suite finds what is wrong with one."""
+"""`Streams` implementations pass `check_streams`, which detects faulty ones, and hosts run on custom streams."""
 
 import asyncio
 import errno
@@ -93,7 +93,9 @@ def test_the_suite(kind, check, tls, folder):
 @pytest.mark.long
 @pytest.mark.parametrize("uses_tls", [False, True])
 def test_the_suite_over_grpc(uses_tls, tls, folder):
-    """In a process of its own: gRPC's threads outlive the test, and other tests fork, or count threads."""
+    """The checks run in a subprocess, because gRPC's threads outlive the test, and other tests fork or count
+    threads.
+    """
     program = GRPC.format(folder=str(folder), tls=uses_tls)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr

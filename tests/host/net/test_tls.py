@@ -1,4 +1,4 @@
-"""Hosts that show each other certificates."""
+"""Mutual TLS between nodes."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_the_certificate_of_one_node_does_not_do_for_another(
 def test_a_node_that_has_hung_up_is_judged_by_the_certificate_that_it_showed(
     tmp_path: Path, authority: trustme.CA
 ) -> None:
-    """Its hello may be read after that."""
+    """A peer's hello may be read, and checked against its certificate, after the peer has disconnected."""
 
     async def test() -> None:
         one, two = (files(tmp_path, name, authority) for name in ("node-1", "node-2"))

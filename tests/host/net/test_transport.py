@@ -1,4 +1,4 @@
-"""The transport among peers that work, and what becomes of messages that do not arrive."""
+"""`Transport`: encoding, delivery of messages and snapshots, and reports of those that are dropped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The transport under faults: what is lost, cut, slow, damaged or sent by a stranger."""
+"""`Transport` under faults: reconnecting, refusing bad handshakes and frames, removed peers, and start errors."""
 
 from __future__ import annotations
 
@@ -71,8 +71,6 @@ def test_a_peer_that_has_started_again_is_called_anew() -> None:
 
 
 def test_a_peer_that_has_started_again_may_come_while_this_node_stops(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That was an error of the host, which then ended as after a bug."""
-
     async def test() -> None:
         one = Host(1, Limits(ping_seconds=60))
         closing: list[Coroutine[Any, Any, None]] = []

@@ -1,4 +1,4 @@
-"""Access: who may use the state machine, after every order of events."""
+"""`Access`, which gives one job at a time the use of the state machine, under every order of events."""
 
 from itertools import product
 

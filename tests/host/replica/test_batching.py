@@ -1,4 +1,4 @@
-"""What a write costs in entries and messages, and how long anything waits to save them. A message takes 1 ms."""
+"""Batching of writes: the entries, messages and latency that a write costs. A simulated message takes 1 ms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log lines of a group's core: under the group's name, and details are not for operators."""
+"""Logging of a group's Raft core: messages name the group, and details stay below the INFO level."""
 
 import logging
 
@@ -9,8 +9,6 @@ from pyraft.host.replica.core_log import CoreLog
 
 
 def test_an_operator_reads_who_leads_and_no_more(caplog: pytest.LogCaptureFixture) -> None:
-    """Besides who is connected."""
-
     async def scenario() -> None:
         cluster = await Cluster.open()
         await cluster.leader()

@@ -1,4 +1,4 @@
-"""Digests: a member whose state differs is named, once, and no other."""
+"""State digests: a member whose state diverges is reported once, and no other member is."""
 
 from __future__ import annotations
 

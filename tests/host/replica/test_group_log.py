@@ -1,4 +1,4 @@
-"""GroupLog: what is written at once, what may wait, and what has to wait for it."""
+"""`GroupLog`: terms, votes and entries are written at once, while a commit index may be deferred."""
 
 from __future__ import annotations
 
@@ -129,8 +129,9 @@ def test_a_write_that_fails_is_the_end() -> None:
 
 
 def test_a_leader_that_crashes_after_the_others_were_demoted_can_lead_again() -> None:
-    """Its entries leave before they are on its own disk. Had others got some that it lost, and did it start in the old
-    configuration, they would refuse it their votes, and could not be elected themselves.
+    """A leader sends entries before they are on its own disk. If it lost entries that the demoted nodes have,
+    and restarted in the old configuration, those nodes would refuse it their votes and could not be elected
+    themselves.
     """
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Reads: nobody reads before the state is there, and no answer serves who did not ask for it."""
+"""Reads by ReadIndex and by lease: a read waits for the applied state, and stale responses complete no later read."""
 
 from __future__ import annotations
 
@@ -354,7 +354,7 @@ def test_a_leader_with_a_lease_asks_nobody() -> None:
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
 @pytest.mark.parametrize("has_write_in_flight", [False, True])
 def test_a_leader_that_stood_still_has_no_lease(asks: str, has_write_in_flight: bool) -> None:
-    """It has to take the ticks that it missed before it takes reads (`pyraft.core.lease`), and all of them."""
+    """A paused leader must process all the ticks that it missed before it serves reads (see `pyraft.core.lease`)."""
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
@@ -392,7 +392,9 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str, has_write_in_flight: 
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps", ["lease_reads", "promise_lease"])
 def test_a_follower_that_stood_still_keeps_its_promise(keeps: str) -> None:
-    """The ticks that it missed were due before it heard the leader: they do not shorten what it promises then."""
+    """The follower's missed ticks were due before it last heard the leader, so they must not shorten its
+    promise not to vote.
+    """
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
@@ -443,7 +445,7 @@ def test_a_tick_that_is_taken_late_makes_no_lease_longer() -> None:
 
 
 def test_ticks_of_a_promise_do_not_pass_more_quickly_after_late_ones() -> None:
-    """A tick that is taken late is hardly over when the next is due. Ten of them would last little more than eight."""
+    """A late tick is followed almost at once by the next. Uncorrected, ten ticks would last little more than eight."""
 
     class Follower:
         """Counts its ticks."""

@@ -1,4 +1,4 @@
-"""Snapshots of the leader that arrive while something else is under way."""
+"""Installing a leader's snapshot on a follower, concurrently with appends, reads and other snapshots."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_snapshot_comes_while_another_is_being_decoded() -> None:
 
 
 def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
-    """Also when the next turn was asked for before the snapshot was looked at, as other groups of the host do."""
+    """Another group of the host schedules the next round of processing before the follower has handled the snapshot."""
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
@@ -121,7 +121,7 @@ def test_a_snapshot_is_taken_from_a_leader_that_counts_and_if_it_is_newer() -> N
 
 
 def test_a_leader_that_does_not_know_that_its_snapshot_arrived_hears_of_it() -> None:
-    """The group is at rest: there is no newer snapshot that the follower would take instead."""
+    """The group is idle, so the leader will have no newer snapshot that the follower could accept instead."""
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
@@ -144,7 +144,7 @@ def test_a_leader_that_does_not_know_that_its_snapshot_arrived_hears_of_it() -> 
 
 
 def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
-    """Its files would be taken away from whoever reads them."""
+    """Receiving the same snapshot again would remove the files that the running install reads."""
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
@@ -183,7 +183,7 @@ def test_a_follower_that_makes_no_snapshots_removes_those_that_came_before() -> 
 
 
 def test_a_state_machine_is_left_alone_while_its_state_is_replaced() -> None:
-    """A durable one would commit the old index into the new state, or fail between two statements."""
+    """A save during an install would commit the old index into the new state, or fail between two statements."""
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
@@ -282,7 +282,9 @@ def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
 
 @pytest.mark.slow
 def test_a_member_whose_first_request_is_overtaken_by_snapshots_is_served():
-    """Its registration is in the next snapshot, and each copy of it would make one more snapshot necessary."""
+    """The follower's session registration reaches it inside a snapshot. Each retry of the registration would
+    make one more snapshot necessary.
+    """
 
     async def scenario():
         cluster = await Cluster.open(

@@ -1,4 +1,4 @@
-"""What a group goes on from when its log is opened: snapshots of before, of now, and those that are damaged."""
+"""Loading a group's state when it opens, from legacy inline snapshots, snapshot files, or another member."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_a_snapshot_of_before_that_is_damaged_is_refused(data: bytes, problem: s
     ],
 )
 def test_a_state_of_another_member_brings_its_term(before: HardState, after: HardState) -> None:
-    """This node could lead the term of the snapshot once more: a node that joined in that term has voted for nobody."""
+    """With a lower term, the node could be elected in the snapshot's term, whose later joiners have not voted yet."""
     log, store = MemoryLog(cluster="c", cluster_id="id", node=1), SnapshotStore()
     entries = [Entry(term=5, index=index) for index in range(1, 5)]
     log.commit([GroupRecord(GROUP, "main", 1), Write(GROUP, entries, before)])
@@ -96,7 +96,6 @@ def test_a_state_of_another_member_brings_its_term(before: HardState, after: Har
 
 
 def test_a_state_of_another_member_at_the_same_index_is_found_again() -> None:
-    """The log named the one that was lost, and the next start asked another member once more."""
     log, store = MemoryLog(cluster="c", cluster_id="id", node=1), SnapshotStore()
     lost, theirs = written(store, b"lost"), written(store, b"theirs")
     log.commit([GroupRecord(GROUP, "main", 1), Write(GROUP, hard_state=HardState(6, 0, 7), snapshot=lost)])
@@ -116,7 +115,6 @@ def test_a_state_of_another_member_at_the_same_index_is_found_again() -> None:
     ],
 )
 def test_a_state_that_makes_no_sense_is_not_taken(metadata: SnapshotMetadata, problem: str) -> None:
-    """All groups of the node ended, with each start anew."""
     log, store = MemoryLog(cluster="c", cluster_id="id", node=1), SnapshotStore()
     lost = written(store, b"lost")
     log.commit([GroupRecord(GROUP, "main", 1), Write(GROUP, hard_state=HardState(6, 0, 7), snapshot=lost)])
@@ -184,8 +182,6 @@ def test_a_node_whose_snapshot_is_damaged_asks_another_for_its_own(
 
 @pytest.mark.slow
 def test_a_host_is_closed_while_a_group_waits_for_its_state(tmp_path: Path) -> None:
-    """It waited until all of the state had come, or the other node was given up."""
-
     async def scenario() -> None:
         asked = asyncio.Event()
         async with cluster(tmp_path, "main") as nodes:

@@ -1,4 +1,4 @@
-"""One definition of a fit member serves readiness, the status, a drain and every choice of a leader."""
+"""Member health (`why_unfit`), as used by readiness, the status check, draining and the choice of a leader."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A durable state goes on only with the log under which it was made."""
+"""A durable state machine opens only with the data directory and the group that it was created for."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads by lease among members whose timings and promises differ."""
+"""Lease reads among members that promise to withhold their votes for different times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A durable state machine commits in a thread: the node goes on, and nothing uses the state meanwhile."""
+"""Saving a durable state machine in a thread: the node keeps running, and nothing uses the state meanwhile."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def open_alone(directory: Path, sums: Sums) -> tuple[Host, Group]:
 
 @pytest.mark.slow
 def test_nothing_is_applied_while_the_state_is_committed(tmp_path: Path) -> None:
-    """The log takes requests all the time, and they are answered afterwards."""
+    """During a save, requests are still committed to the Raft log. They are applied and answered after the save."""
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
@@ -106,7 +106,7 @@ def test_the_log_is_shortened_after_the_commit(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_commit_that_fails_ends_the_host(tmp_path: Path) -> None:
-    """Nobody knows what the disk has, so nobody is answered from what follows."""
+    """After a failed save, the state on disk is unknown, so no later request may be answered from that state."""
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
@@ -139,7 +139,9 @@ def test_a_commit_that_fails_ends_the_host(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_commit_that_fails_for_a_backup_ends_the_host_too(tmp_path: Path) -> None:
-    """SQLite has undone what was applied. The next commit would succeed, with an index that the state has not."""
+    """SQLite has rolled back the applied requests. A later save would succeed, and store an index ahead of the
+    state.
+    """
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
@@ -212,7 +214,7 @@ class AtOnce:
 
 
 def test_whoever_was_answered_reads_before_the_commit(tmp_path: Path) -> None:
-    """SQLite would let the event loop wait for the end of it."""
+    """A read of SQLite during a save would block the event loop until the save ends."""
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")

@@ -1,4 +1,4 @@
-"""The rules for a request that fails, in every order of events: with crashes, corrected programs and late proposals."""
+"""A model check of the rules for skipping a request whose `apply` fails, with crashes, fixes and late proposals."""
 
 import itertools
 from typing import NamedTuple

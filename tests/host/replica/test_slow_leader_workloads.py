@@ -1,4 +1,4 @@
-"""What the rule for a leader that stops applying costs under many workloads, with the default options.
+"""Elections and failed writes under many workloads in which the leader applies slowly, with the default options.
 
 test_stall.py checks the rule itself. Here each workload has the outcome that the rule gives it, whether good or bad.
 A rule that helps one workload usually hurts another, so compare all of them before you change it.
@@ -292,7 +292,7 @@ WORKLOADS = {
 
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_a_workload_keeps_its_outcome(name):
-    """The counts and times may move a little, because they depend on the order of messages."""
+    """Failed writes and join times are compared with a tolerance, because they depend on the order of messages."""
     workload, expected = WORKLOADS[name]
 
     async def scenario(hosts):

@@ -1,4 +1,4 @@
-"""With limits that nobody has set, the log grows to four times the last snapshot, unless its replay would take long."""
+"""The default snapshot policy: the log grows to four times the last snapshot, unless its replay would take long."""
 
 import asyncio
 import copy

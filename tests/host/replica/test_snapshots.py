@@ -1,4 +1,4 @@
-"""Snapshots: when one is made, what is kept of the log, and which of two wins."""
+"""Local snapshots: when one is due, log compaction, races with the leader's snapshot, and slow followers."""
 
 from __future__ import annotations
 
@@ -252,7 +252,7 @@ class WatchedDisk(FakeDisk):
 
 
 def test_entries_go_when_the_core_has_the_snapshot_that_covers_them() -> None:
-    """A log may read old entries from the disk: a follower that needs one which is gone is sent the snapshot."""
+    """Old entries may be read from the disk. Once they are gone, the core must have a snapshot to send instead."""
 
     async def scenario() -> None:
         disk = WatchedDisk(20)
@@ -360,7 +360,7 @@ class Slow(Notebook):
 
 
 def test_a_process_that_ends_does_not_wait_for_a_snapshot() -> None:
-    """Python waits for the threads, and a large state may take hours."""
+    """Python waits for worker threads at exit, and writing a large snapshot may take hours."""
 
     async def scenario() -> None:
         disk, machine, workers = FakeDisk(), Slow(), Workers()
@@ -380,7 +380,7 @@ def test_a_process_that_ends_does_not_wait_for_a_snapshot() -> None:
 
 
 def test_files_for_others_are_not_removed_before_they_are_opened() -> None:
-    """A newer snapshot is named while they are made, and the threads have other work to do."""
+    """The log records a newer snapshot while the files are being made, and the only worker thread is busy."""
 
     async def scenario() -> None:
         disk, workers = FakeDisk(), Workers(threads=1)

@@ -1,6 +1,4 @@
-"""A leader that does not apply what is committed gives way, but only to a voter that does, and not for work that any
-leader must do.
-"""
+"""A leader whose `apply` stalls transfers leadership to a healthy voter, unless any leader would stall too."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress

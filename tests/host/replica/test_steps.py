@@ -1,4 +1,4 @@
-"""The steps of a leader from any members to any others: all of them over small sets."""
+"""The configuration changes by which a leader reaches a target membership, checked exhaustively for four nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transfers of the leadership have one order of reasons, and one back-off."""
+"""Leadership transfers by the host: retries with backoff, the choice of a target, and timeouts."""
 
 import asyncio
 from itertools import pairwise
