@@ -81,7 +81,6 @@ class TestAWorkload:
 
     @pytest.mark.parametrize("name", sorted(looped.WORKLOADS))
     def test_is_the_same_under_a_ready_loop(self, name: str) -> None:
-        """As many messages and bytes, and the same applied."""
         done = []
         for workloads in (WORKLOADS, looped.WORKLOADS):
             bench = workloads[name]({**SMALL_SHAPES[name], "check": 1})
@@ -289,7 +288,7 @@ class TestTheTable:
 
 
 class TestTheCommand:
-    """Two engines that always take the same time; ours keeps no target if it is the slower one."""
+    """The benchmark command runs on two fake engines with fixed times. Ours misses its targets if it is the slower."""
 
     @pytest.fixture
     def results(self, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
@@ -415,7 +414,7 @@ class TestInstructions:
 
 
 def test_the_baseline_is_a_commit_of_this_project() -> None:
-    """Else nothing would ever be compared."""
+    """With an unknown baseline commit, the check of instruction counts would pass without comparing anything."""
     first_release = "ae89cbd"
     if not instructions.has_commit(ROOT, first_release):
         pytest.skip("needs a clone with all commits")

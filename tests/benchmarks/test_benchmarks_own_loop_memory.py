@@ -1,4 +1,4 @@
-"""The benchmark of the example's memory and pauses."""
+"""Tests the benchmark of the memory use and the pauses of `examples.own_loop`."""
 
 import sys
 

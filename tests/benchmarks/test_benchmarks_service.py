@@ -1,4 +1,4 @@
-"""The p99.9 of a service beside that of another checkout."""
+"""The service benchmark compares the p99.9 write latency with that of another checkout."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The benchmark of clusters: its table, and our side of it. Only the benchmark builds the Go programs."""
+"""Tests the report and the pyraft side of the cluster benchmark. The Go programs that it compares are not built."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""What a build holds: every module that should be compiled, and the text that `help()` shows in either build."""
+"""Compiled modules avoid mypyc's pitfalls, and `help()` shows the same docstrings and signatures in either build."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def compiled_modules() -> list[str]:
 @pytest.mark.slow
 @pytest.mark.checkout
 def test_constants_of_compiled_modules_are_final() -> None:
-    """Any other is looked up in the module's dict at each use, which takes over 100 instructions."""
+    """mypyc looks up a constant without `Final` in the module's dict at each use, which takes over 100 instructions."""
     found = {
         f"{module}: {target.id}"
         for module in compiled_modules()
@@ -92,7 +92,7 @@ def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, o
 
 @pytest.mark.slow
 def test_help_shows_the_docstrings_of_the_source() -> None:
-    """In the compiled build, too, where c_passes.py puts them in: mypyc leaves out all of them."""
+    """mypyc drops all docstrings, so c_passes.py puts them back into the compiled build."""
     wrong = []
     for name, path in sources():
         found = list(documented(import_module(name), ast.parse(path.read_text(encoding="utf-8")), name))
@@ -147,7 +147,7 @@ def callables(thing: object, tree: ast.Module | ast.ClassDef) -> Iterator[tuple[
 
 @pytest.mark.slow
 def test_help_tells_how_to_call() -> None:
-    """The names of the parameters in their order, and which have a default."""
+    """Signatures are compared by the names and order of their parameters, and by which have a default."""
     trees = {name: ast.parse(path.read_text(encoding="utf-8")) for name, path in sources()}
     wrong = []
     for found, arguments in (one for name, tree in trees.items() for one in callables(import_module(name), tree)):
@@ -176,7 +176,7 @@ def test_help_tells_of_attributes() -> None:
 @pytest.mark.slow
 @pytest.mark.checkout
 def test_compiled_modules_set_the_causes_of_their_errors_themselves():
-    """Without its cause, a full disk passes for a damaged directory."""
+    """If an exception loses its `__cause__`, a full disk is mistaken for a damaged directory."""
     lacking = [
         f"{module}:{node.lineno}"
         for module in compiled_modules()
@@ -188,7 +188,7 @@ def test_compiled_modules_set_the_causes_of_their_errors_themselves():
 
 
 def test_a_property_with_a_setter_cannot_be_deleted():
-    """`mock.patch.object` tries that, and mypyc's own setter would crash."""
+    """`mock.patch.object` deletes the attribute that it has patched, and mypyc's own setter would crash on that."""
     node = pyraft.RawNode(pyraft.Config(id=1, storage=pyraft.MemoryStorage()))
     with pytest.raises(AttributeError):
         del node.max_entry_size

@@ -121,7 +121,7 @@ def test_this_build_has_all_of_these_modules_compiled_or_none():
 
 
 def test_above_the_core_nothing_public_is_compiled():
-    """Users derive from these, patch them, copy them, and pass them whatever Python takes."""
+    """Users subclass, patch and copy the public classes above the core, and pass them values of any type."""
     above_the_core = {name for name in compiled_modules() if not name.startswith(("raftpb.", "pyraft.core."))}
     assert len(public_things()) > 400
     compiled = [

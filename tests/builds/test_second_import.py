@@ -1,4 +1,7 @@
-"""Coverage imports a package to locate `--cov=package.module`, and then removes the new modules from sys.modules."""
+"""Tests the warning that pyraft was imported twice.
+
+Coverage imports a package to locate `--cov=package.module`, and then removes the new modules from sys.modules.
+"""
 
 import subprocess
 import sys

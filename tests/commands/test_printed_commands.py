@@ -1,4 +1,4 @@
-"""Text in a printed command stays text when the command is pasted."""
+"""Values in the commands that pyraft prints are quoted or left out, so that a shell does not interpret them."""
 
 import sys
 

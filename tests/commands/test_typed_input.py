@@ -1,4 +1,4 @@
-"""The examples' command lines as people type them, and users' text in logs and on terminals."""
+"""Tests how the examples parse command lines, and how they escape users' text in logs and on terminals."""
 
 import logging
 import os

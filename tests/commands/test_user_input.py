@@ -1,4 +1,4 @@
-"""Files and values as people save and type them."""
+"""`pyraft.user_input` reads files in common encodings, and values with stray spaces or quotes."""
 
 import argparse
 import pickle

@@ -1,4 +1,4 @@
-"""Seeds of the manual's procedures; `procedures.py` has the law, and runs as many as you like."""
+"""Runs the procedures of docs/operating.md from seeded random states. `procedures.py` states their invariants."""
 
 import pytest
 from procedures import PROCEDURES, run_seed

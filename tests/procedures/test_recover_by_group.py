@@ -1,4 +1,4 @@
-"""Which survivor is named, what `recover` changes, and whom it keeps out."""
+"""Tests recovery from a lost quorum: the choice of a survivor, what `recover` changes, and fencing of old members."""
 
 import asyncio
 import shutil
@@ -162,7 +162,7 @@ def test_an_old_member_hears_that_it_is_none_and_keeps_its_other_groups(tmp_path
 
 @pytest.mark.long
 def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(tmp_path):
-    """It leads the old group in a higher term, and takes the survivor for a follower."""
+    """Node 4 joins while the survivor is down, leads the old group in a higher term, and takes it for a follower."""
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
@@ -192,7 +192,7 @@ def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(
 @pytest.mark.parametrize("groups", [None, ["g"]])
 @pytest.mark.parametrize("remove", [[2, 3], [1, 2, 3]])
 def test_a_goal_that_has_not_begun_is_given_up(groups, remove, tmp_path):
-    """It names none of those whom the recovery removes, so nothing else would end it."""
+    """The target membership names no node that the recovery removes, so only the recovery can cancel the change."""
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
@@ -214,7 +214,7 @@ def test_a_goal_that_has_not_begun_is_given_up(groups, remove, tmp_path):
 
 @pytest.mark.parametrize("groups", [None, ["g"]])
 def test_a_removal_that_is_not_known_to_be_committed_is_committed(groups, tmp_path):
-    """At the end of its log the node is alone already, but it still needs the vote of the other one."""
+    """Node 1's last entry removes node 2. Until that entry is committed, node 1 still needs the vote of node 2."""
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2]})
@@ -254,7 +254,7 @@ def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_
 
 @pytest.mark.long
 def test_a_survivor_whose_snapshot_is_damaged_fetches_the_state_first(tmp_path):
-    """Once it was recovered, no member would be left to ask."""
+    """After a recovery, no other member would be left to send the survivor an intact snapshot."""
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3, 4, 5]})

@@ -146,7 +146,7 @@ async def type_in(words):
 @pytest.mark.long
 @pytest.mark.extended
 def test_processes_under_load_while_a_group_joins(tmp_path):
-    """With another kind of state: SHARDKV_TEST_STATE=rocksdb."""
+    """Set SHARDKV_TEST_STATE=rocksdb to run the nodes with another state backend than SQLite."""
     backup, verify, restore_line = commands("examples/shardkv/manual.md", "Back up and verify", "Restore node 1")
     file, options = tmp_path / "store.backup", ["--state", os.environ.get("SHARDKV_TEST_STATE", "sqlite")]
     port = free_ports(12)[0]

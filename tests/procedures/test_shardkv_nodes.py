@@ -1,4 +1,4 @@
-"""shardkv's nodes on real directories: they are replaced, lose their disks, fill them, and say so."""
+"""Tests shardkv nodes on real directories: replacing them, lost and full disks, and the status that they report."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""shardkv gives no session and no version of the map twice, while the clients of the lost history keep running."""
+"""After a restore or a recovery, shardkv reuses no session id or map version that a running client may still hold."""
 
 import asyncio
 
@@ -65,7 +65,7 @@ def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
 
 @pytest.mark.slow
 def test_the_clock_is_set_back_between_two_restores(tmp_path, monkeypatch):
-    """The second file has a version from the first clock, which the second one has not reached."""
+    """The second backup has a map version from the earlier clock, which the clock that was set back has not reached."""
 
     async def scenario(cluster):
         async def back_up(name):

@@ -1,4 +1,4 @@
-"""docs/clients.md: its node as a process, and its workers beside it, on a port that is free here."""
+"""Runs the node and the workers of docs/clients.md as processes, on a free port."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""docs/deploying.md and examples/deploy. No container is started: replicas.py runs what the files say as processes."""
+"""Tests the deployments of docs/deploying.md and examples/deploy. replicas.py runs their containers as processes."""
 
 import json
 import os
@@ -254,7 +254,7 @@ def test_the_other_files_found_a_cluster_and_replace_an_emptied_replica(deploy, 
 
 
 def test_the_manifest_lets_pods_find_each_other_and_keeps_their_volumes():
-    """What processes on one machine cannot show."""
+    """The manifest's fields are read directly, because processes on one machine cannot show their effect."""
     found = resources("kubernetes.yaml")
     stateful = found["StatefulSet", "shop"]["spec"]
     labels, (container,) = stateful["template"]["metadata"]["labels"], stateful["template"]["spec"]["containers"]

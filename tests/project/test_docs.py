@@ -145,7 +145,7 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
 
 
 def test_the_table_of_knobs_is_that_of_config() -> None:
-    """`docs/differences.md` has a row for each knob whose default is not the reference's, but for the corrections."""
+    """Options under "Corrections" in docs/reference/options.md need no row in docs/differences.md."""
     table = (DOCS / "differences.md").read_text().partition("| option |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE))
     storage = MemoryStorage()
@@ -158,7 +158,7 @@ def test_the_table_of_knobs_is_that_of_config() -> None:
 
 
 def test_local_messages_cannot_be_encoded() -> None:
-    """As docs/transport.md says."""
+    """docs/transport.md says that a message to a local storage thread cannot be encoded."""
     with pytest.raises(EncodeError):
         encode_message(Message(MSG_STORAGE_APPEND, LOCAL_APPEND_THREAD, 1))
 
@@ -172,7 +172,6 @@ def commands() -> list[str]:
 
 @pytest.mark.parametrize("module", commands())
 def test_a_command_names_a_module_that_can_be_run(module: str) -> None:
-    """A package has a `__main__`; another module does something when it is run."""
     spec = importlib.util.find_spec(module)
     assert spec is not None
     if spec.submodule_search_locations is not None:
@@ -184,7 +183,7 @@ def test_a_command_names_a_module_that_can_be_run(module: str) -> None:
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: path.stem)
 @pytest.mark.checkout
 def test_a_file_that_is_named_is_there(path: Path) -> None:
-    """Names in backticks that look like paths from the project's root or below a package."""
+    """A path in backticks may be relative to the project's root, to a package, or to its page."""
     folders = [
         ROOT,
         ROOT / "pyraft",
@@ -204,7 +203,7 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
 @pytest.mark.checkout
 @pytest.mark.parametrize("page", STORE_PAGES, ids=lambda page: f"{page.parent.name}-{page.stem}")
 def test_the_links_of_a_stores_page_lead_somewhere_in_the_checkout(page):
-    """`make docs` checks the links on the site."""
+    """Links are resolved against the checkout's files here. `make docs` checks them on the built site."""
     for link in re.findall(r"\]\(([^)\s:]+)\)", page.read_text()):
         name, _, anchor = link.partition("#")
         target = page.parent / name if name else page
@@ -216,7 +215,7 @@ def test_the_links_of_a_stores_page_lead_somewhere_in_the_checkout(page):
 
 @pytest.mark.checkout
 def test_a_link_to_the_api_has_an_anchor_unless_it_names_the_whole_page():
-    """`make docs` checks that the anchors exist."""
+    """A link into an API page only needs to have an anchor here. `make docs` checks that the anchor exists."""
     without_anchor = [
         f"{page.relative_to(ROOT)}: {label}"
         for page in [*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *ROOT.glob("examples/*/*.md")]

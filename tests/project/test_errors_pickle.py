@@ -1,4 +1,4 @@
-"""Every error of the packages crosses the border of a process with its class, text and attributes."""
+"""Every exception of the packages keeps its class, message and attributes when it is pickled or copied."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/guide/fastapi.md, word by word: from a wheel, in an empty directory, under load."""
+"""Follows docs/guide/fastapi.md word by word: from a wheel, in an empty directory, under load."""
 
 import json
 import re

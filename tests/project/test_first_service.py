@@ -1,4 +1,4 @@
-"""docs/guide/first-service.md, word by word: from a wheel, in an empty directory, with the leader killed under load."""
+"""Follows docs/guide/first-service.md word by word, from a wheel and in an empty directory."""
 
 from __future__ import annotations
 

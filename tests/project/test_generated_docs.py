@@ -45,7 +45,7 @@ def test_wrong_markers_are_refused(text, complaint):
 
 @pytest.mark.parametrize("cls", [Config, HostOptions, GroupOptions])
 def test_every_option_is_in_the_manual(cls):
-    """The generator skips a field that has no docstring."""
+    """The generator of the options page skips a field without a docstring, so an option could be missing."""
     page = (ROOT / "docs/reference/options.md").read_text()
     names = [field.name for field in dataclasses.fields(cls) if field.init]
     assert [name for name in names if f"### `{cls.__name__}.{name}`" not in page] == []

@@ -1,6 +1,6 @@
-"""What import-linter cannot check: the core knows no clock, chance or I/O, and what stands above it uses public names.
+"""The core imports no clock, randomness or I/O, and the packages above it import only public names.
 
-The layers are contracts in pyproject.toml.
+import-linter cannot check these rules. It checks the layers, which are contracts in pyproject.toml.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ def test_the_core_imports_nothing_with_io_or_that_could_tell_two_runs_apart() ->
 
 
 def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
-    """`id`, `hash` and the like differ from run to run; `id` as a name of one's own is a node."""
+    """Builtins such as `id` and `hash` differ between runs. Only calls count, since `id` also names node ids."""
     forbidden = {"id", "hash", "open", "input", "print", "__import__", "exec", "eval", "globals", "vars"}
 
     def forbidden_calls(module):
@@ -203,9 +203,6 @@ def public_names(package: str) -> frozenset[str]:
 
 @pytest.mark.slow
 def test_what_stands_above_the_core_sees_of_it_what_users_see() -> None:
-    """Besides its own modules: public names of `pyraft` and of the packages before it, `raftpb`, and what comes with
-    Python; `mypy_extensions` and `librt`, which the core has as well.
-    """
     assert found_in(ABOVE, forbidden_imports) == {}
 
 

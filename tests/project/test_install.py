@@ -104,7 +104,7 @@ def test_shardkv_runs_without_its_page(folder, tmp_path):
 
 @pytest.mark.extended
 def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
-    """It passes the check for a compiler, and builds the first module."""
+    """The fake compiler passes the build's compiler check and builds the first module, and then fails."""
     compiler = tmp_path / "cc"
     compiler.write_text(
         '#!/bin/sh\ncase "$*" in *enums.c*) exit 4 ;; esac\n'

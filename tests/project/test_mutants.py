@@ -1,4 +1,4 @@
-"""The list of mutants: every row still applies, and names tests that are there."""
+"""Tests the table of mutants and its runner: every mutant applies to the source, and names tests that exist."""
 
 import re
 import subprocess

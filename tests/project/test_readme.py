@@ -1,6 +1,4 @@
-"""The programs in short-loops.md, first-tables.md and ready.md run as they stand: the service as processes, the
-loop one round after the other.
-"""
+"""The Ready loops of short-loops.md and ready.md, and the program of first-tables.md, run as they are printed."""
 
 from __future__ import annotations
 
@@ -201,7 +199,7 @@ def test_members_replicate_and_answer_reads() -> None:
 
 
 def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
-    """While it cannot be reached, and when the snapshot does not leave, the leader hears of it and tries again."""
+    """The new member is unreachable at first, so the leader has to try again."""
     group = Group()
     leader = group.leader
     leader.node.propose(b"one")
@@ -268,7 +266,7 @@ def test_a_snapshot_that_does_not_leave_is_sent_again() -> None:
 
 
 def test_who_asked_is_told_that_nothing_comes_of_it() -> None:
-    """A membership change while another one waits, and a read of a leader that steps down."""
+    """The leader gets a conf change while another is pending, and later steps down with a read pending."""
     group = Group()
     leader = group.leader
     for id in (4, 5):
@@ -284,7 +282,7 @@ def test_who_asked_is_told_that_nothing_comes_of_it() -> None:
 
 
 def test_an_impossible_change_of_an_older_leader_is_skipped(capsys: pytest.CaptureFixture[str]) -> None:
-    """It was committed by a leader that did not check."""
+    """The log has an invalid conf change, as if a leader had committed it without checking."""
     log = MemoryStorage()
     log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 1, 1)))
     change = raftpb.encode_conf_change(ConfChange(ConfChangeType.ConfChangeRemoveNode, 1))

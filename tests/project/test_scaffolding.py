@@ -1,4 +1,4 @@
-"""What many tests rely on: the reader of code blocks, and waiting."""
+"""Tests the shared test helpers that read Markdown code blocks and wait for conditions."""
 
 import asyncio
 from functools import partial

@@ -1,4 +1,4 @@
-"""The shipped manifests, given to the real control plane of Kubernetes. `.ci/kubernetes` installs it, and runs this."""
+"""A real Kubernetes control plane schedules the shipped manifests. `.ci/kubernetes` installs it, and runs this."""
 
 import os
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The shape of the source: no circles among modules, and one place that moves the leadership."""
+"""The source has no import cycles, one caller of `transfer_leader` in the host, and no possessive regex groups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.checkout
 
 @pytest.mark.slow
 def test_no_module_imports_itself_on_any_way() -> None:
-    """Imports within functions count, and so do those for types alone."""
+    """Imports inside functions and imports for type checking also count towards a cycle."""
     graph = grimp.build_graph(*PACKAGES, cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) - {module} for module in graph.modules}
     TopologicalSorter(imports).prepare()  # raises CycleError, which names the modules

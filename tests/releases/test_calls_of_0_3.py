@@ -1,4 +1,4 @@
-"""What a service's program of release 0.3 does: it works again, or it is told why not."""
+"""Calls and settings of a service program written for release 0.3 still work, or are refused with a reason."""
 
 import asyncio
 import sqlite3
