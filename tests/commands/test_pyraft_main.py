@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -15,6 +16,7 @@ def test_says_version_build_and_place(capsys: pytest.CaptureFixture[str]) -> Non
     assert line.startswith(f"pyraft {pyraft.__version__}, ")
     assert ("compiled" in line) == pyraft.COMPILED
     assert ("pure Python" in line) != pyraft.COMPILED
+    assert line.splitlines()[0].endswith(f", in {Path(pyraft.__file__).parent}")
 
 
 @pytest.mark.slow

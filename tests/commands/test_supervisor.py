@@ -106,6 +106,9 @@ def test_a_reserved_port_is_held_until_its_node_is_forgotten():
         socket.create_server(address).close()
         with pytest.raises(OSError, match="in use"):
             other.bind(address)
+        (reservation,) = cluster.nodes[1].reserved
+        cluster.forget(1)
+        assert reservation.fileno() == -1  # A second bind could lose the freed port to another process.
 
 
 def exit_code_of_a_talkative_node():
