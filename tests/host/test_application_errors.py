@@ -1,4 +1,4 @@
-"""Mistakes in an application's code: what cannot work is refused when its group is opened, and the rest is named."""
+"""Errors in state machines and listeners: invalid ones are refused by `open_group`, and later errors name the cause."""
 
 from __future__ import annotations
 

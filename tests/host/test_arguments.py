@@ -65,7 +65,7 @@ def test_what_cannot_be_encoded_is_refused(data: Any, term: int, error: type[Exc
 
 
 def test_a_term_that_never_comes_is_refused_for_good() -> None:
-    """Also by the compiled host, whose core has no terms from 2^63 on."""
+    """The compiled core cannot represent terms from 2^63 on, and must refuse such a proposal with the same error."""
 
     async def scenario() -> None:
         cluster = await Cluster.open(size=1)

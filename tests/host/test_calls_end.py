@@ -1,4 +1,4 @@
-"""Calls of Client, ClientServer and BlockingHost end, may be cancelled anywhere, and leave nothing behind."""
+"""Closing and cancelling Client, ClientServer and BlockingHost: calls end, and no task, socket or thread leaks."""
 
 from __future__ import annotations
 

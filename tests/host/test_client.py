@@ -1,4 +1,4 @@
-"""Programs that use a group by way of `pyraft.host.Client`: many requests at a time, each applied once."""
+"""`pyraft.host.Client`: concurrent requests, retries, finding the leader, and applying each request once."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_the_length_of_a_request(tmp_path: Path, data: bytes, text: str) -> None
 
 @pytest.mark.slow
 def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: Path) -> None:
-    """The group remembers one client, and two take turns."""
+    """The group keeps only one client session, so the two clients evict each other's session in every round."""
 
     async def scenario() -> None:
         options = GroupOptions(max_client_sessions=1)
@@ -114,7 +114,7 @@ def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: 
 
 @pytest.mark.long
 def test_additions_count_once_while_nodes_are_killed(tmp_path: Path) -> None:
-    """Two clients have 200 additions under way at any time; each node is killed, so the leader is too."""
+    """Two clients keep 200 proposals in flight. Every node is killed in turn, which includes the leader."""
 
     async def add(client: Client, count: int) -> int:
         for _ in range(count):
@@ -332,7 +332,7 @@ def test_a_request_that_nobody_waits_for_does_not_hold_up_others() -> None:
 
 
 def test_a_node_that_goes_on_refusing_is_left_for_another() -> None:
-    """Its group may be closed, while its port is open."""
+    """A node keeps refusing requests if its group is closed while its client port stays open."""
 
     def refuse(_: int, request: Numbered) -> Numbered:
         return Numbered(request.number, Code.NOT_SERVED, b"the group is closed")
@@ -358,7 +358,6 @@ def test_a_node_that_names_a_dead_leader_does_not_keep_the_client_from_others() 
 
 
 def test_a_leader_that_has_moved_is_found_again() -> None:
-    """A follower says where it is now; the client knew it at its old address."""
     moved_to: list[str] = []
 
     def once(connection: int, request: Numbered) -> Numbered | None:
@@ -380,7 +379,7 @@ def test_a_leader_that_has_moved_is_found_again() -> None:
 
 @pytest.mark.slow
 def test_an_answer_that_takes_long_arrives() -> None:
-    """A piece of it comes every second, for longer than the client would wait for a node that says nothing."""
+    """A piece of the reply arrives every 0.9 s, for longer than the client would wait for a silent node."""
     answer = encode_answers([Numbered(1, Code.DONE, bytes(2**20))])
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

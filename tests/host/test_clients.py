@@ -1,4 +1,4 @@
-"""The port for clients: what it does with those that ask too much, read nothing, or send nonsense."""
+"""`ClientServer`: replies, limits, and clients that send too much, read nothing or send malformed frames."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ def proposals(count: int, data: bytes = b"x") -> list[Numbered]:
 
 @pytest.mark.parametrize("turns", range(5))
 def test_a_client_that_connects_while_the_server_closes_is_disconnected(turns: int) -> None:
-    """Whatever part of the connection the event loop has made by then."""
+    """The number of event loop iterations varies, so that the server closes at each stage of accepting the client."""
 
     async def scenario() -> None:
         async with serving() as (_, server):
@@ -205,7 +205,6 @@ def test_an_error_is_an_answer(error: HostError, code: Code, data: bytes) -> Non
 
 
 def test_a_long_request_behind_a_short_one_is_taken() -> None:
-    """Both went into one frame, which was longer than the node takes."""
 
     async def scenario() -> None:
         async with serving() as (group, server), Client([server.address]) as client:
@@ -271,7 +270,7 @@ def test_a_client_that_has_gone_is_forgotten() -> None:
 
 
 def test_what_a_client_had_sent_before_it_went_does_not_count_for_ever() -> None:
-    """It asked for more than its window, so a part of it was not read yet."""
+    """The client exceeds its request limit, so the server has not read all its requests when it disconnects."""
 
     async def scenario() -> None:
         limits = ClientLimits(requests=1, network=Limits(ping_seconds=0.1))
@@ -291,7 +290,9 @@ def test_what_a_client_had_sent_before_it_went_does_not_count_for_ever() -> None
 
 
 def test_a_request_that_is_read_after_its_client_went_is_not_counted() -> None:
-    """The server takes a backlog in several turns, and learns of the end when it answers the first pings."""
+    """The server parses a backlog in several loop iterations, and notices the disconnect when it answers the
+    first pings.
+    """
 
     async def scenario() -> None:
         async with serving() as (_, server), raw(server) as client:
@@ -328,7 +329,7 @@ def has_been_disconnected(stranger: socket.socket) -> bool:
 
 @pytest.mark.parametrize("uses_tls", [False, True], ids=["plain", "tls"])
 def test_strangers_who_come_all_at_once_make_way(uses_tls: bool, tmp_path: Path) -> None:
-    """With TLS they do not even begin the handshake."""
+    """The connections send nothing, so with TLS they do not even begin the TLS handshake."""
 
     async def scenario() -> None:
         tls = files(tmp_path, "node", trustme.CA()) if uses_tls else None
@@ -492,7 +493,7 @@ def test_a_request_that_clients_may_not_make_is_refused() -> None:
 
 
 def test_clients_of_a_group_that_is_removed_are_disconnected() -> None:
-    """Each had its state machine in memory, for as long as it stayed."""
+    """A client that stayed connected would keep the removed group's state machine in memory."""
 
     async def scenario() -> None:
         async with serving() as (_, server), raw(server) as client:
@@ -507,7 +508,6 @@ def test_clients_of_a_group_that_is_removed_are_disconnected() -> None:
 
 @pytest.mark.slow
 def test_a_client_that_is_not_read_is_not_taken_for_silent() -> None:
-    """It has more under way than its window, and a quorum is long in coming."""
 
     async def scenario() -> None:
         limits = ClientLimits(requests=1, network=Limits(ping_seconds=0.1))
@@ -545,7 +545,7 @@ def test_too_many_clients_are_refused_and_strangers_make_way(caplog: pytest.LogC
 
 
 def test_a_client_of_a_closed_group_is_disconnected() -> None:
-    """The group may be open again, and the client would never reach it over this connection."""
+    """A closed group may be reopened, and a client could never reach the reopened group over its old connection."""
 
     async def scenario() -> None:
         async with serving() as (group, server), raw(server) as client:

@@ -63,7 +63,9 @@ def test_what_was_saved_is_synced_while_somebody_reads_an_older_state(
 def test_the_name_of_its_directory_is_durable(
     tmp_path: Path, kind: Kind, is_there: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise a power failure may take all of a state that was synced, when the log is shortened."""
+    """If the state's directory entry is not synced, a power failure can lose the whole state after the log is
+    compacted.
+    """
     if is_there:
         (tmp_path / "states" / "sums").mkdir(parents=True)
     synced: list[Path] = []
@@ -77,7 +79,9 @@ def test_the_name_of_its_directory_is_durable(
 def test_the_write_ahead_log_begins_anew_although_requests_come_without_a_pause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, few_pages: int, most_pages: int
 ) -> None:
-    """Later if many pages are left to copy, since the event loop waits for that."""
+    """The write-ahead log is reset later if many pages are left to copy, because the event loop waits for the
+    copying.
+    """
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     monkeypatch.setattr(durable, "_FEW_PAGES", few_pages)
     monkeypatch.setattr(durable, "_MAX_TIMES", 4)
@@ -95,7 +99,9 @@ def test_the_write_ahead_log_begins_anew_although_requests_come_without_a_pause(
 
 
 def test_other_processes_see_that_the_state_is_in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or the next one that looks at it cuts the index of the write-ahead log, which kills the node if that is long."""
+    """Without SQLite's lock, another process that opens the database truncates the index of the write-ahead log. If
+    that log is long, the node crashes.
+    """
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     sums = Sums(tmp_path)
     for index in range(1, 101):
@@ -117,7 +123,9 @@ def test_files_of_others_in_the_directory_stay(tmp_path: Path) -> None:
 
 
 def test_a_state_that_could_not_be_synced_ends_the_host(tmp_path: Path) -> None:
-    """The next attempt might seem to succeed: the system has dropped what it could not write."""
+    """A failed sync must not be retried: the kernel drops the unwritten pages, so a second sync might seem to
+    succeed.
+    """
 
     def fail() -> None:
         raise OSError(errno.EIO, "no")
@@ -292,7 +300,9 @@ def test_a_state_that_is_ahead_of_the_log_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_backup_counts_although_the_state_of_the_old_cluster_is_still_there(tmp_path: Path, kind: Kind) -> None:
-    """It is as old as the backup if nothing was written since, and has the members of the old cluster."""
+    """Nothing is written after the backup, so the leftover state is as recent as the backup, but lists the old
+    members.
+    """
 
     async def scenario() -> None:
         old, new = ({1: address} for address in free_addresses(2))
@@ -349,7 +359,7 @@ def test_a_capture_sees_what_was_saved_while_writes_go_on(tmp_path: Path, kind: 
 
 
 def test_a_replaced_state_can_be_read_until_the_event_loop_goes_on(tmp_path: Path, kind: Kind) -> None:
-    """A thread that made a snapshot removed it, while another one put the next state in its place."""
+    """One thread may sync the state for a snapshot while another thread installs the next state."""
     sums = kind(tmp_path / "sums")
     state = ReplicaState(sums)
     sums.apply([request(1, b"a 1")])
@@ -392,7 +402,9 @@ def test_replaced_states_do_not_fill_the_disk_when_snapshots_arrive_without_a_pa
 
 
 def test_a_state_machine_that_was_given_up_replaces_no_state(tmp_path: Path, kind: Kind) -> None:
-    """Its group was not opened in time, and a thread went on to install a snapshot. Another has its directory now."""
+    """After `open_group` times out, a thread may still install a snapshot, though a new state machine owns the
+    directory.
+    """
     given_up = kind(tmp_path / "sums")
     state = ReplicaState(given_up)
     given_up.apply([request(1, b"a 1")])
@@ -415,7 +427,9 @@ def test_a_state_machine_that_was_given_up_replaces_no_state(tmp_path: Path, kin
 
 
 def test_what_another_state_machine_has_removed_replaces_no_state(tmp_path: Path, kind: Kind) -> None:
-    """It was made while the first one installed a snapshot, and closed again: SQLite would begin an empty database."""
+    """A second state machine is opened and closed while the first installs a snapshot, and removes the copied file.
+    SQLite would create an empty database in its place.
+    """
     first = kind(tmp_path / "sums")
     state = ReplicaState(first)
     first.apply([request(1, b"a 1")])

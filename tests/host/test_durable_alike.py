@@ -1,4 +1,4 @@
-"""A request to a durable state has one result, whatever else happened on its node; and the state's space comes back."""
+"""Durable state machines: a request has the same result on every node, and the space of deleted data is reclaimed."""
 
 from __future__ import annotations
 

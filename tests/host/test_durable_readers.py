@@ -132,7 +132,7 @@ def test_hard_links_to_the_replaced_state_stay_whole(sums, tmp_path, suffixes, h
 
 
 def test_a_hard_link_stays_whole_behind_a_long_write_ahead_log(sums, tmp_path):
-    """SQLite runs a checkpoint after a commit if the log has 1,000 pages."""
+    """SQLite runs a checkpoint after a commit once the write-ahead log has 1,000 pages."""
     link = tmp_path / "link.db"
     sums.sync()
     os.link(sums.database_path(), link)

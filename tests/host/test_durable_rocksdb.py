@@ -1,4 +1,4 @@
-"""Pairs of a RocksStateMachine: what is read, what is saved, and what a capture holds, whoever does the work."""
+"""`RocksStateMachine`: reading and saving key-value pairs, captures, and installing snapshots."""
 
 from __future__ import annotations
 

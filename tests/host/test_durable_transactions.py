@@ -1,4 +1,4 @@
-"""A durable state machine never claims an index whose effects it lacks, and never has effects without their index."""
+"""Transactions of durable state machines: the effects of requests and their applied index are saved atomically."""
 
 from __future__ import annotations
 
@@ -210,8 +210,8 @@ def test_after_a_rollback_the_host_stops_and_a_restart_has_each_request_once(tmp
 def test_no_checkpoint_starts_while_a_commit_could_begin_the_write_ahead_log_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That is when all of it is in the database, or may come to be by another checkpoint. SQLite up to 3.51.2 loses
-    commits then. All syncs that count reach the drive, also on macOS.
+    """A commit may reset the write-ahead log once a checkpoint has copied all of it. SQLite up to 3.51.2 loses commits
+    if another checkpoint starts then. The test also checks the `fullfsync` settings, which macOS needs.
     """
     started, settings = [], set()
     connect = sqlite3.connect

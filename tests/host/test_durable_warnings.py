@@ -1,4 +1,4 @@
-"""SqliteStateMachine warns once of SQL that makes replicas differ, and says nothing to right programs."""
+"""SqliteStateMachine warns once about SQL that makes replicas diverge, and never about deterministic SQL."""
 
 from contextlib import closing
 from types import SimpleNamespace

@@ -34,7 +34,7 @@ ALONE = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127
 
 @pytest.mark.slow
 def test_after_a_failure_calls_end() -> None:
-    """Also for those who were waiting already: in a thread of their own, nobody else could close the host."""
+    """A failed host must end pending calls without `close`, because a blocked caller cannot close the host."""
 
     class Explosive(Notebook):
         def apply(self, requests: Sequence[Request]) -> list[bytes]:
@@ -152,7 +152,7 @@ def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
 
 @pytest.mark.slow
 def test_a_host_ends_with_an_error_after_a_write(caplog: pytest.LogCaptureFixture) -> None:
-    """The write is durable, but its node has not heard of it: the group would wait for ever."""
+    """If a write's callback fails, Raft never learns that the write is durable, and the group would wait forever."""
 
     async def scenario() -> None:
         mistake = ValueError("a mistake")

@@ -1,4 +1,4 @@
-"""Members of a group among themselves: what an application is promised, in virtual time."""
+"""`Group` in virtual time: proposals, disk writes, snapshots, leadership transfer and closing."""
 
 from __future__ import annotations
 
@@ -278,7 +278,7 @@ def test_entries_that_no_host_wrote_change_nothing() -> None:
 
 
 def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
-    """They were two entries, and another node began to lead between them."""
+    """The test imitates two requests that went into separate entries, with a change of leader between them."""
 
     async def scenario() -> None:
         cluster = await Cluster.open(size=1)

@@ -1,9 +1,9 @@
-"""A group under everything at once, many times over, in virtual time: crashes, cuts, stuck disks, lost, late and
-repeated messages, while members come and go, leadership is transferred and snapshots are made.
+"""A group under random faults in virtual time, during membership changes, leadership transfers and snapshots.
 
-Whatever happens: what was acknowledged is there, once, and where its reply says; what was said never to happen is not;
-what was proposed together is in its order; a read shows everything that was acknowledged before it began; and when it
-is over all members are equal, and none ever thought that another was not.
+The faults are crashes, partitions, stuck disks, and lost, late and duplicated messages. An acknowledged write must be
+applied once, at the position in its reply, and a write that was refused for good must not be applied. Writes proposed
+together keep their order. A read sees every write acknowledged before it began. At the end all replicas are equal, and
+none has reported a differing digest.
 """
 
 from __future__ import annotations

@@ -52,7 +52,6 @@ class SlowNotebook(Notebook):
 
 @pytest.mark.slow
 def test_a_group_that_is_opened_again_is_another_asker(tmp_path: Path) -> None:
-    """H14: requests were numbered from 1 again in the session of before, and taken for copies of the old ones."""
 
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
@@ -72,7 +71,6 @@ def test_a_group_that_is_opened_again_is_another_asker(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_founder_that_is_named_twice_is_one_member() -> None:
-    """Its change of membership did not follow the one before: the group had a leader, and no members."""
 
     async def scenario() -> None:
         async with await Host.open(ALONE) as host:
@@ -105,7 +103,7 @@ def test_a_group_is_closed_while_its_snapshot_is_made() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), list(product(["open", "close", "destroy"], repeat=2)))
 def test_who_comes_at_the_same_time_is_refused_or_served(first: str, second: str) -> None:
-    """Two drivers of one log, or a log that is deleted while it is read, would end the host."""
+    """Opening a group's log twice, or deleting the log while it is read, would stop the host."""
 
     async def scenario() -> None:
         async with await Host.open(ALONE) as host:
@@ -165,7 +163,7 @@ def test_a_group_that_is_closed_while_it_is_opened_can_be_opened_again(end: str)
 
 @pytest.mark.slow
 def test_a_group_stays_busy_while_a_thread_still_loads_its_state() -> None:
-    """Whoever opened it had too little time. The next one would have loaded it into the same files."""
+    """After a cancelled `open_group`, a second call would load the state into the files that the first still writes."""
     has_begun, go_on = threading.Event(), threading.Event()
 
     class Large(Notebook):
@@ -218,7 +216,7 @@ def test_a_host_is_closed_while_a_group_is_opened(turns: int) -> None:
 
 
 def test_who_closes_a_host_that_is_closing_waits_until_it_is_closed() -> None:
-    """Who returns sooner could find the directory in use, or end the event loop."""
+    """If `close` returned early, its caller could find the data directory still in use, or stop the event loop."""
 
     class SlowLog(MemoryLog):
         def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Changes of membership in a running group: whoever asks, leads, dies or is away."""
+"""Membership changes in a running group, also with concurrent changes, crashes and partitions."""
 
 from __future__ import annotations
 
@@ -425,7 +425,7 @@ def test_who_waits_for_a_change_that_is_part_of_a_later_one_is_told_its_end() ->
 
 @pytest.mark.slow
 def test_a_change_that_is_done_ends_no_other() -> None:
-    """Otherwise the first to ask is told that node 2 or 3 has left, and switches off a voter."""
+    """If a pending replacement were reported as done, its caller would switch off a node that is still a voter."""
 
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -617,7 +617,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
 
 @pytest.mark.slow
 def test_a_change_whose_end_was_not_seen_is_not_called_refused() -> None:
-    """It is made and undone, and many others follow, while the node that has asked for it is cut off."""
+    """While the calling node is partitioned, its change is made and undone, and many other changes follow."""
 
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", options=GroupOptions(catch_up_entries=0, slow_follower_bytes=0))
@@ -674,7 +674,7 @@ def test_steps_that_do_not_follow_are_not_done(change: ConfChange | ConfChangeV2
 
 
 def test_a_node_whose_log_ends_with_a_refused_change_starts() -> None:
-    """Also without the others: it waited for the next entry."""
+    """The node restarts while all other nodes are down, so no further entry can arrive."""
 
     async def scenario() -> None:
         cluster = await Cluster.open()

@@ -1,4 +1,4 @@
-"""Hosts with real logs and connections: groups that share one, groups that come and go, and what ends a host."""
+"""`Host` with real logs and connections: several groups, opening and destroying groups, starting and closing."""
 
 from __future__ import annotations
 
@@ -80,7 +80,6 @@ def test_a_node_removed_from_one_group_stays_in_the_others(tmp_path: Path) -> No
 def test_a_node_removed_from_one_group_lets_others_into_the_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, founders: list[int]
 ) -> None:
-    """Who had no group in common with it any more refused it for ever, and waited in vain to be let in."""
     monkeypatch.setattr(peers, "_FAREWELL_SECONDS", 0.0)
 
     async def scenario() -> None:
@@ -97,7 +96,7 @@ def test_a_node_removed_from_one_group_lets_others_into_the_next(
 
 @pytest.mark.slow
 def test_who_was_away_when_it_was_removed_learns_of_it(tmp_path: Path) -> None:
-    """Nobody sends it the log any more, so a member that it asks for its vote says so."""
+    """A removed node gets no more entries, so it learns of its removal from a member that it asks for a vote."""
 
     async def scenario() -> None:
         async with cluster(tmp_path, "red", "blue") as nodes:
@@ -192,7 +191,6 @@ def test_a_node_that_left_all_groups_is_refused() -> None:
 class TestGroupsComeAndGo:
     @pytest.mark.slow
     def test_a_group_is_opened_on_a_running_cluster(self, tmp_path: Path) -> None:
-        """H10: a group that was added after the start was driven by nobody."""
 
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
@@ -331,7 +329,7 @@ def test_a_host_in_memory_goes_on_from_the_same_log() -> None:
 
 
 def test_a_log_of_ones_own_needs_a_place_for_snapshots() -> None:
-    """They were in memory, and the log on the disk gave up the entries that they replace."""
+    """A log on disk drops the entries that a snapshot covers, so snapshots kept only in memory would lose data."""
 
     class OnDisk:
         is_closed = False
@@ -348,7 +346,6 @@ def test_a_log_of_ones_own_needs_a_place_for_snapshots() -> None:
 
 @pytest.mark.slow
 def test_a_founder_that_ended_before_its_first_entry_founds_the_group_again() -> None:
-    """It had written down that it takes part, and waited for ever to be let in."""
 
     class FullDisk(MemoryLog):
         is_full = True
@@ -446,7 +443,9 @@ def test_calls_from_other_threads_end_while_the_host_is_closed() -> None:
 
 @pytest.mark.long
 def test_a_loop_that_was_held_up_takes_messages_before_it_concludes_anything(tmp_path: Path) -> None:
-    """Groups enough, and time-outs short enough, that some follower would campaign at once if time passed first."""
+    """With this many groups and such short timeouts, some follower would campaign if a stalled host handled its overdue
+    ticks before its messages.
+    """
     names = tuple(f"group {number}" for number in range(12))
     hasty = GroupOptions(request_seconds=10.0, election_ticks=2)
 

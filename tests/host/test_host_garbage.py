@@ -1,4 +1,4 @@
-"""No request to a host or its admin port leaves cyclic garbage, nor does a connection. On real sockets."""
+"""Requests and connections to a host and its admin port leave no reference cycles. The tests use real sockets."""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Mistakes of operators at the start of a node: each has its answer, on both sides, and never two histories."""
+"""Nodes started with wrong initial members or a wrong data directory are refused, and both sides log the reason."""
 
 from __future__ import annotations
 
@@ -101,7 +101,6 @@ def _other_name(nodes: Cluster, _: list[str]) -> dict[str, Any]:
 def test_a_founder_with_another_list(
     prepare: Prepare, reason: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """H1, H2: it found a cluster with the others, and acknowledged writes were lost; or it was stuck in silence."""
 
     async def scenario() -> None:
         nodes = Cluster(tmp_path)
@@ -238,7 +237,7 @@ def test_an_old_copy_of_a_directory(tmp_path: Path, caplog: pytest.LogCaptureFix
 def test_a_cluster_founded_again_beside_a_directory_of_the_first(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The same names, ids and addresses: the founding cannot tell, but the directories can."""
+    """Both clusters have the same name, node ids and addresses, so only the data directories tell them apart."""
 
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:

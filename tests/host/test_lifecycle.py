@@ -1,4 +1,4 @@
-"""The end of a group and of a host: cancelled calls, failures, and threads that hang."""
+"""Closing groups and hosts: cancelled calls, failures, and threads that hang."""
 
 import asyncio
 import math
@@ -184,7 +184,7 @@ def is_free(address):
 
 
 def test_a_job_that_has_not_started_is_not_waited_for():
-    """Its threads may be busy with another group's snapshot for hours."""
+    """The worker threads may be busy with another group's snapshot for hours."""
 
     async def scenario():
         workers, go_on, calls = Workers(threads=1), threading.Event(), []

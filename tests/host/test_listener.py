@@ -1,4 +1,4 @@
-"""Listener: what an application hears of its group, in which order."""
+"""`Listener`: the events that an application gets from its group, and their order."""
 
 from __future__ import annotations
 

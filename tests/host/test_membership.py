@@ -1,4 +1,4 @@
-"""Members, goals and wishes as values: what makes sense, what follows, and what every member decides alike."""
+"""The values behind membership changes: `Members`, `Goal` (the target membership) and `Wish` (a requested change)."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_a_replaced_voter_leaves_only_if_it_is_named_or_has_another_successor(wi
 
 
 def test_a_wish_during_a_joint_configuration_leaves_out_those_who_leave() -> None:
-    """An earlier leader may have given up the goal that led there."""
+    """The joint configuration has no target membership here, because an earlier leader may have abandoned it."""
     goal = Wish({5: "e:1"}, {}, frozenset()).goal_after(LEAVING)
     assert goal.voters == {1, 4, 5}
     assert goal.learners == {2}

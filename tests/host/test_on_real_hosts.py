@@ -1,4 +1,4 @@
-"""Drawn calls on real hosts, a few of each kind. `python -m tests.on_real_hosts` goes on with new seeds."""
+"""A short run of random API calls on real hosts. `python -m tests.on_real_hosts` continues with new seeds."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""Options: what cannot work is refused, with the way out, and everything else works."""
+"""Options of hosts, groups and clients: invalid values are refused with advice, and accepted values work."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_a_value_that_cannot_work_is_refused(make, options, reason):
 
 @pytest.mark.parametrize("option", ["max_request_bytes", "batch_bytes"])
 def test_an_entry_fits_into_a_message(option: str) -> None:
-    """Otherwise the first that does not is never replicated, nor is anything after it."""
+    """An entry that fits into no message would never be replicated, nor would any entry after it."""
 
     def check(size: int) -> None:
         options: dict[str, Any] = {option: size}

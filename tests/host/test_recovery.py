@@ -1,4 +1,4 @@
-"""What an operator does to the directories of stopped nodes: all addresses changed, a quorum lost for good."""
+"""The offline commands `move`, `recover` and `show`, which work on the data directories of stopped nodes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,6 @@ def test_one_node_moves_by_itself(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_all_nodes_moved_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """H5: no leader, and no way out."""
 
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
@@ -108,7 +107,7 @@ def test_a_lost_quorum(tmp_path: Path, capsys: pytest.CaptureFixture[str], caplo
 
 @pytest.mark.slow
 def test_recovering_in_the_middle_of_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A goal that needs a member which is gone is given up with it. The log is read in parts."""
+    """The page size is one byte, so that `recover` reads the log in several parts."""
     monkeypatch.setattr(recovery, "_PAGE_BYTES", 1)
 
     async def scenario() -> None:
@@ -130,7 +129,9 @@ def test_recovering_in_the_middle_of_a_change(tmp_path: Path, monkeypatch: pytes
 
 @pytest.mark.slow
 def test_who_was_about_to_leave_cannot_decide_alone(tmp_path: Path) -> None:
-    """It left, and nobody was there who could let it in again: the last copy of the log was of no use any more."""
+    """A recovered node that then left its group could not be added again, and the last copy of the log would be
+    useless.
+    """
 
     async def scenario() -> None:
         await stopped(tmp_path)
@@ -149,7 +150,7 @@ def test_who_was_about_to_leave_cannot_decide_alone(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_who_stays_while_another_is_replaced_can_decide_alone(tmp_path: Path) -> None:
-    """The one that is replaced leaves with the joint configuration, and is not removed a second time."""
+    """Node 2 leaves with the joint configuration, so `recover` must not remove it a second time."""
 
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
@@ -232,7 +233,7 @@ def test_a_node_that_runs_is_left_alone(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_let_in", [False, True])
 def test_a_directory_without_data_is_not_recovered(tmp_path: Path, is_let_in: bool) -> None:
-    """It would become a cluster without members, and the survivor would be taken for recovered."""
+    """Recovering an empty directory would create a cluster without members, and would look like a success."""
     own, other = free_addresses(2)
 
     async def wait_to_join() -> None:

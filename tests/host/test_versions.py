@@ -1,4 +1,4 @@
-"""A plain state machine gets a new command in a rolling upgrade; members that differ, and joiners, are noticed."""
+"""State machine versions in a rolling upgrade, the comparison of state digests, and watching for joining nodes."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""What members announce reaches all others, and never outlives the process that has announced it."""
+"""`Group.announce`: a member's feature levels reach all other members, and do not carry over to its next start."""
 
 from __future__ import annotations
 

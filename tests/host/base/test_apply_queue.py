@@ -1,4 +1,4 @@
-"""Groups that wait to apply get their turn, also on a host that never gets through with its messages."""
+"""`ApplyQueue`: every waiting group gets to apply entries, even on a host that is never idle."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from pyraft.host.base.apply_queue import ApplyQueue
 
 
 def test_a_group_that_is_let_in_and_does_not_apply_holds_up_no_other() -> None:
-    """It may have been closed, or a thread may have its state machine, or it needs no turn any more."""
+    """An admitted group may apply nothing because it is closed, a thread holds its state machine, or it has no
+    work left.
+    """
     queue, resumed = ApplyQueue(), []
     groups = [partial(resumed.append, number) for number in range(3)]
     assert not any(map(queue.admits, groups))

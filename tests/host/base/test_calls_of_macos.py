@@ -1,4 +1,4 @@
-"""What differs on macOS, with its calls and clocks imitated."""
+"""File syncs and lock expiry on macOS, with imitated system calls and clocks."""
 
 import errno
 import os

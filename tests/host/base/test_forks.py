@@ -1,4 +1,4 @@
-"""A forked child holds nothing of its parent's host, and harms nothing of it."""
+"""A forked child keeps no resource of its parent's host, and does not disturb that host."""
 
 from __future__ import annotations
 

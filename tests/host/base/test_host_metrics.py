@@ -1,4 +1,4 @@
-"""Figures: a host counts what it syncs and sends, and how late its clock is."""
+"""Host metrics: counts of syncs and sent messages, late ticks, and request latencies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests as bytes, and the outbox, which keeps them until they are answered."""
+"""The encoding of requests, and the outbox, which keeps and resends requests until they are answered."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Process:
 
 
 def test_requests_leave_again_in_their_order_whatever_was_queued_again_first() -> None:
-    """One that comes before the request that it follows is skipped, and a leader never sends its own again."""
+    """A request that arrives before its predecessor is skipped, and a leader never resends its own requests."""
 
     async def scenario() -> None:
         process = Process()
@@ -146,7 +146,6 @@ def test_a_process_registers_before_its_first_request_and_again_if_nobody_answer
 
 @pytest.mark.parametrize("is_registered", [False, True])
 def test_requests_that_nobody_waits_for_take_no_memory(is_registered: bool) -> None:
-    """Without a leader they were kept until there was one, whatever `max_waiting_bytes` says."""
 
     async def scenario() -> None:
         outbox = Process(GroupOptions(batch_bytes=1), is_registered=is_registered).outbox

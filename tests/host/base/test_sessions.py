@@ -174,7 +174,9 @@ def test_replies_have_a_limit_and_the_most_silent_sessions_go_first() -> None:
 
 
 def test_a_group_that_goes_on_from_a_backup_gives_other_numbers_to_sessions() -> None:
-    """The backup is older than some sessions: two clients would have the same, and one the replies of the other."""
+    """A restored backup lacks the latest sessions. If their numbers were reused, one client would get another's
+    replies.
+    """
     numbers = set()
     for nonce in (1, 2):
         member = Member()
@@ -268,7 +270,7 @@ def test_runs_and_snapshots_make_no_difference(log: Sequence[Registration | Batc
 @pytest.mark.slow
 @given(st.lists(st.integers(1, 12), min_size=1, max_size=40), st.data())
 def test_every_request_is_applied_at_most_once(numbers: list[int], data: st.DataObject) -> None:
-    """Two processes and two clients; each batch as it was made at some time, in any order, again and again."""
+    """Requests of two processes and two clients reach the log in random order, with duplicates and restarts."""
     member = Member()
     processes = [member.register(), member.register()]
     clients = [member.register_client(processes[0], number) for number in (1001, 1002)]

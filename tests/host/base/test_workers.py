@@ -1,4 +1,4 @@
-"""Work that goes on although its caller has gone."""
+"""`outlive`: awaiting work that continues after its caller is cancelled."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ async def fail(after: float) -> None:
 
 
 def test_an_error_that_nobody_waits_for_is_no_bug_of_the_loop() -> None:
-    """From Python 3.14 on `asyncio.shield` says so: raftexample ended with the first lost connection."""
+    """From Python 3.14 on, `asyncio.shield` reports an error of abandoned work to the event loop. `outlive`
+    must not.
+    """
     reported: list[dict[str, Any]] = []
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Empty nodes with a longer list start no second cluster, and a node that has a history is never stopped for a list."""
+"""Conflicting lists of initial members: empty nodes start no second cluster, and nodes with data keep serving."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A group that cannot work says why, once."""
+"""Warnings about groups without a leader, members that refuse a group, and disks that hang."""
 
 from __future__ import annotations
 

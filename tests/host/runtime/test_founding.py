@@ -1,4 +1,4 @@
-"""Founders and joiners: emptied founders found no second cluster, and a joiner asks until a group has added it."""
+"""Bootstrapping and joining: wiped initial members start no second cluster, and a joiner asks until it is added."""
 
 from __future__ import annotations
 

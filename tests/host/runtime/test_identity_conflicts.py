@@ -1,4 +1,4 @@
-"""A node that is told that its directory is not the right one neither votes nor serves, and a healthy one goes on."""
+"""A node whose data directory a peer reports as emptied or outdated neither votes nor serves. Other nodes continue."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_a_quorum_with_empty_directories_serves_nothing(
 
 
 def test_they_stop_when_the_third_comes_back_and_go_on_when_it_is_emptied_too() -> None:
-    """Until it is back, they cannot tell that the cluster is not new."""
+    """While node 3 is down, the two emptied nodes cannot tell that their cluster is not new."""
 
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
@@ -128,7 +128,7 @@ def test_a_directory_of_an_earlier_cluster_does_not_stop_those_who_know_its_succ
 
 
 def test_a_member_that_joined_later_is_believed() -> None:
-    """The emptied founders have never heard of it."""
+    """The emptied founders have no record of node 4, which was added after the cluster was bootstrapped."""
 
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)

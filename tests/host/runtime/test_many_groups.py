@@ -1,4 +1,4 @@
-"""Many groups on a host. The limits of the clock are made small, so that a few dozen groups are many."""
+"""Many groups on one host. The tick scheduler's limits are lowered, so that a few dozen groups exceed them."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def test_groups_at_rest_elect_when_their_leader_loses_power(small_limits):
 
 
 def test_a_learner_that_returns_catches_up_with_a_group_at_rest():
-    """It never campaigns, so only the leader can notice it."""
+    """A learner never campaigns, so the leader has to notice that the learner is back."""
 
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")

@@ -1,4 +1,4 @@
-"""Groups that are opened together share their thread jobs, but not their fate."""
+"""Opening many groups at once: groups fail independently, and open groups serve while others wait to be opened."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Who leads: priorities, balancing, draining, and the spread of a dead node's groups."""
+"""Leader placement: priorities, balancing, draining and `campaign`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Groups at rest: no ticks and no heartbeats, and everybody is there as soon as something happens."""
+"""Quiescent ("resting") groups: they send no heartbeats, and wake up for a request or when their leader is lost."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def rests(nodes: Cluster, name: str = "main") -> bool:
 
 
 def test_a_group_at_rest_sends_nothing() -> None:
-    """In virtual time: on a real clock, a process that is held up for a few ticks wakes the groups."""
+    """The test uses virtual time, because on a real clock a process that stalls for a few ticks wakes its groups."""
 
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", "other")
@@ -110,7 +110,7 @@ def test_members_notice_that_the_leader_has_gone(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_members_notice_that_a_host_hangs(tmp_path: Path) -> None:
-    """Its connections stay, and it sends no beats."""
+    """The leader's host keeps its connections open, but sends no host heartbeats."""
 
     async def scenario() -> None:
         async with at_rest(tmp_path, "main") as nodes:
@@ -133,7 +133,7 @@ async def one_leads_both(nodes: Cluster) -> int:
 
 @pytest.mark.slow
 def test_members_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -> None:
-    """Its host still has another group at rest with theirs, and goes on with its beats."""
+    """The leader's host leads a second quiescent group, so the followers keep getting its host heartbeats."""
 
     async def scenario() -> None:
         async with at_rest(tmp_path, "main", "other") as nodes:
@@ -147,7 +147,7 @@ def test_members_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -
 
 @pytest.mark.slow
 def test_members_that_were_just_asked_to_rest_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -> None:
-    """They rest already, and it has not heard so yet."""
+    """The followers are already quiescent, but the leader has not received their acknowledgements."""
 
     async def scenario() -> None:
         async with at_rest(tmp_path, "main", "other") as nodes:
@@ -274,7 +274,7 @@ def test_followers_at_rest_elect_when_a_follower_and_the_leader_close_within_a_t
 
 
 def test_a_client_that_is_sent_to_the_leader_wakes_the_group() -> None:
-    """Beats of an earlier release have no checksum."""
+    """The leader imitates an earlier release, whose host heartbeats lack the checksum that would wake the followers."""
 
     async def scenario(hosts: Hosts) -> None:
         await bring_two_groups_to_rest(hosts)
@@ -290,7 +290,7 @@ def test_a_client_that_is_sent_to_the_leader_wakes_the_group() -> None:
 
 
 def test_members_wake_up_as_soon_as_their_leader_closes_a_group_at_rest():
-    """The checksum in the beats would wake them too, but only after several ticks."""
+    """The checksum in the host heartbeats would also wake the followers, but only after several ticks."""
 
     async def scenario(hosts):
         await hosts.start_all("main", "other")

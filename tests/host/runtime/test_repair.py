@@ -1,4 +1,4 @@
-"""A member that has lost its state gets it from another member, or its wait has an end."""
+"""Repairing a member's lost state: the member fetches it from another member, and the wait for it can be ended."""
 
 import asyncio
 from typing import Any

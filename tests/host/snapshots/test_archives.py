@@ -1,4 +1,4 @@
-"""Archives whose checksums are right, but whose contents are not: typed errors, and little memory."""
+"""Reading snapshot archives: malformed contents with valid checksums raise typed errors and take little memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Processes that are killed while a snapshot is on its way: it goes on where it was, and the states end equal."""
+"""A snapshot transfer resumes after its receiver or sender is killed, and the replicas converge."""
 
 from __future__ import annotations
 

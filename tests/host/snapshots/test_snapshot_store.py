@@ -1,4 +1,4 @@
-"""Snapshots on the disk and in memory: whole or not there, whatever is interrupted or damaged."""
+"""`SnapshotStore` on disk and in memory: snapshots are stored atomically, and damage is detected and repaired."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_a_file_may_be_closed_twice_and_is_complete_then() -> None:
 
 
 def test_no_snapshot_is_made_that_lacks_a_file() -> None:
-    """The log would name it, and be shortened: the state would be lost at the next start."""
+    """The log would be compacted up to an incomplete snapshot, and the state would be lost at the next start."""
     writer = (store := SnapshotStore()).begin(GROUP)
     writer.open("state").write(STATE)
     with pytest.raises(ValueError, match="machine/state is still open"):
@@ -187,7 +187,7 @@ def test_an_end_between_any_two_steps_leaves_a_snapshot_or_nothing() -> None:
 
 
 def test_a_snapshot_that_is_made_again_is_never_missing() -> None:
-    """The log names it: a node that was started anew may come to the same state at the same index."""
+    """A restarted node may reach the same state at the same index, and rewrite the snapshot that its log refers to."""
     for steps in range(100):
         files = VirtualFiles()
         named = make(SnapshotStore(files))
@@ -274,7 +274,7 @@ def test_what_has_arrived_survives_a_restart_and_what_is_damaged_comes_again(fil
 
 @pytest.mark.parametrize("when", ["on its way", "at the end"])
 def test_what_could_not_be_synced_comes_again(monkeypatch: pytest.MonkeyPatch, when: str) -> None:
-    """The system shows what it has dropped, until the memory is needed, and the next sync succeeds."""
+    """After a failed sync, the page cache may still show data that is not on the disk, and the next sync succeeds."""
     reader, blocks = arriving(source := SnapshotStore(), make(source, state=8 * STATE))
     files = MemoryFiles()
 
@@ -352,7 +352,6 @@ def test_a_follower_that_is_offered_another_snapshot_each_time_keeps_one(files: 
 
 
 def test_a_manifest_stays_readable() -> None:
-    """The format of version 3, as it is on disks."""
     store = SnapshotStore()
     with store.open(GROUP, make(store, state=b"x")) as reader:
         text = json.loads(reader.manifest.encode())
@@ -409,7 +408,9 @@ def test_a_state_that_is_too_large_for_a_snapshot_ends_no_host(monkeypatch: pyte
 
 @pytest.mark.parametrize("is_durable", [False, True])
 def test_a_durable_state_machine_needs_space_for_a_copy(is_durable: bool) -> None:
-    """Else the disk was full when it copied the snapshot, at each start again."""
+    """A durable state machine copies a snapshot to install it. Without space for the copy, every start would
+    fill the disk.
+    """
     made = SnapshotStore()
     with made.open(GROUP, make(made)) as reader:
         manifest = reader.manifest
@@ -426,7 +427,6 @@ def test_a_durable_state_machine_needs_space_for_a_copy(is_durable: bool) -> Non
 
 
 def test_the_space_for_a_copy_is_kept_until_it_is_made() -> None:
-    """Another snapshot took it in between, and the host ended with a full disk."""
     made = SnapshotStore()
     with made.open(GROUP, make(made)) as reader:
         manifest = reader.manifest
@@ -448,7 +448,7 @@ def test_the_space_for_a_copy_is_kept_until_it_is_made() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(("blocks", "fits"), [(63, True), (70, False)])
 def test_a_snapshot_that_does_not_fit_leaves_space_to_the_log(blocks: int, fits: bool) -> None:
-    """A node whose log has no space ends, and cannot start again; without a snapshot its log is merely long."""
+    """A node without space for its log stops and cannot restart. A node without a snapshot merely has a long log."""
     files = MemoryFiles()
     free: list[int] = []
 

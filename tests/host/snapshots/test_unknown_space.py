@@ -1,4 +1,4 @@
-"""A file system that does not tell its size is not a full one."""
+"""A file system that does not report its size is not treated as full."""
 
 import asyncio
 import errno
