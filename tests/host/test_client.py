@@ -404,11 +404,12 @@ def test_certificates_are_shown_by_both(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
         ours, theirs = files(tmp_path, "node-1", authority), files(tmp_path, "theirs", trustme.CA(), trusted=authority)
+        distrusting = files(tmp_path, "distrusting", authority, trusted=trustme.CA())
         async with cluster(tmp_path, "main", size=1) as nodes:
             async with await serve_clients(nodes.group(1), "127.0.0.1:0", tls=ours) as server:
                 async with Client([server.address], tls=ours) as client:
                     assert await client.propose(b"x") == b"1"
-                for tls in (None, theirs):
+                for tls in (None, theirs, distrusting):
                     async with Client([server.address], tls=tls, seconds=0.5) as client:
                         with pytest.raises(NotServedError):
                             await client.propose(b"y")

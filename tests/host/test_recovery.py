@@ -213,8 +213,11 @@ def test_mistakes_change_nothing(
         await stopped(tmp_path, writes=1, size=2)
 
     run(scenario())
+    before = show(tmp_path / "1")
     assert main([arguments[0], str(tmp_path / arguments[1]), *arguments[2:]]) == 1
     assert reason in capsys.readouterr().err
+    assert show(tmp_path / "1") == before
+    assert not (tmp_path / "nowhere").exists()
 
 
 def test_a_node_that_runs_is_left_alone(tmp_path: Path) -> None:

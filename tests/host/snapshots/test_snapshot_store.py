@@ -11,8 +11,10 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from virtual_hosts import Hosts, play
 
 from pyraft import MemoryStorage
+from pyraft.host import NotServedError
 from pyraft.host.log import directory
 from pyraft.host.membership import Members
 from pyraft.host.snapshots import partial as arrivals
@@ -400,10 +402,22 @@ def test_a_manifest_that_cannot_be_is_refused(old: str, new: str) -> None:
         Manifest.decode(text.replace(old, new, 1).encode())
 
 
-def test_a_state_that_is_too_large_for_a_snapshot_ends_no_host(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_state_that_is_too_large_for_a_snapshot_ends_no_host(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr("pyraft.host.snapshots.manifest.MANIFEST_BYTES", 100)
     with pytest.raises(OSError, match="too much data"):
         make(SnapshotStore())
+
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start(1, "main")
+        await hosts.propose(1)
+        with pytest.raises(NotServedError):
+            await hosts.on(1, hosts.group(1).snapshot())
+        assert await hosts.propose(1) == b"2"
+
+    play(scenario, size=1)
+    assert "too much data" in caplog.text
 
 
 @pytest.mark.parametrize("is_durable", [False, True])
@@ -477,6 +491,7 @@ def test_a_snapshot_that_does_not_fit_leaves_space_to_the_log(blocks: int, fits:
 
 def test_a_reference_is_small_and_nothing_else_is_one() -> None:
     reference = Reference(bytes(16), 2**40, has_machine=True)
+    assert len(reference.encode()) < 64
     assert Reference.decode(reference.encode()) == reference
     for data in (b"", reference.encode() + b"x", b"snap\x04" + reference.encode()[5:]):
         with pytest.raises(ValueError, match="expected a reference"):
