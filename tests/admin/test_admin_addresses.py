@@ -1,4 +1,4 @@
-"""The commands of `pyraft` with the secret, and with addresses in place of ids."""
+"""The admin commands find the cluster's secret, and accept addresses in place of node ids."""
 
 import shutil
 

@@ -129,7 +129,6 @@ def test_any_node_serves_though_it_knows_no_other_admin_port(tmp_path):
 
 @pytest.mark.long
 def test_many_groups_are_changed_wherever_they_are(tmp_path):
-    """Node 1, which is asked, has only one of them."""
 
     async def scenario():
         async with operated(tmp_path, "main", serve=False) as nodes:

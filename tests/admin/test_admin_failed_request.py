@@ -1,4 +1,4 @@
-"""`pyraft remove` while a failed request waits for a learner that is gone, so that no read is answered."""
+"""`pyraft remove` works while a failed request blocks all reads because a learner is down."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The admin port: who may do what, metrics and health."""
+"""The admin port: authentication, roles, bad requests, metrics and health checks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operator with real processes and default settings, at the command line and in a browser."""
+"""The admin commands and the dashboard, against real processes with default settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Releases, levels and snapshots that fail, as the operator sees them."""
+"""The admin commands report releases and failed snapshots, and upgrade the protocol version."""
 
 from __future__ import annotations
 

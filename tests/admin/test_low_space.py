@@ -1,4 +1,4 @@
-"""Low disk space fails the check and brings snapshots forward. It takes nothing away from the node."""
+"""Low disk space fails `pyraft status --check` and triggers early snapshots, while the node keeps serving."""
 
 import asyncio
 
@@ -77,7 +77,7 @@ def test_low_space_fails_only_the_check(free, found):
     ("sizes", "needed", "without_first"), [((2, 2), 74, 70), ((3, 1, 2), 79, 72), ((1, 3), 75, 73)]
 )
 def test_the_needed_space_counts_the_snapshot_of_every_open_group(sizes, needed, without_first):
-    """In MiB: 64, the largest snapshot, and twice the sum of all snapshots."""
+    """A host needs 64 MiB of free space, plus its largest snapshot, plus twice the sum of all its snapshots."""
 
     async def scenario(hosts):
         host = await hosts.start(1)

@@ -1,4 +1,4 @@
-"""One list of problems decides readiness, the check and a drain: members whose states differ, or that are stuck."""
+"""Readiness, `pyraft status --check` and `pyraft drain` with members that have diverged or are stuck."""
 
 import asyncio
 from itertools import product
@@ -285,7 +285,7 @@ def test_learners_are_no_part_of_a_quorum_that_differs(voters, learners, out):
 
 
 def test_the_check_sees_a_change_of_members_that_only_some_answers_have():
-    """Nodes answer at different moments, and apply an entry at different moments."""
+    """Nodes answer a status request, and apply a membership change, at different moments."""
 
     async def scenario(hosts: Hosts) -> None:
         async def answers() -> list:
@@ -320,7 +320,7 @@ def test_a_drain_does_not_count_on_learners():
 
 @pytest.mark.parametrize(("caller", "called"), [(2, 3), (3, 2)])
 def test_the_check_fails_if_two_followers_connect_in_one_direction_only(caller, called, monkeypatch):
-    """All are ready, but the two could not elect a successor of the leader."""
+    """With a one-way link between the followers, all nodes are ready, but no new leader could be elected."""
 
     async def scenario(hosts: Hosts) -> None:
         connect = hosts.network.connect

@@ -1,4 +1,4 @@
-"""A holder counts the time for which its machine was suspended."""
+"""A lock's holder counts the time for which its machine was suspended towards the lock's expiry."""
 
 import asyncio
 import time

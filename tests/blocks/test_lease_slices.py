@@ -1,4 +1,4 @@
-"""Leases: a step does a bounded amount of work."""
+"""Each step of the lease clock does a bounded amount of work."""
 
 from pyraft.blocks import Leases
 

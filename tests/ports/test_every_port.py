@@ -1,4 +1,4 @@
-"""Every port has every guard."""
+"""Connection limits, timeouts, fork safety and access checks on each kind of listening port."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def status(url, **headers):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ALL)
 def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, name):
-    """They say nothing, begin a handshake, or are refused and stay."""
+    """The unauthenticated connections send nothing, begin a TLS handshake, or stay open after a refused request."""
     refused = b"GET /-/status HTTP/1.1\r\nHost: other.example\r\n\r\n"
     sayings = [b"", b"\x16\x03\x01"] if name in WITH_TLS else [b"", refused]
 
@@ -70,7 +70,7 @@ def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, nam
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["admin, TLS", "raftexample, TLS"])
 def test_neither_a_handshake_nor_a_health_check_makes_a_caller_known(tmp_path, name):
-    """Half of them are told to go, and do not end TLS."""
+    """Half of the clients make the server close the connection, and then never finish the TLS shutdown."""
 
     async def scenario():
         async with opened(name, tmp_path) as port:
@@ -94,7 +94,7 @@ def test_neither_a_handshake_nor_a_health_check_makes_a_caller_known(tmp_path, n
 
 @pytest.mark.long
 def test_whoever_does_not_finish_a_handshake_is_hung_up_on(tmp_path):
-    """All ports at once, because it takes the real timeout."""
+    """All ports are tested concurrently, because each waits for the real TLS handshake timeout."""
 
     async def check(name):
         (tmp_path / name).mkdir()

@@ -1,4 +1,4 @@
-"""The one rule for files with secrets, and tokens that follow their file."""
+"""Permission checks for files with secrets, and the reloading of token files."""
 
 from __future__ import annotations
 

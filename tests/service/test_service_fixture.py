@@ -1,4 +1,4 @@
-"""The fixture with a real application: threads, httpx, and async fixtures of one's own."""
+"""The `raft_cluster` fixture with a FastAPI application, threads, and a project's own async fixtures."""
 
 import asyncio
 import os

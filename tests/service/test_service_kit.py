@@ -1,4 +1,4 @@
-"""The fixture, and the replay in other processes."""
+"""The virtual test cluster, its pytest plugin, and its determinism check by replay in other processes."""
 
 # ruff: noqa: RUF012
 import asyncio

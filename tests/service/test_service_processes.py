@@ -139,7 +139,7 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
 @pytest.mark.parametrize("groups", [None, ["service"]])
 @pytest.mark.parametrize("clock", [time.time, lambda: 1_800_000_000], ids=["running clock", "stopped clock"])
 def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups, clock):
-    """Each term raises the tokens to the clock. If that has stopped, only the recovery's new epoch raises them."""
+    """Each term raises fencing tokens to the wall clock. With a stopped clock, only a recovery's new epoch does."""
     settings, names = local(tmp_path), iter(range(3))
 
     async def token(settings, has_learner=False):

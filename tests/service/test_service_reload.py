@@ -1,4 +1,4 @@
-"""A server that reloads: the old process still has the directory, or the program was edited."""
+"""A service restarts while the old process still locks the data directory, or after its state class was edited."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""`pyraft serve` ends in order while its node starts."""
+"""`pyraft serve` exits cleanly on a signal or an error during the start of its node."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Keys, locks and turns from threads and forked processes, on a real node."""
+"""The blocking client's keys, locks and jobs, used from threads and forked processes on a real node."""
 
 # ruff: noqa: PT012
 import asyncio

@@ -1,4 +1,4 @@
-"""Signal handlers that call the blocking client, waits that Ctrl-C must end, and a lock's loss that is swallowed."""
+"""The blocking client with signal handlers, with Ctrl-C, and with code that swallows `LockLostError`."""
 
 import asyncio
 import ctypes

@@ -1,4 +1,4 @@
-"""Replicas with one template, under virtual time: founding, replacing, scaling, and what those say that wait."""
+"""Bootstrap, replacement and scaling of replicas that share one settings template, in virtual time."""
 
 import asyncio
 import functools
@@ -349,7 +349,7 @@ async def test_a_replaced_volume_returns(cure):
 @pytest.mark.parametrize("snapshot_entries", [10_000, 4], ids=["by the log", "by a snapshot"])
 @virtual
 async def test_a_replaced_volume_returns_after_all_that_it_knew_were_replaced_too(snapshot_entries):
-    """It must not advise a recovery: that would make a second cluster of a volume that lacks acknowledged writes."""
+    """A replaced node must not advise `pyraft recover`, which would make a second cluster from outdated data."""
     cluster = Replicas(APP, 3, replace(QUICK, snapshot_entries=snapshot_entries, catch_up_entries=0))
     await cluster.start()
     await ready(cluster)

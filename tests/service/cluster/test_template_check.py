@@ -1,4 +1,4 @@
-"""The check fails where the members and the list drift apart, and the replicas that serve rightly stay ready."""
+"""`pyraft status --check` and readiness when members differ from the founders list, or states diverge."""
 
 import asyncio
 from dataclasses import replace

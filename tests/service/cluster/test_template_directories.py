@@ -1,4 +1,4 @@
-"""Replicas with one template on real directories: recovery, restores, and what was begun with other settings."""
+"""Recovery, restores and changed settings for replicas without configured ids, on real data directories."""
 
 import asyncio
 import shutil

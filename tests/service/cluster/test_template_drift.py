@@ -1,4 +1,4 @@
-"""Replicas with one template whose members and list drift apart, under virtual time."""
+"""Clusters whose members no longer match the addresses in `PYRAFT_FOUNDERS`, in virtual time."""
 
 import asyncio
 from dataclasses import replace
@@ -60,7 +60,7 @@ async def test_learners_that_reach_only_each_other_keep_emptied_voters_from_foun
 
 @virtual
 async def test_learners_that_reach_only_each_other_call_a_list_of_new_addresses():
-    """No member was at such an address, so only the list leads the learners there."""
+    """No member ever had the new replica's address, so the learners find it only through their founders list."""
     cluster = await founded(1)
     learners = [cluster.scale_up(), cluster.scale_up()]
     await cluster.start()

@@ -1,4 +1,4 @@
-"""Settings of replicas without ids, and variables that are meant for something else."""
+"""Settings of replicas without configured ids, and misspelled, unused or empty environment variables."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Drawn programs: what comes back unchanged raises no alarm, and anything else raises one that names the field."""
+"""Randomly generated state classes: a value is reported, with its field, exactly if encoding changes it."""
 
 import json
 import logging

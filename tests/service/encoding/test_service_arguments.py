@@ -1,4 +1,4 @@
-"""Arguments lose nothing on their way: not at the caller, and not between two programs during a deployment."""
+"""Command arguments lose no data in encoding, even between two versions of a program during a deployment."""
 
 # ruff: noqa: RUF012, B006, UP014
 import asyncio

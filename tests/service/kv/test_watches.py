@@ -1,4 +1,4 @@
-"""What watches, waiters and listings cost, and what those who give up leave behind. In virtual time."""
+"""The cost, limits and failover of watches, key listings and lock waiters, in virtual time."""
 
 import asyncio
 import pickle

@@ -1,4 +1,4 @@
-"""The smallest forms of faults that drawn applications have found."""
+"""Minimal cases of unknown and renamed record fields, reduced from randomly generated applications."""
 
 from contextlib import suppress
 from copy import deepcopy

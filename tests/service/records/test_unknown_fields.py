@@ -1,4 +1,4 @@
-"""Which record gets the fields that a program does not know, case by case. Each case is one transaction."""
+"""A transaction keeps the stored fields that its record class does not know, or else writes nothing."""
 
 import asyncio
 import gc

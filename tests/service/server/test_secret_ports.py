@@ -1,4 +1,4 @@
-"""Who gets in at the three ports of a service that has a secret."""
+"""Authentication at the node, client and admin ports of a service that has a secret."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""A client that was given another port of a node says so."""
+"""A client that is given the wrong port of a node, or a URL, explains the mistake."""
 
 import asyncio
 

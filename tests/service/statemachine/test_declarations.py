@@ -1,4 +1,4 @@
-"""What a service accepts takes effect. What cannot is refused at once, or warned of if the program works in part."""
+"""Declarations of state classes, tasks, jobs and tables take effect, or else cause an error or a warning."""
 
 import asyncio
 from collections import deque

@@ -1,4 +1,4 @@
-"""A command that raises what it does not declare: skipped if it fails on every member, and otherwise never."""
+"""A command that raises an undeclared exception is skipped only if it fails on every member."""
 
 import asyncio
 import logging
@@ -243,7 +243,7 @@ def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_nor_does_it_if_all_members_crash_just_after_the_answer(size):
-    """Their disks have the call, but do not say yet that it is committed."""
+    """After the crash, the members' logs have the acknowledged command, but do not record that it is committed."""
 
     async def test():
         nodes = await start(CORRECT, size)
@@ -265,7 +265,7 @@ def test_nor_does_it_if_all_members_crash_just_after_the_answer(size):
 @pytest.mark.parametrize("service", [BUGGY, CORRECT], ids=["buggy", "corrected"])
 @pytest.mark.parametrize("writes", [0, 40])
 def test_a_member_that_has_marked_it_and_missed_the_verdict_learns_it(service, writes, caplog):
-    """After many writes it learns it by a snapshot."""
+    """After 40 further writes, the restarted member learns from a snapshot that the failed command was skipped."""
     caplog.set_level(logging.INFO, "pyraft")
 
     async def test():
@@ -332,7 +332,7 @@ def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["node", "client", "changed", "state"])
 def test_no_reader_sees_half_of_a_call(way):
-    """The leader is held up, and then applies a large entry, lets the readers in, and applies the call, in one step."""
+    """Pauses make the leader apply a large entry, release the reads, and apply the failing command in one step."""
     bank = BUGGY.schema.classes[""]
 
     async def after_a_change(node):

@@ -1,4 +1,4 @@
-"""The level of a service, and what level 2 brings: checked snapshots, the digest's window, the logged programs."""
+"""A service's protocol version, and the features of version 2: checks of snapshots, digests and signatures."""
 
 # ruff: noqa: RUF012
 import asyncio

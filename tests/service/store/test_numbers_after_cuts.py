@@ -1,4 +1,4 @@
-"""No token, revision or epoch is given twice after volumes were put back or a backup was restored, by any clock."""
+"""No fencing token or revision repeats after a volume rollback or a restore, even with a wrong clock."""
 
 import asyncio
 from dataclasses import replace
@@ -118,7 +118,7 @@ def test_nobody_gets_a_token_before_the_floor_of_the_term(clock, monkeypatch, as
 @pytest.mark.parametrize("asks", ["client", "node"])
 @pytest.mark.parametrize("leaves", ["killed", "stopped"])
 def test_a_caller_that_has_had_a_token_waits_for_the_floor_of_the_next_term(clock, asks, leaves):
-    """A node sends a command by a shorter path once it has checked the first call."""
+    """Each caller takes a lock before the leader changes, because a node sends repeated commands by a fast path."""
 
     async def main():
         nodes = await start_cluster(Service())

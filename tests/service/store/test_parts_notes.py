@@ -1,4 +1,4 @@
-"""What is replicated for operators: who has a lock, and how turns went."""
+"""The replicated records of lock holders and of the outcomes of job runs."""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""The logged time, expiry in slices, and the limits of locks and jobs."""
+"""The replicated lease clock, expiry in batches, and the limits of locks and jobs."""
 
 import asyncio
 from hashlib import blake2b
@@ -77,7 +77,7 @@ def test_slow_writes_delay_expiry_by_a_few_writes_only():
 @pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 0.33, 1.7])
 def test_questions_for_the_time_lose_none(pause):
-    """The leader answers while a step of its own is under way."""
+    """The leader is asked to advance the lease clock while its previous clock update is still being replicated."""
 
     async def disturb(nodes):
         async with asyncio.TaskGroup() as tasks:
@@ -137,7 +137,7 @@ def test_time_passes_on_a_single_node_that_restarts_again_and_again(is_clean, la
 @pytest.mark.slow
 @pytest.mark.parametrize("outage", [2, 2.5, 3, 3.5, 4, 4.5])
 def test_a_key_expires_soon_after_restarted_members_have_found_each_other(outage):
-    """Their questions for the time have failed meanwhile."""
+    """The members restart while partitioned, so their first requests for each other's lease time fail."""
 
     async def main():
         nodes = await start_cluster(service(), options=GroupOptions(request_seconds=2), replay=False)

@@ -1,4 +1,4 @@
-"""Contention ends with its cause: reports beside writers, in virtual time."""
+"""Contention between transactions that scan tables and busy writers, in virtual time."""
 
 import asyncio
 import gc
@@ -218,7 +218,7 @@ def test_a_report_that_lets_waiting_writers_go_first_does_not_hold_up_their_comm
 
 
 def test_a_writer_gets_through_a_queue_that_never_empties():
-    """Workers of 0.4 make such a queue."""
+    """Clients of release 0.4 can keep the queue of a range lock from ever becoming empty."""
 
     async def keep_queueing(client):
         while True:

@@ -51,7 +51,7 @@ def test_a_page_is_that_of_the_table_with_the_own_writes():
 
 @pytest.mark.slow
 def test_pages_in_any_order_conflict_only_with_what_they_have_read():
-    """The page after "b" ends at "d", and the one after "f" at "h": a page also reads the key that follows it."""
+    """A page also reads the next key, so a page of one key after "b" reads up to "d", and after "f" up to "h"."""
 
     async def test(app):
         for starts, key in product(permutations("bfg"), "acegk"):
@@ -75,7 +75,10 @@ def test_pages_in_any_order_conflict_only_with_what_they_have_read():
 @pytest.mark.parametrize("other_reads", [0, 20])
 @pytest.mark.parametrize("has_writes", [False, True])
 def test_a_page_conflicts_with_each_change_up_to_the_key_that_follows_it(other_reads, has_writes):
-    """The page after "b" has "d", and "f" follows. After many reads the caller judges the changes, and not the node."""
+    """The test reads a page with the key "d", which lies between the keys "b" and "f".
+
+    After many other reads, the caller checks a transaction for conflicts, and not the node.
+    """
 
     async def read(tx, change, runs):
         runs.append(tx)
