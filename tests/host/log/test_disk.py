@@ -286,7 +286,10 @@ def test_the_loop_goes_on_while_the_disk_writes(tmp_path: Path) -> None:
 class Inline(Executor):
     """Does everything at once, in the thread that asks."""
 
+    jobs = 0
+
     def submit(self, work: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        self.jobs += 1
         done: Future[Any] = Future()
         done.set_result(work(*args, **kwargs))
         return done
@@ -294,8 +297,9 @@ class Inline(Executor):
 
 def test_the_writer_works_with_the_executor_that_it_is_given(place: Place) -> None:
     async def run() -> None:
-        log = LogWriter(place.open(), Inline())
+        log = LogWriter(place.open(), executor := Inline())
         await log.write(group(1), Write(1, entries(1, 3)))
+        assert executor.jobs > 0
         await log.close()
 
     complete(run())

@@ -14,6 +14,7 @@ from transport_hosts import (
     Wire,
     alone,
     append,
+    frame_of,
     heartbeat,
     hosts,
     intruder,
@@ -150,16 +151,13 @@ def test_a_bug_in_what_takes_a_note_reaches_the_loop() -> None:
 def test_a_message_that_arrives_byte_by_byte() -> None:
     async def test() -> None:
         async with alone() as one, intruder(one) as wire:
-            expected: list[tuple[int, Message]] = []
-            for term in range(1, 4):
-                wire.send_messages(heartbeat(2, 1, term))
-                expected.append((0, heartbeat(2, 1, term)))
-            for byte in encode_frame(Kind.PING):
+            messages = [heartbeat(2, 1, term) for term in range(1, 4)]
+            for byte in b"".join(map(frame_of, messages)) + encode_frame(Kind.PING):
                 wire.write(bytes((byte,)))
                 await wire.writer.drain()
                 await asyncio.sleep(0)
             assert await wire.frame_of(Kind.PONG) is not None
-            assert one.received == expected
+            assert one.received == [(0, message) for message in messages]
 
     run(test())
 

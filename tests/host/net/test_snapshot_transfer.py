@@ -313,7 +313,10 @@ def test_too_many_at_a_time_wait_or_are_refused() -> None:
                 await until(lambda: two.snapshots == [(0, 1, False)])
                 wire.write(encode_offer(offer_of(3, 1, 0)))
                 assert await wire.frame_of(Kind.TAKEN) == (Kind.TAKEN, b"")
-            two.send(1, two.snap(1, group=1))
+            async with two.transport._transfers.slots:  # as a transfer to another peer does
+                two.send(1, two.snap(1, group=1))
+                await asyncio.sleep(0.1)
+                assert len(two.snapshots) == 1
             await until(lambda: len(two.snapshots) == 2)
             assert two.snapshots[1] == (1, 1, True)
 

@@ -39,6 +39,7 @@ def test_messages_and_snapshots_travel_encrypted(tmp_path: Path, authority: trus
             two.send(0, heartbeat(2, 1))
             await until(lambda: one.received == [(0, heartbeat(2, 1))])
             assert two.received == [(0, snapshot)]
+            await until(lambda: ["node-2"] in [each.certificate_names for each in one.transport._open_ones])
 
     run(test())
 
@@ -144,7 +145,8 @@ def test_names_of_certificates_are_a_matter_of_choice(tmp_path: Path, authority:
 
 def test_whoever_shows_no_certificate_is_refused(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
-        one = Host(1, tls=files(tmp_path, "node-1", authority))
+        limits = Limits(handshake_seconds=600)  # Only the refusal may end the connection, not a timeout.
+        one = Host(1, limits, tls=files(tmp_path, "node-1", authority))
         async with running(one):
             context = ssl.create_default_context()
             context.check_hostname = False

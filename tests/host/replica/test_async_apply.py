@@ -383,6 +383,8 @@ def test_an_exit_in_a_call_fails_the_host_and_is_the_cause():
 
     with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
         error = host.open_group("main", Exiting()).propose(b"x").exception()
+        host._thread.join(30)
+        assert not host._thread.is_alive()
     assert isinstance(error.__cause__, SystemExit)
 
 

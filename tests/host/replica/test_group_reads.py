@@ -153,9 +153,10 @@ def test_the_age_of_a_state_counts_from_the_question() -> None:
 def test_nobody_asks_for_those_who_have_gone() -> None:
     async def scenario() -> None:
         process = Process()
-        process.node.refuses = True
         process.reads.add().cancel()
         process.reads.ask(cast(NodeLike, process.node))
+        assert process.node.asked == []
+        process.node.refuses = True
         reader = process.reads.add()
         process.reads.ask(cast(NodeLike, process.node))
         assert process.reads.why_waiting == "no leader is known; ask again when one is"

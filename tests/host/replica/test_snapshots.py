@@ -325,8 +325,9 @@ def test_closing_gives_up() -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         made = Made(stored_copy(disk, 20), disk, GroupOptions())
-        await close(made.life)
         made.begin()
+        await close(made.life)
+        made.begin()  # One that begins after the close is abandoned, too.
         await close(made.life)
         await asyncio.sleep(1)
         assert not disk.writes
