@@ -1,4 +1,4 @@
-"""`propose`, `propose_conf_change` and `read_index`: what waits, for what, and what ends the waiting (Go's propc)."""
+"""When `propose`, `propose_conf_change` and `read_index` of `pyraft.aio` wait, and which events end the wait."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ def test_proposal_at_a_follower_is_applied_on_all_nodes() -> None:
 
 
 def test_a_forwarded_proposal_never_holds_up_the_messages_behind_it() -> None:
-    """In Go it waits in Step, so the vote that would end the waiting needs another goroutine."""
+    """In etcd raft, a forwarded proposal blocks Step until there is a leader, so votes need another goroutine."""
 
     async def scenario() -> None:
         async with group_of(3) as group:

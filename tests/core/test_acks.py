@@ -1,4 +1,4 @@
-"""What a leader makes of its followers' answers: the three states of a Progress, and the ways between them."""
+"""How a leader handles its followers' responses, and moves each Progress between probe, replicate and snapshot."""
 
 from __future__ import annotations
 
@@ -73,7 +73,6 @@ def test_an_ack_moves_a_follower_from_probe_to_replicate(index: int, progress: s
 
 
 def test_an_ack_of_index_0_moves_a_follower_from_probe_to_replicate() -> None:
-    """The first entry of all is what the follower lacks."""
     node = leader()
     sent = node.step(acked(0, 1))
     assert sent_to(sent) == [(0, 1)]
@@ -105,7 +104,7 @@ def test_an_ack_frees_inflights_up_to_its_index() -> None:
 
 
 def test_an_ack_of_the_last_index_in_probe_advances_match_and_next() -> None:
-    """A leader of an earlier term may have sent it."""
+    """The follower may have received the entry from a leader of an earlier term."""
     node = leader((1,) * 5)
     node.step(acked(6, 2))
     assert (node.progress(2).match, node.progress(2).next) == (6, 7)
@@ -146,7 +145,7 @@ def test_a_rejection_at_or_below_match_is_ignored(index: int) -> None:
 
 @pytest.mark.parametrize("index", [0, 4, 5])
 def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(index: int) -> None:
-    """From a follower whose disk was emptied it would come back at once: only heartbeats keep the two in touch."""
+    """A follower whose disk was wiped would reject an immediate resend again, so heartbeats pace the retries."""
     node = replicating()
     node.raw.report_unreachable(2)
     node.raw.propose(b"x")
@@ -157,7 +156,7 @@ def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(in
 
 
 def test_a_rejection_during_a_snapshot_lowers_next_only_if_not_stale() -> None:
-    """Of the place after the snapshot: the search goes on where the follower says. Of any other: old."""
+    """While a snapshot is pending, a rejection of any index but the snapshot's is stale."""
     node = compacted()
     assert node.step(rejected(9, 2, (0, 1))) == []
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"
@@ -190,7 +189,7 @@ def test_next_probe_index_skips_entries_with_terms_above_the_hint_term(
     hint_term=st.integers(0, 7),
 )
 def test_next_probe_index_never_skips_an_entry_that_may_match(ours: list[int], hint_index: int, hint_term: int) -> None:
-    """What the follower has up to its hint is of at most the hint's term."""
+    """Up to the hinted index, the follower's entries have at most the hinted term."""
     log = RaftLog(storage_of(ConfState((1,)), ours), 1)
     probe = acks.next_probe_index(log, hint_index, hint_term)
     assert probe <= hint_index
@@ -325,7 +324,7 @@ def test_an_ack_below_the_compacted_index_keeps_the_snapshot_pending() -> None:
 
 
 def test_an_ack_below_the_pending_snapshot_but_in_the_log_resumes_replication() -> None:
-    """The log was kept from 5 on; a snapshot at 8 is under way, and another at 6 has arrived."""
+    """The leader's log starts at 5. A snapshot at 8 is in flight, and the follower has received another at 6."""
     node = leader((1,) * 9)
     node.storage.create_snapshot(8, ConfState((1, 2, 3)), b"state")
     node.storage.compact(4)
@@ -350,7 +349,7 @@ def test_a_follower_with_a_pending_snapshot_is_sent_only_heartbeats() -> None:
 
 
 def test_a_removed_leader_commits_with_the_smaller_quorum_on_the_next_ack() -> None:
-    """It does not look at the commit index when it applies its removal, so the next acknowledgement has to."""
+    """A leader does not recompute the commit index when it applies its own removal, so the next ack must."""
     node = leader(conf_state=ConfState((2,), (), (1, 2, 3, 4, 5), (4,)), step_down_on_removal=False)
     follow(node, 2, 3)
     node.raw.propose_conf_change(change())

@@ -1,4 +1,4 @@
-"""What a node says about mistakes that would otherwise pass in silence."""
+"""Warnings and hints that a node gives for usage mistakes that would otherwise go unnoticed."""
 
 import logging
 

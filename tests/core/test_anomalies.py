@@ -1,4 +1,4 @@
-"""The counts of what should not happen, as a value."""
+"""Cloning a node's `Anomalies` counters."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pyraft import Anomalies
 
 
 def test_a_clone_of_the_anomaly_counters_is_equal_and_independent() -> None:
-    """The fields are copied one by one, by hand: none may be forgotten."""
+    """`Anomalies.clone` copies its fields one by one, so a new field is easy to miss."""
     counted = Anomalies(log_loss_suspected="why", foreign_log_suspected="why too", term_jump=True)
     numbers = [field.name for field in fields(Anomalies) if type(getattr(counted, field.name)) is int]
     assert len(numbers) == len(fields(Anomalies)) - 3

@@ -1,4 +1,4 @@
-"""What waits for the application, and answers of the storage threads that come late, twice or not at all."""
+"""The apply quota, and responses of the storage threads that are late, duplicated or missing."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ from raftpb.message import (
 
 
 def test_a_duplicate_apply_response_releases_the_apply_quota_once() -> None:
-    """A second one would let more be handed out than `max_committed_size_per_ready`."""
+    """Releasing a batch twice would let the node hand out more than `max_committed_size_per_ready`."""
     node = _pages(50, 100)
     first, second = (only(work.responses) for work in node.apply_work)
     out = dict(node.raw.export_state().log.handed_out)
@@ -75,7 +75,7 @@ def test_a_reordered_apply_response_releases_only_its_own_apply_quota() -> None:
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0), (1, 0, 0), (0, 0, 1, 1)], ids=str)
 def test_apply_answers_in_any_order_release_the_quota_of_their_own_entries(order: tuple[int, ...]) -> None:
-    """Ten and twenty bytes in two batches. What one answer did not release would be taken for uncommitted for ever."""
+    """Bytes that no apply response releases would count as uncommitted for ever."""
     node = leader(voters=(1, 2, 3), async_storage_writes=True)
     follow(node, 2, 3)
     node.settle()
@@ -96,7 +96,7 @@ def test_apply_answers_in_any_order_release_the_quota_of_their_own_entries(order
 
 
 def test_a_snapshot_releases_the_apply_quota_of_the_entries_it_covers() -> None:
-    """Otherwise these bytes would be out for ever, and applying would stop."""
+    """If entries covered by a snapshot kept their share of the apply quota, applying would stop."""
     node = _pages(50, 100)
     late = [only(work.responses) for work in node.apply_work]
     node.raw.step(snapshot_message(1, Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))))
@@ -189,7 +189,7 @@ class Repeating(RandomCluster):
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
 def test_the_apply_quota_tracks_exactly_the_unacknowledged_batches(setting: str, rebuilt: bool) -> None:
-    """However often it answers, and whatever snapshots come meanwhile."""
+    """The apply thread repeats its responses, and snapshots overtake outstanding batches."""
     seen: list[tuple[bool, bool]] = []
     for seed in range(5):
         cluster = Repeating(setting, seed, rebuilt)
@@ -274,14 +274,14 @@ def test_step_storage_refuses_all_but_responses_of_local_storage_threads(
 
 @pytest.mark.parametrize("answer", [acked(1, 1, from_=1), voted(1, from_=1), voted(1, from_=1, pre=True)])
 def test_step_storage_accepts_self_addressed_responses_on_a_removed_node(answer: Message) -> None:
-    """Its write was under way when its removal was applied; what follows in the same responses must not be lost."""
+    """A write can be in progress when a node applies its own removal. The write's responses must not be lost."""
     node = host(voters=(2, 3), async_storage_writes=True)
     node.raw.step_storage(answer)
     node.raw.step_storage(Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 0))
 
 
 def test_an_apply_response_for_entries_not_yet_returned_in_a_ready_is_ignored() -> None:
-    """Taken, it would count them as applied, and the application would never get them."""
+    """Accepting a premature apply response would mark entries as applied that the application never got."""
     node = host((1, 1, 1), commit=3, async_storage_writes=True, max_committed_size_per_ready=1)
     assert [entry.index for entry in node.begin().committed_entries] == [1]
     for last in (2, 3):
@@ -305,7 +305,7 @@ def test_an_apply_response_for_entries_not_yet_returned_in_a_ready_is_ignored() 
 def test_a_storage_response_from_a_future_term_is_ignored_and_counted(
     make: Callable[[int], Message], term: int
 ) -> None:
-    """Taken, it would raise the term; it answers nothing that was handed out."""
+    """A storage response from a future term answers no write, and accepting it would raise the node's term."""
     node = follower()
     before = node.raw.export_state()
     node.raw.step_storage(make(term))
@@ -324,7 +324,6 @@ def test_step_storage_needs_async_writes() -> None:
 
 
 def test_advance_marks_only_the_entries_of_the_last_ready_as_stable() -> None:
-    """Not for what has come since."""
     node = leader(voters=(1,))
     node.raw.propose(b"a")
     ready = node.begin()
@@ -335,7 +334,7 @@ def test_advance_marks_only_the_entries_of_the_last_ready_as_stable() -> None:
 
 
 def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
-    """It may have been replaced; the next one covers it."""
+    """A new leader may replace entries while they are being written, so only the next write makes them stable."""
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1, 1])))
     node.begin()
@@ -348,7 +347,7 @@ def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
 
 
 def test_a_single_voter_elected_with_pre_vote_ends_with_a_fully_stable_log() -> None:
-    """Messages to itself come first, and they may raise the term; nothing is lost by that."""
+    """A node handles its self-addressed messages first, and they may raise the term before a write is acknowledged."""
     node = host((1,), voters=(1,))
     node.raw.campaign()
     node.settle()

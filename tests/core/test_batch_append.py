@@ -1,4 +1,4 @@
-"""`batch_append`: what is proposed between two Readys goes to a follower in one message, within every limit."""
+"""`batch_append`: proposals between two Readys reach a follower in one message, within the size limits."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_an_append_already_returned_in_a_ready_is_not_extended() -> None:
 
 
 def test_a_heartbeat_between_proposals_ends_the_batch() -> None:
-    """The order of what a follower is sent stays."""
+    """Extending an append that precedes a heartbeat would reorder the follower's messages."""
     node = node_that_batches()
     node.raw.propose(b"a")
     node.raw.tick()
@@ -111,7 +111,7 @@ def _probed_and_answered(**knobs: Any) -> Host:
 
 
 def test_an_append_made_in_probe_is_not_extended() -> None:
-    """It is in no window: the leader died of that where the window had never been used."""
+    """An append made in the probe state has no slot in the inflight window that could be extended."""
     node = _probed_and_answered()
     last = node.last
     node.raw.propose(b"next")
@@ -121,7 +121,7 @@ def test_an_append_made_in_probe_is_not_extended() -> None:
 
 @pytest.mark.parametrize("rounds", [1, 5])
 def test_batching_after_a_probe_does_not_leak_inflight_bytes(rounds: int) -> None:
-    """Where the window had been used, its count of bytes grew for ever, and the follower was starved."""
+    """Leaked inflight bytes would add up until the follower gets no more entries."""
     node = node_that_batches(max_size_per_msg=4096, max_inflight_bytes=8192)
     for _ in range(rounds):
         for _ in range(3):

@@ -1,4 +1,4 @@
-"""Membership changes: error by error, law by law, and any sequence of them against a model."""
+"""Conf changes on a progress tracker: results, errors, and random sequences against a model."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Config.commit_in_votes`: which messages of an election tell the commit index, and what their receiver does."""
+"""`Config.commit_in_votes`: which election messages carry the commit index, and how their receiver uses it."""
 
 from __future__ import annotations
 
@@ -66,8 +66,9 @@ def test_a_pre_vote_without_a_new_matching_commit_changes_neither_commit_nor_ter
 
 
 def test_a_node_that_commits_from_a_pre_vote_adopts_the_term_of_the_sender():
-    """Entry 2, of term 1, was committed in term 3. The leader of term 2 has another there, and must not hear "I have
-    all up to 2" in its term.
+    """Entry 2, of term 1, was committed in term 3.
+
+    The leader of term 2 has a different entry at index 2, and must not get an ack of that index in its own term.
     """
     node = host((1, 1), term=2)
     granted = only(node.step(telling(vote_for(4, (3, 3), pre=True), 1, 2)))

@@ -1,4 +1,4 @@
-"""Every knob: what it is unless given, and what it cannot be."""
+"""The defaults and the validation of `Config` options."""
 
 from __future__ import annotations
 
@@ -147,7 +147,6 @@ def test_an_invalid_option_raises_config_error_naming_the_field(options: dict[st
 
 
 def test_the_validation_tests_cover_every_config_field() -> None:
-    """A new knob is checked like the others."""
     others = {"max_inflight_bytes", "storage", "conf_state", "read_only_option", "random", "logger", "trace_logger"}
     assert {*COUNTS, *SWITCHES, *others} == {field.name for field in dataclasses.fields(Config)}
 

@@ -124,7 +124,7 @@ def test_a_conf_change_is_refused_while_the_last_is_committed_but_unapplied() ->
 
 
 def test_a_new_leader_refuses_conf_changes_until_inherited_entries_are_applied() -> None:
-    """It may hold a change."""
+    """The entries that a leader inherits may include a conf change."""
     node = leader((1, 1), commit=1)
     node.raw.propose_conf_change(change("v4"))
     node.settle()
@@ -158,7 +158,6 @@ def test_leave_joint_is_refused_outside_a_joint_config(transition: ConfChangeTra
 
 
 def test_a_refused_conf_change_alone_does_not_trigger_a_ready() -> None:
-    """The entry in its place is."""
     told = RefusedConfChange(9, "for people")
     node = host()
     fresh = Host(node.config, replace(node.raw.export_state(), refused_conf_changes=(told,)))
@@ -199,7 +198,7 @@ def test_overlapping_conf_changes_are_accepted_with_validation_disabled() -> Non
 
 
 def test_a_conf_change_dropped_for_size_does_not_block_the_next_change() -> None:
-    """In the reference the next one is refused until the log has been applied up to where the first would have been."""
+    """After dropping a conf change, etcd raft refuses the next until the dropped change's index is applied."""
     node = ready_leader(max_uncommitted_entries_size=1)
     node.raw.propose(b"x")
     before = node.raw.export_state()
@@ -283,7 +282,7 @@ def test_applying_an_invalid_conf_change_raises_and_keeps_the_config(
 
 
 def test_applying_the_same_add_voter_change_twice_adds_the_voter_once() -> None:
-    """A node that starts again sees entries again that it has applied already."""
+    """A restarted node may be given entries that it has already applied."""
     node = host(voters=(1, 2))
     node.raw.apply_conf_change(change("v3"))
     node.raw.apply_conf_change(change("v3"))
@@ -342,7 +341,6 @@ def test_shrinking_the_quorum_advances_and_broadcasts_the_commit_index() -> None
 
 
 def test_a_new_member_is_sent_an_append_as_soon_as_the_change_is_applied() -> None:
-    """A new member need not wait for the next proposal."""
     node = ready_leader()
     node.raw.propose_conf_change(change("v4"))
     sent = commit(node)
@@ -363,7 +361,6 @@ def test_the_leader_auto_leaves_a_joint_config() -> None:
 
 
 def test_auto_leave_is_proposed_only_once() -> None:
-    """Applying further entries meanwhile does not propose it again."""
     node = ready_leader()
     node.raw.propose_conf_change(change("v4 r3"))
     node.raw.propose(b"x")

@@ -1,4 +1,4 @@
-"""A node built from an exported state goes on as the one it was taken from; the same history always says the same."""
+"""`export_state` and `from_state`: a rebuilt node behaves like the original, and node output is deterministic."""
 
 from __future__ import annotations
 
@@ -69,7 +69,6 @@ moves = st.lists(
 def test_a_node_rebuilt_from_exported_state_behaves_identically(
     setting: str, seed: int, led: bool, history: list[Move]
 ) -> None:
-    """Every Ready, every refusal and every later export is the same."""
     beginning = [("lead", 0, 11)] if led else []
     assert said(setting, seed, beginning + history, rebuilt=True) == said(setting, seed, beginning + history)
 
@@ -110,7 +109,6 @@ REBUILT = pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itsel
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_rebuilding_nodes_in_long_random_runs_alters_no_output_or_exported_state(setting: str, seed: int) -> None:
-    """Through a long history, whatever is done afterwards to the node, or to one that was built from the export."""
     said = []
     for rebuilt in (False, True):
         cluster = Witness(setting, seed, rebuilt)
@@ -134,7 +132,6 @@ def test_exported_states_are_not_mutated_by_later_steps_of_short_random_runs(
 
 @REBUILT
 def test_batching_does_not_mutate_a_queued_append_in_an_exported_state(rebuilt: bool) -> None:
-    """With `batch_append` it takes on the next entry: the node's message, not the exported one."""
     node = leader(batch_append=True)
     follow(node, 2, 3)
     node.raw.propose(b"first")
@@ -148,7 +145,7 @@ def test_batching_does_not_mutate_a_queued_append_in_an_exported_state(rebuilt: 
 
 @pytest.mark.long
 def test_the_random_histories_vary_every_core_state_field() -> None:
-    """A field that never changes would prove nothing."""
+    """The export tests prove nothing about a `CoreState` field that never changes."""
     first = plain_values(of_a_node_that_lost_its_log())
     untouched = set(first)
     for seed, setting in product(SEEDS, SETTINGS):
@@ -284,7 +281,6 @@ def test_from_state_refuses_a_config_with_a_different_node_id() -> None:
 
 @pytest.mark.long
 def test_node_output_does_not_depend_on_the_hash_seed() -> None:
-    """Two processes that hash differently say the same in the same histories."""
     digests = {digest_with_hash_seed(seed) for seed in ("1", "4711")}
     assert len(digests) == 1
     assert len(digests.pop()) == 64

@@ -1,6 +1,6 @@
-"""Nothing on the path of a message grows with the length of the log or with the age of the node.
+"""The cost of handling a message does not grow with the length of the log or the age of the node.
 
-Measured by what the Storage is asked for, never by the clock.
+Cost is measured in Storage calls, never by the clock.
 """
 
 from __future__ import annotations
@@ -176,7 +176,6 @@ def test_a_long_log_needs_the_same_number_of_storage_reads_as_a_short_log(
 
 
 def test_steady_state_replication_makes_no_storage_reads() -> None:
-    """Of a leader and of a follower: all that they need is still in memory."""
     for life in (_lead_on, _follow_on):
         node = CountingHost(SHORT)
         life(node, 1)

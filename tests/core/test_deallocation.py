@@ -1,6 +1,6 @@
-"""Values are freed however deep they lie in one another: the compiled build once wrote into memory of others there.
+"""Freeing deeply nested values in the compiled build, and the build's patches to the generated C.
 
-CPython's debugging allocator sees that at once, but has to be asked for before the interpreter starts.
+CPython's debug allocator detects memory corruption at once, but must be enabled before the interpreter starts.
 """
 
 from __future__ import annotations
@@ -78,7 +78,6 @@ def test_the_build_strips_trashcan_macros_from_generated_c_idempotently(tmp_path
 
 @pytest.mark.checkout
 def test_unrecognized_generated_deallocators_stop_the_build(tmp_path: Path) -> None:
-    """Rather than let them pass with whatever the compiler has come to do."""
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nSOME_OTHER_CAN(self)\n")
     with pytest.raises(SystemExit, match="take_out_trashcan"):

@@ -1,4 +1,4 @@
-"""What values look like in words: tables of our own, and the laws of quoting."""
+"""The text descriptions of states, entries, messages and Readys, and the quoting of bytes."""
 
 import ast
 import re

@@ -1,4 +1,4 @@
-"""What waits for the disk and for the application, in both modes: batches, answers, and answers that come late."""
+"""The order of persisting, sending and applying, with synchronous and asynchronous storage writes."""
 
 from __future__ import annotations
 
@@ -131,7 +131,6 @@ def test_async_outstanding_committed_entries_stay_within_the_size_limit() -> Non
 
 
 def test_a_full_batch_of_committed_entries_blocks_the_next_until_applied() -> None:
-    """As in the reference: although the limit would leave room for it once a part is acknowledged."""
     node = follower(max_committed_size_per_ready=3 * SIZE)
     node.raw.step(append(1, (0, 0), log_of([1] * 4), 4))
     node.begin()
@@ -183,7 +182,6 @@ def test_a_commit_only_storage_append_carries_no_responses() -> None:
 
 
 def test_an_ack_without_new_entries_still_goes_through_the_append_thread() -> None:
-    """What it promises may still be on its way to the disk."""
     node = follower()
     node.step(append(1, (0, 0), log_of([1])))
     node.raw.step(append(1, (1, 1)))
@@ -249,7 +247,6 @@ def test_a_ready_lists_storage_append_before_storage_apply() -> None:
 
 
 def test_a_storage_append_response_carries_the_last_unstable_index_and_term() -> None:
-    """Each write asks for one while anything is in memory, also where it brings no entries."""
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1, 1])))
     node.begin()
@@ -273,10 +270,6 @@ def test_a_storage_append_response_carries_the_last_unstable_index_and_term() ->
 
 
 def test_a_storage_append_response_of_an_old_term_marks_no_entries_stable() -> None:
-    """The race called ABA: entry 1 of term 1 is written, replaced by one of term 2, and put back by a leader of term 3.
-
-    Until the third write is done the disk may hold the second entry, although an answer names what is in the log.
-    """
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1])))
     node.begin()
@@ -297,7 +290,6 @@ def test_a_storage_append_response_of_an_old_term_marks_no_entries_stable() -> N
 
 
 def test_entries_written_across_a_term_change_become_stable_with_the_next_write() -> None:
-    """The term changes while the entry is written; nothing is written again, yet the next answer tells of it."""
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1])))
     node.begin()
@@ -394,7 +386,6 @@ def test_a_duplicate_storage_response_changes_nothing() -> None:
 
 
 def test_an_apply_answer_that_comes_twice_releases_no_more_quota() -> None:
-    """Found by the simulator: what is released twice is lent to proposals that the limit should have stopped."""
     node = leader(voters=(1, 2, 3), async_storage_writes=True)
     follow(node, 2, 3)
     node.raw.propose(b"x" * 10)

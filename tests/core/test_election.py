@@ -1,4 +1,4 @@
-"""Elections as scenarios: who campaigns, who votes, who wins, and what a lease keeps from happening."""
+"""Elections: campaigns, timeouts, votes, pre-votes and check-quorum."""
 
 from __future__ import annotations
 
@@ -96,7 +96,6 @@ def test_campaign_starts_on_an_eligible_voter_and_otherwise_returns_the_reason(
 
 
 def test_an_unapplied_conf_change_blocks_a_campaign_at_any_apply_batch_size() -> None:
-    """Whatever lies between what is applied and what is committed is looked through, a page at a time."""
     for position, page in ((0, 1), (1, 1), (4, 1), (4, 40), (4, 1000)):
         node = host((1,), commit=1, max_committed_size_per_ready=page)
         node.settle()
@@ -180,7 +179,7 @@ def test_a_candidate_whose_time_is_up_tries_again_in_the_next_term() -> None:
 
 
 def test_a_pre_candidate_resends_pre_votes_on_timeout_without_raising_its_term() -> None:
-    """The clock has gone on: becoming pre-candidate does not wind it up."""
+    """Becoming a pre-candidate does not draw a new election timeout."""
     node = host()
     timeout = node.raw.basic_status().randomized_election_timeout
     node.time_out()
@@ -394,7 +393,7 @@ def test_a_less_complete_log_gets_no_vote(last: tuple[int, int], complete: bool,
 
 
 def test_a_node_at_term_0_sends_no_pre_vote_rejection() -> None:
-    """A refusal carries the term of who refuses; the reference panics for want of one."""
+    """A rejection must carry its sender's term. etcd raft panics if that term is 0."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"founded", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1)))
     node = Host(config_of(1, storage))
@@ -438,7 +437,7 @@ def test_stepping_down_in_a_term_does_not_forget_the_vote() -> None:
 
 @pytest.mark.parametrize("id", [1, 4], ids=["learner", "stranger"])
 def test_a_learner_or_non_member_grants_a_vote_request(id: int) -> None:
-    """It may be a voter without knowing it yet."""
+    """A learner or non-member may have become a voter without knowing it yet."""
     node = host(id=id, voters=(2, 3), learners=(1,))
     assert not only(node.step(vote_for(1, (0, 0), to=id))).reject
 
@@ -583,7 +582,7 @@ def test_with_pre_vote_a_rejoining_node_changes_neither_leader_nor_term() -> Non
 
 
 def test_without_pre_vote_a_partitioned_node_with_a_higher_term_rejoins() -> None:
-    """Its term has run ahead; the answers to the leader's messages tell of it."""
+    """The leader learns the rejoining node's higher term from that node's responses."""
     cluster = Cluster(pre_vote=False)
     cluster.elect(1)
     cluster.isolate(3)
@@ -636,7 +635,7 @@ def test_a_candidate_with_a_longer_log_of_an_older_term_loses() -> None:
 
 
 def test_a_self_vote_persisted_after_a_term_change_is_ignored() -> None:
-    """A Ready may be advanced after its election is over."""
+    """The Ready with a candidate's own vote may be advanced after the election is over."""
     node = host(pre_vote=False)
     node.raw.campaign()
     node.begin()

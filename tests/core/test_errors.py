@@ -1,4 +1,4 @@
-"""The errors: who catches what, what they carry, and that they travel between processes."""
+"""The core's exceptions: their hierarchy, attributes and pickling."""
 
 from __future__ import annotations
 

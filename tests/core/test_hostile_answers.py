@@ -1,4 +1,4 @@
-"""Messages that no healthy group sends, continued: what is noted, answered or ignored."""
+"""Stale or inconsistent peer messages that a node answers, ignores or counts as anomalies."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ from raftpb.message import ConfState, Entry, Message
 
 @pytest.mark.parametrize("hint", [5, 6, 99])
 def test_a_reject_hint_is_capped_at_the_rejected_index(hint: int) -> None:
-    """Raft before 3.5 hints at the end of the follower's log, wherever the refused entry lies."""
+    """Before 3.5, etcd raft hints at the end of the follower's log, wherever the rejected entry lies."""
     node = in_role(LEADER)
     node.step(beat_back(TERM))
     refused = node.progress(2).next - 1
@@ -64,7 +64,7 @@ def test_a_reject_hint_is_capped_at_the_rejected_index(hint: int) -> None:
 
 
 def test_a_reject_hint_above_the_probed_index_moves_the_probe_back_by_one_entry() -> None:
-    """Raft before 3.5, with a tail of another leader's entries: each refusal brings the leader one entry further."""
+    """The follower acts like etcd raft before 3.5, with a long tail of another leader's entries."""
     node = in_role(LEADER)
     node.step(beat_back(TERM))
     sent: list[int] = []
@@ -148,7 +148,7 @@ def test_an_append_commits_at_most_up_to_its_last_entry(entries: int, commit: in
 
 
 def test_an_append_neither_acks_nor_commits_the_log_tail_beyond_its_entries() -> None:
-    """The tail after the entries may be the remains of another leader."""
+    """The follower's entries beyond an append may come from another leader."""
     node = in_role(FOLLOWER)
     answer = only(node.step(append(TERM, (2, 3), log_of([3], 4), commit=5)))
     assert answer.index == 4
@@ -157,7 +157,7 @@ def test_an_append_neither_acks_nor_commits_the_log_tail_beyond_its_entries() ->
 
 @pytest.mark.parametrize("role", ROLES[:3])
 def test_a_heartbeat_commit_beyond_the_log_is_ignored_and_flags_log_loss(role: Role) -> None:
-    """The tail that is here may be an old and different one, for instance of a restored backup."""
+    """The follower's log may have an outdated tail, for instance from a restored backup."""
     node = in_role(role)
     answer = only(node.step(heartbeat(TERM, commit=6)))
     assert answer.type is MSG_HEARTBEAT_RESP
@@ -168,7 +168,6 @@ def test_a_heartbeat_commit_beyond_the_log_is_ignored_and_flags_log_loss(role: R
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("pre", [False, True], ids=["vote", "pre-vote"])
 def test_a_commit_index_beyond_the_log_in_a_vote_request_is_ignored(role: Role, pre: bool) -> None:
-    """A commit index in its request is nobody's word, and no reason for suspicion either."""
     node = in_role(role, check_quorum=False)
     m = vote_for(TERM + 1, (9, 9), pre=pre)
     m.commit = 9
@@ -251,7 +250,7 @@ def test_an_old_snapshot_is_answered_with_the_commit_index(index: int) -> None:
     ],
 )
 def test_an_append_that_contradicts_what_is_committed_is_not_acknowledged(m: Message, named: str) -> None:
-    """The leader would count this node for entries that it does not have."""
+    """An ack would make the leader count the follower for entries that the follower does not have."""
     node = in_role(FOLLOWER)
     assert node.step(m) == []
     status = node.raw.status()
@@ -278,7 +277,7 @@ def test_an_old_append_matching_the_committed_log_is_acknowledged(m: Message) ->
 
 @pytest.mark.parametrize("position", [(2, 2), (1, 3), (1, 9), (3, 3)])
 def test_a_snapshot_that_contradicts_what_is_committed_is_refused(position: tuple[int, int]) -> None:
-    """(term, index). The log would be replaced by that of another history."""
+    """`position` is the (term, index) of a snapshot that would replace the log with a different history."""
     node = in_role(FOLLOWER)
     term, index = position
     error = refuses(node, snapshot_message(TERM, snapshot(index, term)))
@@ -346,7 +345,7 @@ def test_timeout_now_on_an_ineligible_node_is_ignored_and_counted(make: Callable
     ],
 )
 def test_an_impossible_leader_transfer_is_dropped_and_counted(role: Role, target: int) -> None:
-    """Passed on once, it is not passed on again."""
+    """A transfer request that was already forwarded is not forwarded again."""
     node = in_role(role)
     assert node.step(Message(MSG_TRANSFER_LEADER, 1, target, TERM)) == []
     assert node.raw.status().lead_transferee == 0

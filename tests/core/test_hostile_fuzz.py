@@ -1,7 +1,6 @@
-"""Whatever a peer sends, and whatever the application does meanwhile: the node does not fail, and it goes on working.
+"""Fuzzing: a node keeps working after random peer messages mixed with random application calls.
 
-The messages are drawn from a Random: either that of Hypothesis, to have failures made small, or a seeded one, to have
-many.
+The messages are drawn from Hypothesis, which shrinks failures, or from a seeded Random, which yields many more.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whatever a peer sends is refused without a trace, or taken as Raft says: case by case."""
+"""Validation in `step`: invalid peer messages are refused, and unusual but valid ones are accepted."""
 
 from __future__ import annotations
 
@@ -193,7 +193,7 @@ REFUSED = [
 def test_an_invalid_message_is_refused_with_its_reason_in_every_role(
     m: Message, reason: InvalidReason | None, role: Role
 ) -> None:
-    """`reason` None: from a node that is no member, and may just have been removed."""
+    """A `reason` of None marks a message from a non-member, which may just have been removed."""
     error = refuses(in_role(role), m)
     if reason is None:
         assert isinstance(error, PeerNotFoundError)
@@ -243,13 +243,13 @@ def test_step_refuses_storage_responses_and_self_addressed_acks(m: Message, asyn
 
 
 def test_a_plain_int_as_message_type_is_refused() -> None:
-    """The compiled build refuses to make such a message."""
+    """The compiled build already raises when a Message is constructed with an int as its type."""
     with pytest.raises((InvalidMessageError, TypeError), match=r"not a MessageType|MessageType object expected"):
         in_role(FOLLOWER).raw.step(Message(3, 1, 2, TERM))  # type: ignore[arg-type]
 
 
 def test_a_sender_id_beyond_int64_is_refused() -> None:
-    """The compiled build refuses to make such a message, and so does the codec."""
+    """The compiled build and the codec already refuse to construct a Message with an id of 2^63."""
     with pytest.raises((InvalidMessageError, TypeError, OverflowError), match=r"an id of 2\^63|i64"):
         in_role(FOLLOWER).raw.step(heartbeat(TERM, from_=2**63))
 
@@ -323,7 +323,7 @@ def test_undecodable_bytes_are_refused_as_malformed(data: bytes) -> None:
     ],
 )
 def test_a_follower_accepts_a_leader_outside_its_config(m: Message) -> None:
-    """A node that joins, or lags, hears of the members from the leader itself."""
+    """A joining or lagging node learns the current membership from the leader itself."""
     node = in_role(FOLLOWER)
     assert only(node.step(m)).to == 9
     assert (node.term, node.leader) == (TERM + 1, 9)
@@ -336,14 +336,14 @@ def test_a_follower_votes_for_a_candidate_outside_its_config() -> None:
 
 
 def test_a_leader_accepts_its_own_proposal_forwarded_back() -> None:
-    """A stale idea of who leads can send it round in a circle."""
+    """Nodes with a stale view of the leader can forward a proposal in a circle."""
     node = in_role(LEADER)
     node.raw.step(proposal(Entry(data=b"x"), from_=1))
     assert node.last == 7
 
 
 def test_a_leader_accepts_its_own_read_forwarded_back_only_once() -> None:
-    """What comes after is a copy, or from an earlier life of this node, and would answer nobody, or somebody twice."""
+    """A second copy of a forwarded read is a duplicate or predates a restart, so no caller waits for it."""
     node = in_role(FOLLOWER)
     node.raw.read_index(b"r")
     node.settle()
@@ -385,7 +385,7 @@ OF_ANY_TERM: dict[str, Callable[[int], Message]] = {
 @pytest.mark.parametrize("make", OF_ANY_TERM.values(), ids=OF_ANY_TERM)
 @pytest.mark.parametrize("role", ROLES)
 def test_a_term_jump_above_the_limit_is_refused(role: Role, make: Callable[[int], Message]) -> None:
-    """Taken, it would use up the terms: nobody could be elected any more."""
+    """Accepting a huge term could exhaust the term numbers, and then no leader could be elected."""
     node = in_role(role)
     for term in (TERM + 2**32 + 1, LAST_POSITION):
         before = node.raw.status().anomalies.refused_messages
@@ -406,7 +406,6 @@ def test_a_term_jump_at_the_limit_is_accepted() -> None:
 
 @pytest.mark.parametrize("make", [heartbeat, append, lambda term: snapshot_message(term, snapshot())])
 def test_a_node_at_term_0_accepts_terms_only_up_to_the_jump_limit(make: Callable[[int], Message]) -> None:
-    """Whatever term a sane group has come to; one of a later term is none for a newcomer either."""
     newcomer = host(voters=())
     assert newcomer.term == 0
     error = refuses(newcomer, make(2**32 + 1))
@@ -418,7 +417,7 @@ def test_a_node_at_term_0_accepts_terms_only_up_to_the_jump_limit(make: Callable
 
 @pytest.mark.parametrize("context", [b"x", b"7 bytes", b"nine byte", bytes(256)], ids=len)
 def test_a_follower_echoes_any_heartbeat_context(context: bytes) -> None:
-    """A leader of raft up to 3.6 puts a reader's own context into its heartbeats."""
+    """Up to etcd raft 3.6, a leader puts the reader's own context into its heartbeats."""
     node = in_role(FOLLOWER)
     assert only(node.step(heartbeat(TERM, context=context))) == beat_back(TERM, context, from_=1, to=2)
 

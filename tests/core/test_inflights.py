@@ -1,4 +1,4 @@
-"""The window of one follower, against a plain list."""
+"""`Inflights`, the window of a follower's unacknowledged appends, compared with a list model."""
 
 from __future__ import annotations
 

@@ -91,7 +91,7 @@ def test_unbounded_lease_serves_reads_before_any_heartbeat_response() -> None:
 
 @pytest.mark.parametrize("transfers", [False, True], ids=["left alone", "with transfers that fail"])
 def test_isolated_leader_serves_no_read_after_a_new_leader_is_elected(transfers: bool) -> None:
-    """Check-quorum looks but once in an election timeout, and each transfer begins another; the lease just ends."""
+    """The lease must expire by itself: check-quorum runs once per election timeout, and each transfer delays it."""
     cluster = Cluster(read_only_option=LEASES, lease_survives_restart=False)
     old = cluster[1]
     old.raw.campaign()
@@ -110,7 +110,6 @@ def test_isolated_leader_serves_no_read_after_a_new_leader_is_elected(transfers:
 
 
 def test_lease_heartbeat_does_not_count_against_max_pending_reads() -> None:
-    """Found by the simulator: with `max_pending_reads=1`, every read between a heartbeat and its answer was dropped."""
     node = _lessor(max_pending_reads=1)
     node.raw.tick()
     node.settle()
@@ -135,7 +134,7 @@ def test_after_end_lease_only_a_later_heartbeat_begins_a_lease() -> None:
 
 @pytest.mark.parametrize("transfer", ["running", "cancelled", "timed out"])
 def test_end_lease_after_msg_timeout_now_allows_no_new_lease_in_the_term(transfer: str) -> None:
-    """The target may get the order at any time, and its election ignores the promises."""
+    """The target may receive MsgTimeoutNow at any time, and its election overrides the followers' lease promises."""
     node = _lessor()
     node.raw.transfer_leader(3)
     assert of_type(node.settle(), MSG_TIMEOUT_NOW)
@@ -216,7 +215,7 @@ def test_heartbeat_of_an_earlier_term_starts_no_lease_promise() -> None:
 
 @pytest.mark.parametrize("pre_vote", [False, True])
 def test_candidate_steps_down_and_withholds_votes_after_a_heartbeat(pre_vote: bool) -> None:
-    """Following again is not enough: the next message of a later term makes it forget whom it follows."""
+    """Knowing the leader does not protect the lease, since a message of a later term makes a node forget its leader."""
     node = _follower(pre_vote=pre_vote)
     node.time_out()
     node.step(heartbeat(node.term))
@@ -255,7 +254,7 @@ def test_leader_transfer_overrides_the_lease_promise() -> None:
 
 
 def test_stale_pre_vote_is_rejected_with_the_current_term_during_a_lease_promise() -> None:
-    """Nothing is granted by that, and it learns of the term."""
+    """Rejecting a pre-vote breaks no lease promise, and tells the sender the current term."""
     node = _follower()
     node.step(heartbeat(1))
     _later_term(node)
@@ -276,7 +275,7 @@ def test_campaign_returns_lease_promised_until_the_promise_expires() -> None:
 
 @pytest.mark.parametrize("keeps", [False, True])
 def test_promise_lease_option_withholds_votes_even_without_lease_based_reads(keeps: bool) -> None:
-    """A node whose own reads ask a quorum keeps promises if it is told to; it may forget its leader, and still does."""
+    """The promise not to vote must also outlast `forget_leader`."""
     node = host((1, 1), promise_lease=keeps, lease_survives_restart=keeps)
     assert node.raw.campaign() is (CampaignRefusal.LEASE_MAY_RUN if keeps else None)
     node = host((1, 1), promise_lease=keeps, lease_survives_restart=False)

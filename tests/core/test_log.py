@@ -1,4 +1,4 @@
-"""RaftLog, which is half on disk and half in memory, against a plain list."""
+"""`RaftLog` over stored and unstable entries, compared with a list model."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_an_empty_log_ends_at_zero() -> None:
 
 
 def test_log_ignores_stored_entries_beyond_its_last_index() -> None:
-    """Entries that somebody else put there, or that were replaced and not deleted yet."""
+    """A Storage may hold entries from another writer, or entries that were replaced and not yet deleted."""
     storage = stored(1, 1)
     log = log_of(storage)
     storage.append(run(3, 1, 1))
@@ -323,7 +323,6 @@ class CountingList(list[Entry]):
 
 
 def test_steady_state_append_commit_and_apply_make_no_storage_reads() -> None:
-    """Append, write, commit, apply, and answer for the entry before: all from memory."""
     storage = CountingStorage(stored(1))
     log = RaftLog(reader_of(storage), NO_LIMIT)
     log.commit_to(1)

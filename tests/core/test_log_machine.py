@@ -1,4 +1,4 @@
-"""The log against a model: random sequences of what a node does with it."""
+"""`RaftLog` against a model under random operations, and its tracking of applied entries."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_applied_to_accepts_the_same_index_twice() -> None:
 
 
 def test_applied_to_may_skip_entries_that_were_never_handed_out() -> None:
-    """After a snapshot the application is further than it was told."""
+    """After a snapshot, the application is ahead of the entries that it was given."""
     log = log_of(MemoryStorage(), 1, 1, 1, committed=3)
     log.applied_to(2)
     assert (log.applied, log.applying) == (2, 2)
@@ -114,7 +114,6 @@ def test_an_entry_compacted_before_being_applied_raises_invariant_error() -> Non
 
 
 def test_slice_returns_none_when_storage_raises_compacted_error() -> None:
-    """The adapter reads it as None, whatever the Storage."""
     storage = CountingStorage(stored(1, 1, 1))
     log = RaftLog(reader_of(storage), NO_LIMIT)
     storage.memory.compact(2)

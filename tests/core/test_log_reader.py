@@ -1,4 +1,4 @@
-"""How the log reads a Storage of the user's, and what it does not believe."""
+"""The adapter that reads a user's Storage and validates its results."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_storage_adapter_returns_valid_results_and_none_or_unknown_for_missing_d
     ],
 )
 def test_invalid_storage_result_raises_storage_error(question: str, answer: object, text: str) -> None:
-    """In both builds with the same text."""
+    """The error text must be the same in the compiled and the interpreted build."""
     with pytest.raises(StorageError, match=text):
         ASKED[question](adapter(answer))
 

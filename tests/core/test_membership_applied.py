@@ -1,4 +1,4 @@
-"""Membership changes when they are applied: what follows, what is warned of, what snapshots bring along."""
+"""Applying membership changes: leader removal, auto-leave, and warnings about missing `apply_conf_change` calls."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_outgoing_leader_leads_until_the_joint_configuration_is_left() -> None:
 
 
 def test_removed_leader_leads_but_drops_proposals_without_step_down_on_removal() -> None:
-    """As in the reference: it leads on, counts itself no more, and takes no proposals."""
+    """etcd raft also lets a removed leader keep leading, without counting it toward the quorum."""
     node = ready_leader(step_down_on_removal=False)
     node.raw.propose(b"x")
     node.raw.propose_conf_change(change("r1"))
@@ -73,7 +73,6 @@ def test_removed_leader_leads_but_drops_proposals_without_step_down_on_removal()
 
 
 def test_removed_leader_commits_entries_acknowledged_before_its_removal() -> None:
-    """Their acknowledgements may come again only for an index that is committed already."""
     node = ready_leader(1, 2, 3, 4, step_down_on_removal=False)
     node.raw.propose_conf_change(change("r1"))
     node.raw.propose(b"x")
@@ -111,7 +110,7 @@ def test_removed_leader_does_not_count_its_own_ack_toward_commit() -> None:
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
-    """The leader refuses it. Committed, it would fail on every node, and at each restart again."""
+    """Once committed, a change that removes all voters would fail on every node, and again at each restart."""
     cluster = Cluster((1,), (2,))
     cluster.elect(1)
     cluster.change(1, change("r1"))
@@ -150,7 +149,7 @@ def test_leader_refuses_a_conf_change_that_removes_all_voters_or_reenters_joint(
 
 
 def test_nodes_skip_an_invalid_change_committed_with_validation_disabled() -> None:
-    """As from a leader of an older version: `apply_conf_change` refuses it, the configuration stays, the node lives."""
+    """A leader of an older version can also commit an invalid conf change."""
     cluster = Cluster((1,), (2,), disable_conf_change_validation=True)
     cluster.elect(1)
     cluster.change(1, change("r1"))
@@ -212,7 +211,6 @@ def test_a_demoted_voter_stops_campaigning() -> None:
 def test_all_members_agree_on_the_configuration_after_random_conf_changes(
     script: list[tuple[list[str], ConfChangeTransition]],
 ) -> None:
-    """Whatever is asked for: refused, impossible or applied, everybody who is left agrees and goes on."""
     cluster = Cluster((1, 2, 3), (4,))
     cluster.elect(1)
     for steps, transition in script:
@@ -266,7 +264,7 @@ def _to_another(cluster: Cluster) -> None:
 def test_retry_auto_leave_leaves_the_joint_configuration_after_a_failed_transfer(
     retry: bool, end: Callable[[Cluster], object]
 ) -> None:
-    """Nobody writes anything, so nothing else is applied that would bring the next attempt."""
+    """The cluster is idle, so no applied entry triggers another attempt to leave the joint configuration."""
     cluster = _joint_during_a_transfer(retry_auto_leave=retry)
     end(cluster)
     cluster.tick(30)
@@ -275,7 +273,7 @@ def test_retry_auto_leave_leaves_the_joint_configuration_after_a_failed_transfer
 
 
 def test_next_leader_leaves_the_joint_configuration_after_a_crash_in_a_transfer() -> None:
-    """The first one crashes before it has given the transfer up; the next has applied the change already."""
+    """The first leader crashes in mid-transfer. The next leader has already applied the joint configuration."""
     cluster = _joint_during_a_transfer()
     assert cluster[2].raw.status().config.is_joint()
     cluster.restart(1)
@@ -302,7 +300,7 @@ def test_auto_leave_is_not_proposed_during_a_leader_transfer() -> None:
 
 
 def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
-    """The attempt is under way for many ticks: nobody answers."""
+    """The leader is isolated, so its entry to leave the joint configuration stays uncommitted for many ticks."""
     cluster = _joint_during_a_transfer(check_quorum=False)
     cluster.isolate(1)
     cluster.tick(40, 1)
@@ -315,7 +313,7 @@ def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
 
 
 def test_manual_leave_dropped_for_its_size_does_not_block_auto_leave() -> None:
-    """Its context makes it too large while something waits. The leader's own has no payload and always fits."""
+    """A manual leave's context exceeds the uncommitted size limit. The automatic leave is empty and always fits."""
     cluster = _joint_during_a_transfer(max_uncommitted_entries_size=1)
     cluster[1].raw.transfer_leader(1)
     cluster[1].raw.propose(b"x")
@@ -391,7 +389,7 @@ def test_extra_apply_conf_change_call_does_not_hide_a_later_missing_call(asynchr
 
 
 def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> None:
-    """Two batches of one change each are with the apply thread, which answers late and then twice."""
+    """The apply thread holds two batches with one conf change each, and responds to each late and twice."""
     logger = _Warnings()
     node = ready_leader(
         logger=logger,
@@ -419,7 +417,7 @@ def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> 
 @BOTH_MODES
 @pytest.mark.parametrize("durable", [False, True], ids=["waits", "durable"])
 def test_skipping_a_conf_change_covered_by_a_snapshot_logs_no_warning(asynchronous: bool, durable: bool) -> None:
-    """It is part of the snapshot: nothing is lost, and an application that knows of the snapshot skips the entry."""
+    """An application may skip a conf change that a snapshot already includes."""
     logger = _Warnings()
     node = host((1,), commit=1, logger=logger, async_storage_writes=asynchronous)
     node.settle()

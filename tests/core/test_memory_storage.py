@@ -1,4 +1,4 @@
-"""MemoryStorage, against a dict of entries; and each way to ask it for what it cannot do."""
+"""`MemoryStorage`, compared with a dict of entries, and its errors for invalid calls."""
 
 from __future__ import annotations
 

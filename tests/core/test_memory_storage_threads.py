@@ -1,4 +1,7 @@
-"""Each call of a MemoryStorage is atomic, and its lock is invisible. Compiled code has no lines to switch at."""
+"""Thread safety of `MemoryStorage`: each call is atomic, and callers never notice the lock.
+
+Compiled code has no Python lines at which a test could switch threads.
+"""
 
 import copy
 import pickle

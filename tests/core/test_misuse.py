@@ -297,7 +297,7 @@ def test_conf_change_calls_reject_wrong_types_and_negative_node_ids(
 
 
 def test_conf_change_with_a_node_id_over_63_bits_is_rejected() -> None:
-    """Compiled, such a value cannot even be made: no native integer holds it, which mypyc calls a wrong type."""
+    """The compiled build already raises when a ConfChange is constructed with an id beyond int64."""
     made = leading()
     for call in (made.raw.propose_conf_change, made.raw.apply_conf_change):
         with pytest.raises((ConfChangeError, OverflowError, TypeError)):
@@ -322,7 +322,7 @@ _NUMBERS = ("a node", "a node in a list", "an id")
 @pytest.mark.parametrize("name", MISTYPED)
 @pytest.mark.parametrize("scene", [leading, follower])
 def test_conf_change_with_a_mistyped_field_raises_type_error(scene: Make, name: str, what: Any) -> None:
-    """Compiled, most of these values cannot even be made; the error is of the same type."""
+    """The compiled build raises most of the TypeErrors earlier, when the conf change is constructed."""
     if what == 7 and name in _NUMBERS:
         what = "7"
     made = scene()

@@ -1,4 +1,4 @@
-"""Misuse, continued: reads, transfers, reports and storage answers with arguments of a wrong type or value."""
+"""Reads, transfers, reports and storage responses with arguments of a wrong type or value."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_applying_an_invalid_conf_change_raises_and_changes_nothing(make: Make, 
 
 
 def test_conf_change_covered_by_a_snapshot_does_not_alter_the_configuration() -> None:
-    """It was handed out before the snapshot came; the storage thread that applies it is slow."""
+    """A slow apply thread receives a conf change before a snapshot arrives, and applies the change afterwards."""
     made = host(async_storage_writes=True)
     added = Entry(ENTRY_CONF_CHANGE, 1, 1, encode_conf_change(ConfChange(ADD_LEARNER_NODE, 4)))
     made.raw.step(append(1, entries=[added], commit=1))
@@ -161,7 +161,7 @@ def test_refused_leader_transfer_returns_the_reason_and_changes_nothing(
     "make", [leading, leaderless, follower, candidate], ids=["leader", "leaderless", "follower", "candidate"]
 )
 def test_transfer_leader_rejects_a_non_integer_id(make: Make, target: Any) -> None:
-    """A follower would put it into a message."""
+    """A follower would put an unchecked target id into the message that it forwards."""
     unchanged(
         make(), lambda made: made.raw.transfer_leader(target), TypeError, told(rf"^id is {target!r}; expected the id")
     )
@@ -391,7 +391,7 @@ def test_learner_can_be_proposed_with_conf_change_v1_or_v2() -> None:
 
 
 def test_step_does_not_mutate_the_message() -> None:
-    """The same value may be stepped on two nodes."""
+    """The same Message object may be stepped on two nodes."""
     one, other = host(), host()
     m = append(1, entries=[Entry(ENTRY_NORMAL, 1, 1)])
     assert one.step(m) == other.step(m) == [Message(MSG_APP_RESP, 2, 1, 1, 0, 1)]

@@ -1,4 +1,4 @@
-"""What stops a node for good, that it then says nothing more, and that nobody calls it from within itself."""
+"""Errors that stop a RawNode permanently, its behaviour afterwards, and the refusal of reentrant calls."""
 
 from __future__ import annotations
 
@@ -292,7 +292,7 @@ def fails_during(call: str, error: BaseException) -> Callable[[str], None]:
 def test_exception_from_storage_logger_or_random_stops_the_node(
     scene: Scene, during: str, call: Callable[[TroubledHost], object], error: BaseException
 ) -> None:
-    """The first call raises what happened, every later one that the node has failed; the status goes on telling."""
+    """The failing call raises the original error, and later calls raise NodeFailedError. `status` keeps working."""
     made = scene()
     made.trouble.happens = fails_during(during, error)
     with pytest.raises(type(error)) as raised:
@@ -313,13 +313,13 @@ def check_dead(node: RawNode, cause: BaseException) -> None:
 
 
 def test_failure_cases_cover_every_raw_node_method_that_can_fail() -> None:
-    """The others ask no collaborator."""
+    """The methods in `cannot_fail` call no storage, logger or random source."""
     cannot_fail = {"has_ready", "applied_state", "export_state", "end_lease"}
     assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - cannot_fail
 
 
 def test_invariant_error_stops_the_node() -> None:
-    """Here a Storage that was compacted beyond what is applied."""
+    """The Storage is compacted beyond the applied index to break an invariant."""
     made = restarted()
     made.memory.compact(2)
     with pytest.raises(InvariantError, match="compacted before it was handed out") as raised:
@@ -346,7 +346,7 @@ def test_a_snapshot_that_does_not_cover_what_is_compacted_stops_the_node() -> No
 
 
 def test_failed_node_does_not_release_its_queued_messages() -> None:
-    """What it promises may not be so."""
+    """A failed node's queued responses may promise state that was never persisted."""
     made = restarted()
     made.raw.step(vote_for(9, (3, 6)))
     assert len(made.raw.export_state().msgs_after_append) == 1
@@ -451,7 +451,7 @@ def reenter(made: TroubledHost, during: str, met: list[RaftError]) -> None:
 def test_calls_from_within_a_callback_are_refused(
     scene: Scene, during: str, call: Callable[[TroubledHost], object]
 ) -> None:
-    """The node goes on as if they had not been made."""
+    """A node that refused reentrant calls must end in the same state as a node that received none."""
     made, other = scene(), scene()
     met: list[RaftError] = []
     reenter(made, during, met)
@@ -473,7 +473,7 @@ def memory_of(made: TroubledHost) -> CoreState:
 
 @pytest.mark.parametrize("during", ["entries", "log"], ids=["a Storage", "a logger"])
 def test_uncaught_reentrancy_error_in_a_callback_stops_the_node(during: str) -> None:
-    """The call that it was part of ended in the middle."""
+    """An exception from a callback leaves the outer RawNode call half done."""
     made = restarted()
 
     def happens(call: str) -> None:

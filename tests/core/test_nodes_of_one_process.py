@@ -43,7 +43,6 @@ class NearGroup(Group):
 @MODES
 @pytest.mark.parametrize("count", [3, 4, 10])
 def test_writes_replicate_in_order_over_mixed_direct_and_channel_delivery(count: int, is_async: bool) -> None:
-    """What one node sends as lists and the others are given directly arrives once, and in order."""
     group = NearGroup(count, is_async=is_async)
     leader = group.apps[1]
     assert sorted(leader.asked) == list(range(2, count + 1))

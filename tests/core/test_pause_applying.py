@@ -1,4 +1,4 @@
-"""A state that another thread uses rests: the node goes on, and applies later what has come meanwhile."""
+"""`pause_applying` and `resume_applying`: a node keeps replicating while paused, and applies the backlog later."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from raftpb.message import SnapshotMetadata
 
 
 def test_paused_follower_keeps_appending_and_applies_after_resume() -> None:
-    """A write arrives, is acknowledged, and is applied later; with it comes what waits for it."""
     group = Group(is_async=True)
     group.driven[2].pause_applying()
     group.write(b"a")
@@ -54,7 +53,7 @@ def test_batches_queued_during_a_pause_are_applied_in_one_call_if_joining_is_ena
 
 
 def test_after_a_pause_reads_are_answered_before_more_is_applied() -> None:
-    """An application that pauses in each `apply` would otherwise starve them."""
+    """If applying came first, an application that pauses in each `apply` would starve its reads."""
     group = Group(is_async=True)
     group.driven[2].pause_applying()
     group.nodes[2].read_index(b"early")
@@ -80,7 +79,7 @@ def test_pause_also_delays_persisting_without_async_writes() -> None:
 
 @MODES
 def test_snapshot_is_not_written_or_restored_while_applying_is_paused(is_async: bool) -> None:
-    """The entries before it are applied first."""
+    """Entries that precede a snapshot must be applied before the snapshot is restored."""
     lone = Lone(DurableApp(), is_async=is_async)
     lone.app.is_slow = not is_async
     lone.append(b"a", commit=2)

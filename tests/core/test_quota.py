@@ -1,4 +1,4 @@
-"""How much a leader takes on, against plain sums."""
+"""`UncommittedQuota`, the leader's limit on uncommitted bytes, compared with plain sums."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_admit_refuses_a_payload_over_the_limit_unless_first_or_empty(taken: int
 
 
 def test_releasing_more_than_was_admitted_clamps_the_size_to_zero() -> None:
-    """What is applied may have been appended under another leader."""
+    """Applied entries may have been appended under another leader, and so never counted against the quota."""
     quota = UncommittedQuota(10)
     quota.admit(4)
     quota.release(3)

@@ -1,4 +1,4 @@
-"""The contract of Ready and advance: what is told when, what has to be synced, and what a restart finds."""
+"""`RawNode`: the contents of a Ready, `must_sync`, `advance`, bootstrap, restart and status."""
 
 from __future__ import annotations
 
@@ -170,7 +170,7 @@ def test_ready_omits_a_soft_state_that_changed_and_changed_back() -> None:
 
 
 def test_ready_lists_heartbeat_responses_before_append_responses() -> None:
-    """First those that promise nothing, then those that do, each in the order in which they arose."""
+    """Messages that need no persisted state come first in a Ready. Each kind keeps its own order."""
     node = follower()
     node.raw.step(append(1, (1, 2), log_of([1], 3)))
     node.raw.step(heartbeat(1))
@@ -251,7 +251,7 @@ def test_ready_of_an_idle_node_is_empty_and_can_be_advanced() -> None:
 
 
 def test_bootstrap_commits_one_conf_change_per_peer_and_sets_the_voters() -> None:
-    """Every founding member finds the others in its log, and acts on them before they are applied."""
+    """The bootstrap peers become voters before their conf changes are applied."""
     node = Host(config_of(1, MemoryStorage()))
     node.raw.bootstrap([Peer(1, b"at one"), Peer(2), Peer(3)])
     assert str(node.raw.status().config) == "voters=(1 2 3)"
@@ -282,7 +282,6 @@ def test_bootstrapped_peers_elect_a_leader_and_apply_a_proposal(async_storage_wr
 
 
 def test_first_leader_after_bootstrap_can_change_membership_at_once() -> None:
-    """What came before it is applied already."""
     cluster = Cluster()
     for id in (1, 2, 3):
         cluster.hosts[id] = Host(config_of(id, MemoryStorage()))
@@ -316,7 +315,7 @@ def test_restart_does_not_redeliver_entries_up_to_the_applied_index() -> None:
 
 @pytest.mark.parametrize("commit", [2, 3, 4], ids=["commit index behind it", "at it", "after it"])
 def test_restart_applies_only_entries_after_the_snapshot_even_if_older_entries_remain(commit: int) -> None:
-    """The configuration is that of the snapshot: changes before it must not be made once more."""
+    """Conf changes before the snapshot are part of its configuration, and must not be applied again."""
     node = host((1,) * 5, voters=(1,), commit=commit)
     node.storage.create_snapshot(3, ConfState((1, 2)), b"state")
     node.storage.compact(1)

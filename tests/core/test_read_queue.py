@@ -1,4 +1,4 @@
-"""Reads that wait for a quorum, against a plain list."""
+"""`ReadQueue`, which holds reads until a quorum confirms them, compared with a list model."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_releasing_an_already_released_position_returns_no_reads() -> None:
 
 
 def test_releasing_beyond_the_last_position_returns_all_reads() -> None:
-    """Without voters, nobody's confirmation is missing."""
+    """A configuration without voters confirms every read position."""
     queue = asked(b"a")
     assert contexts(queue.release(2**62)) == [b"a"]
     assert queue.last == 1
@@ -67,7 +67,7 @@ def test_released_read_keeps_its_sender_context_and_index() -> None:
 
 @given(st.lists(st.one_of(st.none(), st.integers(0, 30)), max_size=40))
 def test_add_and_release_match_a_list_model(calls: list[int | None]) -> None:
-    """None asks, a number releases up to there."""
+    """In `calls`, None adds a read, and a number releases the reads up to that position."""
     queue = ReadQueue()
     added: list[bytes] = []
     released = 0

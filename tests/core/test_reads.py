@@ -1,4 +1,4 @@
-"""Linearizable reads: on the leader by a quorum or a lease, through a follower, put off, given up."""
+"""Linearizable reads: confirmed by a quorum or a lease, forwarded by a follower, postponed or aborted."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_read_index_includes_committed_but_unapplied_entries() -> None:
 
 
 def test_a_heartbeat_quorum_for_one_read_also_releases_all_earlier_reads() -> None:
-    """Reads are numbered; what was lost on the way needs no repetition."""
+    """Reads are numbered, so a lost heartbeat need not be repeated."""
     node = ready_leader()
     for context in (b"a", b"b", b"c"):
         node.raw.read_index(context)
@@ -111,7 +111,7 @@ def test_a_heartbeat_quorum_for_one_read_also_releases_all_earlier_reads() -> No
 
 
 def test_read_with_a_repeated_context_needs_its_own_confirmation() -> None:
-    """As in the reference since 3.7: it is another read, and an earlier confirmation does not answer it."""
+    """Since 3.7, etcd raft also treats a read with a repeated context as a new read."""
     node = ready_leader()
     node.raw.read_index(b"r")
     node.settle()
@@ -159,7 +159,7 @@ def test_read_in_a_joint_configuration_needs_a_heartbeat_quorum_of_both_halves()
 
 
 def test_heartbeats_carry_the_latest_read_number_while_reads_wait() -> None:
-    """So that a lost heartbeat loses no read."""
+    """Each periodic heartbeat repeats the read number, so that a lost heartbeat loses no read."""
     node = ready_leader()
     assert contexts(node.tick()) == [(2, b""), (3, b"")]
     node.raw.read_index(b"a")
@@ -190,7 +190,7 @@ def test_heartbeat_response_triggers_msg_app_before_msg_read_index_resp() -> Non
 
 @given(data=st.data())
 def test_reads_are_answered_once_in_order_and_never_early(data: st.DataObject) -> None:
-    """Against a plain model: a read is answered when two of three have confirmed its number."""
+    """In the model, a read is answered once two of three voters have confirmed its number."""
     node = ready_leader()
     reads = 0
     confirmed = {2: 0, 3: 0}
@@ -213,7 +213,7 @@ def test_reads_are_answered_once_in_order_and_never_early(data: st.DataObject) -
 
 
 def test_reads_wait_for_the_first_commit_of_the_term() -> None:
-    """Only then does a leader know what is committed."""
+    """A leader knows the true commit index only after it commits an entry of its own term."""
     node = leader((1, 1), commit=1)
     node.raw.read_index(b"a")
     node.step(asked(b"b", 3))
@@ -284,7 +284,7 @@ def test_follower_accepts_one_read_response_per_request_with_the_same_context() 
 
 
 def test_follower_accepts_a_read_response_after_forget_leader() -> None:
-    """It was given by the leader of this term."""
+    """A read response stays valid because it comes from the leader of the current term."""
     node = host(term=3)
     node.step(heartbeat(3))
     node.raw.read_index(b"r")
@@ -373,7 +373,7 @@ def test_unconfirmed_read_is_aborted_when_the_leader_loses_its_quorum_and_steps_
 
 
 def test_an_aborted_read_alone_does_not_trigger_a_ready() -> None:
-    """What aborts it is one; as in the reference, which does not tell of it."""
+    """The event that aborts a read triggers a Ready by itself. etcd raft does not report aborted reads."""
     node = host()
     told = AbortedRead(b"r", ROLE_CHANGED)
     node = Host(node.config, replace(node.raw.export_state(), aborted_reads=(told,)))
@@ -385,7 +385,6 @@ def test_an_aborted_read_alone_does_not_trigger_a_ready() -> None:
 
 
 def test_read_numbers_restart_each_term_and_old_confirmations_are_ignored() -> None:
-    """A confirmation of the earlier one, in another term, confirms nothing."""
     node = ready_leader()
     node.raw.read_index(b"a")
     node.settle()
@@ -402,7 +401,6 @@ def test_read_numbers_restart_each_term_and_old_confirmations_are_ignored() -> N
 
 
 def test_confirmed_read_is_still_delivered_after_the_leader_steps_down() -> None:
-    """They were confirmed in time."""
     node = ready_leader()
     node.raw.read_index(b"r")
     node.settle()
@@ -424,7 +422,7 @@ def test_single_voter_answers_a_read_without_heartbeat_responses() -> None:
 
 @pytest.mark.parametrize("learners", [(), (2,)], ids=["alone", "with a learner that is down"])
 def test_single_voter_with_a_lease_accumulates_no_pending_reads(learners: tuple[int, ...]) -> None:
-    """Nobody answers its heartbeats, and nothing waits for that."""
+    """No other voter answers a single voter's heartbeats, so its lease must not wait for responses."""
     node = leader(
         voters=(1,),
         learners=learners,
@@ -440,7 +438,7 @@ def test_single_voter_with_a_lease_accumulates_no_pending_reads(learners: tuple[
 
 
 def test_sole_voter_of_a_joint_configuration_answers_a_read_at_once() -> None:
-    """The learner that joins may not run yet."""
+    """A read must not depend on the joining learner, which may not be running yet."""
     node = leader(conf_state=ConfState((1,), (2,), (1,)))
     node.settle()
     node.raw.read_index(b"r")
@@ -462,7 +460,6 @@ def test_removed_leader_needs_the_remaining_voter_to_confirm_a_read() -> None:
 
 
 def test_removing_a_voter_does_not_release_an_unconfirmed_read() -> None:
-    """The next heartbeat answer does."""
     node = leader(voters=(1, 2, 3))
     follow(node, 2)
     node.raw.propose_conf_change(change("r3"))
@@ -537,7 +534,7 @@ def test_a_read_that_waits_is_answered_when_its_leader_is_the_only_voter_left(on
 
 
 def test_earlier_confirmations_release_a_read_when_the_quorum_shrinks() -> None:
-    """Of five voters two have confirmed it; of the three that are left they are a quorum."""
+    """Two of five voters confirm a read. The same two are a quorum of the three voters that remain."""
     node = leader(voters=(1, 2, 3, 4, 5))
     node.step(*[acked(node.last, node.term, from_=id) for id in (2, 3)])
     node.raw.propose_conf_change(change("r4 r5"))
@@ -562,9 +559,7 @@ def test_earlier_confirmations_release_a_read_when_the_quorum_shrinks() -> None:
     ],
 )
 def test_removed_leader_aborts_a_pending_read_only_when_stepping_down(steps_down: bool, on: bool) -> None:
-    """Of five voters 2 alone is left, and has confirmed it before. A leader that steps down says that it will not be
-    answered.
-    """
+    """Of five voters only node 2 remains, which has already confirmed the pending read."""
     node = leader(voters=(1, 2, 3, 4, 5), step_down_on_removal=steps_down, recheck_reads=on)
     follow(node, 2, 3)
     for wanted in (change("r1 r3 r4 r5", ConfChangeTransition.ConfChangeTransitionJointExplicit), None):
@@ -586,7 +581,7 @@ def test_removed_leader_aborts_a_pending_read_only_when_stepping_down(steps_down
 
 @pytest.mark.parametrize("on", [True, False], ids=["answered", "as in the reference"])
 def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> None:
-    """2 asked, and its own answer to the heartbeat is lost. It hears although it is no member any more."""
+    """Node 2 forwards a read, its heartbeat response is lost, and then its removal commits."""
     node = leader(voters=(1, 2), recheck_reads=on)
     node.step(acked(node.last, node.term))
     node.raw.propose_conf_change(change("r2"))
@@ -597,7 +592,7 @@ def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> Non
 
 
 def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> None:
-    """Of four voters 1 and 2 have answered a round of heartbeats. Without 4, who is demoted, they are a quorum."""
+    """Two of four voters have confirmed a heartbeat round. They become a quorum once node 4 is demoted."""
     node = leader(voters=(1, 2, 3, 4), read_only_option=LEASE_BASED, lease_survives_restart=False)
     follow(node, 2, 3)
     node.raw.propose_conf_change(change("l4"))
@@ -615,7 +610,6 @@ def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> 
 
 
 def test_postponed_read_is_answered_once_a_voter_removal_allows_the_terms_first_commit() -> None:
-    """The first commit of the term follows from the removal of who did not answer."""
     node = host((1, 1), voters=(1, 2), commit=1, pre_vote=False)
     node.storage.append([Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("r2")))])
     node = node.restart()

@@ -1,4 +1,4 @@
-"""ReadyLoop: the duties of a node are done in the right order, none in vain, and nothing is forgotten."""
+"""`ReadyLoop`: the order of its callbacks, and its handling of writes, reads, snapshots and failures."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_finishing_a_log_write_twice_leaves_the_node_idle() -> None:
 
 
 def test_proposals_are_applied_when_the_application_persists_to_its_own_storage() -> None:
-    """Without a MemoryStorage the duty writes where the node reads."""
+    """The loop is given no log, so the `persist` callback writes to the Storage that the node reads."""
     log = MemoryStorage()
 
     class Own(App):
@@ -345,7 +345,7 @@ def test_a_read_waits_until_its_index_is_applied() -> None:
 
 
 def test_read_waiting_for_a_snapshot_is_answered_once_the_snapshot_is_durable() -> None:
-    """The next Ready may be long in coming."""
+    """A read must not wait for the next Ready, which may come much later."""
     lone = Lone(DurableApp(), is_async=True)
     lone.append()
     lone.loop.run()
@@ -448,7 +448,7 @@ def test_make_snapshot_copies_mutable_data_for_a_custom_log(view) -> None:
 
 
 def test_snapshot_is_sent_over_the_existing_channel() -> None:
-    """Another one might be another connection, and the order between the two would be lost."""
+    """A second channel could be a second connection, which would lose the order of the peer's messages."""
     group = Group()
     away = group.nodes.pop(3)
     group.write(b"a")
@@ -532,7 +532,7 @@ class Choosy(DurableApp):
 
 
 def test_response_to_a_peer_without_a_channel_is_dropped() -> None:
-    """A node that was removed, and does not know it, gets an answer that is dropped."""
+    """Node 99 stands for a removed node that does not know of its removal."""
     lone = Lone(Choosy())
     lone.append(b"a")
     lone.driven.receive([Message(MessageType.MsgPreVote, 1, 99, 1, 1, 1)])
@@ -541,7 +541,7 @@ def test_response_to_a_peer_without_a_channel_is_dropped() -> None:
 
 
 def test_error_while_sending_after_a_write_fails_the_node() -> None:
-    """It rested when the write ended; sending raises before the node is called again."""
+    """The node is idle when its write finishes, so the send raises outside any call to the node."""
 
     class Broken(DurableApp):
         def channel(self, to: int) -> Callable[[list[Message]], object]:
@@ -598,7 +598,7 @@ class FullDisk(NullLogger):
 
 @pytest.mark.slow
 def test_other_nodes_keep_ticking_after_a_node_fails_in_tick() -> None:
-    """The reason comes from `run`."""
+    """An error during `ReadyLoop.tick` is raised by the next `run`."""
     loop = ReadyLoop()
     loop.add(RawNode(config_of(1, OwnStorage(), logger=FullDisk())), None, DurableApp())
     other = MemoryStorage()

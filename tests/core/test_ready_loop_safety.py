@@ -1,4 +1,4 @@
-"""ReadyLoop: what an application decides must not harm its group."""
+"""`ReadyLoop` keeps an application's callbacks from breaking the safety or progress of its group."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftpb import (
 
 
 def test_application_cannot_reject_the_leave_joint_conf_change() -> None:
-    """An application that knows its own changes alone did, and the leader proposed it again and again, for ever."""
+    """If the application could reject leaving a joint configuration, the leader would propose it again for ever."""
 
     class Strict(App):
         def allows_change(self, entry: Entry) -> bool:
@@ -31,7 +31,7 @@ def test_application_cannot_reject_the_leave_joint_conf_change() -> None:
 
 
 def test_a_new_term_is_synced_with_asynchronous_writes() -> None:
-    """What is written in it later may leave its hard state out."""
+    """Later writes in the same term may omit the hard state, so the write with the new term must be synced."""
     lone = Lone(DurableApp(), is_async=True)
     lone.app.is_slow = True
     lone.node.step(Message(MessageType.MsgHeartbeat, 1, 2, 5))

@@ -1,4 +1,4 @@
-"""Entries and commit indices from the leader to the followers, seen from both sides."""
+"""Replication of entries and commit indexes, on the leader and on its followers."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_follower_accepts_a_matching_append_and_rejects_others_with_a_hint(
     log: list[int],
     answer: tuple[int, bool, int, int],
 ) -> None:
-    """`answer`: index, reject, hint index, hint term."""
+    """`answer` is the expected MsgAppResp as (index, reject, hint index, hint term)."""
     node = host(terms, term=5, commit=commit)
     m = only(node.step(append(5, prev, log_of(entries, prev[1] + 1))))
     index, reject, hint, hint_term = answer
@@ -72,7 +72,7 @@ def test_follower_accepts_a_matching_append_and_rejects_others_with_a_hint(
 
 @pytest.mark.parametrize("commit", [0, 3], ids=["acknowledged", "committed"])
 def test_stale_append_does_not_truncate_the_log_or_lower_the_commit_index(commit: int) -> None:
-    """Messages may be delayed and repeated; what a later one brought stays."""
+    """The network may delay and duplicate appends."""
     node = host(term=1)
     early = append(1, (0, 0), log_of([1]), commit=0)
     late = append(1, (1, 1), log_of([1, 1], 2), commit=commit)
@@ -88,7 +88,6 @@ def test_entries_already_in_the_log_are_not_written_again() -> None:
 
 
 def test_heartbeat_response_precedes_an_append_response_that_needs_a_sync() -> None:
-    """Whatever came first: the answer that promises nothing goes first."""
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1])))
     node.raw.step(heartbeat(1))
@@ -170,7 +169,7 @@ def test_a_joint_configuration_commits_with_both_halves(acks: tuple[int, ...], c
 
 
 def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
-    """Thesis figure 3.7: until one of its own term is, and then all before it are."""
+    """Entries of earlier terms commit only with an entry of the leader's own term (Raft thesis, figure 3.7)."""
     node = leader((1, 2, 2))
     node.step(acked(3, 3), acked(3, 3, from_=3))
     assert (node.progress(2).match, node.progress(3).match, node.commit) == (3, 3, 0)
@@ -179,7 +178,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
 
 
 def test_uncommitted_old_term_entry_on_a_majority_can_be_overwritten() -> None:
-    """Thesis figure 3.7, step by step."""
+    """The scenario follows figure 3.7 of the Raft thesis step by step."""
     cluster = Cluster(
         (1, 2, 3, 4, 5), pre_vote=False, check_quorum=False, max_size_per_msg=0, max_committed_size_per_ready=99
     )
@@ -224,7 +223,7 @@ def test_new_commit_index_is_sent_immediately_and_only_once() -> None:
 
 
 def test_commit_index_in_flight_is_not_sent_again() -> None:
-    """The append that is under way with entry 3 carries commit index 2 already."""
+    """The in-flight append with entry 3 already carries commit index 2."""
     node = leader()
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -236,7 +235,7 @@ def test_commit_index_in_flight_is_not_sent_again() -> None:
 
 
 def test_commit_index_is_resent_after_a_heartbeat_lowers_sent_commit() -> None:
-    """It tells less, and may have overtaken what told more: an acknowledgement then makes the leader repeat it."""
+    """A heartbeat with a lower commit index may overtake the append that carried the higher one."""
     node = leader()
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -330,7 +329,7 @@ def test_max_inflight_bytes_limits_unacknowledged_payload() -> None:
 
 
 def test_heartbeat_response_resumes_replication_after_a_full_inflight_window_is_lost() -> None:
-    """Its answer brings an empty append, and the rejection of that one shows what is missing."""
+    """A heartbeat response triggers an empty append, whose rejection shows the leader which entries are missing."""
     node = leader(max_inflight_msgs=1)
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -370,7 +369,7 @@ def logs(draw: st.DrawFn) -> tuple[list[int], list[int], int]:
 
 @given(made=logs())
 def test_any_follower_log_converges_to_the_leader_log(made: tuple[list[int], list[int], int]) -> None:
-    """And soon: no more than one rejection for each term in the leader's log."""
+    """Repairing a follower's log may take at most one rejection for each term in the leader's log."""
     ours, theirs, commit = made
     cluster = Cluster((1, 2))
     node = host(ours, term=20, commit=commit)

@@ -1,4 +1,4 @@
-"""Rebuilding a configuration from a ConfState: exactly, or not at all."""
+"""Restoring a configuration from a ConfState, and refusing an invalid ConfState."""
 
 from __future__ import annotations
 

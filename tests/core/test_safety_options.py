@@ -1,4 +1,4 @@
-"""The knobs that make a node safer than the reference, each on and off: what goes wrong without it, and not with it."""
+"""The options that make a node safer than etcd raft, each tested on and off."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_persist_before_vote_request_holds_vote_requests_until_the_write(on: boo
 
 @ON_OFF
 def test_persist_before_vote_request_prevents_winning_with_pre_crash_votes(on: bool) -> None:
-    """With another log the second time: the votes given to the first would elect the second."""
+    """A candidate crashes, loses entries, and campaigns again in the same term, where its old votes could elect it."""
     knobs: dict[str, Any] = {"pre_vote": False, "check_quorum": False, "async_storage_writes": True}
     node = host((1,), persist_before_vote_request=on, **knobs)
     voter = host((1,), id=2, **knobs)
@@ -139,7 +139,7 @@ def test_leader_transfer_is_not_delayed_by_the_lease_wait_after_a_restart() -> N
 
 
 def test_restarted_node_campaigns_on_election_timeout_even_if_leases_survive_restarts() -> None:
-    """No time-out is shorter than the lease."""
+    """No election timeout is shorter than the lease."""
     node = restarted(True, election_tick=2, heartbeat_tick=1)
     node.time_out()
     assert node.role is PRE_CANDIDATE
@@ -152,7 +152,7 @@ def test_restarted_node_may_campaign_at_once_when_lease_reads_are_off() -> None:
 
 @ON_OFF
 def test_a_follower_that_restarts_does_not_end_the_leader_s_lease(on: bool) -> None:
-    """Otherwise two leaders answer reads, and one of them with an old index."""
+    """If restarted followers voted at once, two leaders would answer reads, one of them with a stale index."""
     cluster = Cluster(read_only_option=LEASE_BASED, lease_survives_restart=on, pre_vote=False)
     for each in cluster.hosts.values():
         each.raw.tick(10)
@@ -206,7 +206,7 @@ def test_lease_read_waits_for_a_quorum_during_a_leader_transfer_if_enabled(on: b
 
 @ON_OFF
 def test_lease_ended_by_a_transfer_stays_ended_after_an_abort(on: bool) -> None:
-    """The invitation may still be on its way."""
+    """MsgTimeoutNow may still be in flight after a transfer is aborted."""
     node = transferring(on)
     node.raw.transfer_leader(1)
     node.raw.read_index(b"r")
@@ -240,7 +240,7 @@ def test_transfer_keeps_the_lease_until_timeout_now_is_sent() -> None:
 
 @ON_OFF
 def test_single_voter_read_waits_for_a_commit_in_its_term_if_enabled(on: bool) -> None:
-    """It has acknowledged entry 2 before it crashed, but its commit index was not written."""
+    """The node acknowledged entry 2 before it crashed, but had not persisted that commit index."""
     node = host((1, 1), voters=(1,), commit=1, single_voter_reads_need_commit=on)
     assert node.raw.campaign() is None
     while node.role is not LEADER:
@@ -264,7 +264,7 @@ def test_single_voter_answers_read_index_from_a_learner(on: bool) -> None:
 
 @ON_OFF
 def test_strict_pre_votes_ignores_a_grant_for_an_earlier_term(on: bool) -> None:
-    """Node 2 agreed to an election in term 2. There has been one since; what it thinks of term 3 is not known."""
+    """Node 2's delayed pre-vote grant for term 2 says nothing about an election in term 3."""
     node = host((1,), strict_pre_votes=on)
     node.raw.campaign()
     node.settle()
@@ -332,7 +332,7 @@ def test_check_quorum_makes_a_leader_without_a_quorum_step_down(on: bool) -> Non
 
 
 def test_wiped_node_ignores_a_commit_index_beyond_its_log() -> None:
-    """It was acknowledged up to 3 under the same id; what it holds now may be anything."""
+    """The node acknowledged index 3 before its disk was wiped, so its present entries may not match the leader's."""
     node = host((1,), term=1)
     node.step(heartbeat(1, 3))
     assert node.commit == 0
@@ -343,7 +343,7 @@ def test_wiped_node_ignores_a_commit_index_beyond_its_log() -> None:
 
 
 def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
-    """The present one takes it for complete; nothing is lost, and nothing is wrong, but for the promises it broke."""
+    """The current leader still believes that the wiped node has the entries that it once acknowledged."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.propose(1, b"a", b"b")
@@ -359,7 +359,7 @@ def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
 
 @ON_OFF
 def test_leader_delays_the_resend_to_a_heartbeat_when_an_acked_index_is_rejected_if_enabled(on: bool) -> None:
-    """It is sent to again at its next heartbeat answer; the reference sends at once, and is refused at once."""
+    """etcd raft resends a rejected append at once, and a follower that lost its log rejects it at once again."""
     node = leader(retry_lost_acks_at_heartbeat=on)
     follow(node, 2)
     match = node.raw.status().progress[2].match
@@ -378,7 +378,7 @@ STATE_AT_9 = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))
 
 
 def test_node_that_lost_its_log_rejects_one_append_per_heartbeat() -> None:
-    """As Go's leader does: it answers each refusal with the same append, and the two would do nothing else."""
+    """An etcd raft leader answers each rejection with the same append, so unthrottled rejections would loop."""
     node = host()
     node.step(heartbeat(1, commit=9))
     assert len(of_type(node.step(append(1, (1, 9))), MSG_APP_RESP)) == 1
@@ -409,9 +409,7 @@ def test_suspected_log_loss_is_logged_once_per_occurrence() -> None:
 
 @pytest.mark.parametrize("elapsed", [1, 5])
 def test_wiped_follower_rejects_once_per_heartbeat_even_if_the_leader_retries_at_once(elapsed: int) -> None:
-    """A leader of the Go library sends again on each refusal, as one without `retry_lost_acks_at_heartbeat` does
-    here.
-    """
+    """Without `retry_lost_acks_at_heartbeat`, the leader resends on each rejection, as etcd raft does."""
     leading = leader(retry_lost_acks_at_heartbeat=False, check_quorum=False)
     follow(leading, 2)
     leading.raw.report_unreachable(2)

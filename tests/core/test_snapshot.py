@@ -1,4 +1,4 @@
-"""Snapshots: installing one in place of the log, and sending one to a follower that needs what is gone."""
+"""Snapshots: installing one on a follower, and sending one to a follower that needs compacted entries."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_snapshot_matching_the_log_only_advances_the_commit_index() -> None:
 
 
 def test_conflicting_snapshot_replaces_the_log() -> None:
-    """Also what lies beyond: it is the remains of another leader."""
+    """Entries beyond a conflicting snapshot are dropped too, because they come from another leader."""
     node = host((1,) * 12, commit=2)
     node.settle()
     answer = only(node.step(snapshot_message(2, snapshot(9, 2))))
@@ -144,7 +144,7 @@ def test_newer_snapshot_received_while_one_is_being_saved_is_installed_after_it(
 
 @MODES
 def test_entries_can_be_appended_before_the_snapshot_is_durable(async_storage_writes: bool) -> None:
-    """One Ready then brings both; the snapshot is written first."""
+    """One Ready carries both a snapshot and the entries after it. The snapshot is written first."""
     node = host((1,), async_storage_writes=async_storage_writes)
     node.raw.step(snapshot_message(2, snapshot()))
     node.raw.step(append(2, (2, 9), log_of([2, 2], 10), 11))
@@ -183,7 +183,6 @@ def test_node_does_not_campaign_while_a_snapshot_is_pending() -> None:
 
 
 def test_late_storage_responses_do_not_disturb_a_pending_snapshot() -> None:
-    """Its answers arrive late, and mean nothing any more."""
     node = host((1, 1), commit=0, async_storage_writes=True)
     node.raw.step(append(1, (1, 2), log_of([1, 1], 3), 2))
     node.begin()
@@ -219,7 +218,7 @@ def test_late_apply_response_does_not_lower_the_applied_index_below_the_snapshot
     ],
 )
 def test_older_conf_change_does_not_alter_the_snapshot_configuration(async_storage_writes: bool, durable: bool) -> None:
-    """Applied afterwards it would lead to a configuration that nobody else has."""
+    """Applying an older conf change on top of a snapshot would yield a configuration that no other node has."""
     node = host((1, 1), async_storage_writes=async_storage_writes)
     wanted = Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("v5")))
     node.step(append(1, (1, 2), [wanted]))
@@ -240,7 +239,7 @@ def test_older_conf_change_does_not_alter_the_snapshot_configuration(async_stora
 def test_apply_conf_change_result_is_independent_of_a_pending_snapshot(
     async_storage_writes: bool, snapshots: list[int]
 ) -> None:
-    """Also while a snapshot waits that is in another configuration already. Once it is durable, changes count again."""
+    """The pending snapshot has a later configuration. Conf changes build on it only once the snapshot is durable."""
     node = host((1, 1), async_storage_writes=async_storage_writes)
     changes = [
         Entry(ENTRY_CONF_CHANGE_V2, 1, index, encode_conf_change_v2(change(steps)))
@@ -290,7 +289,7 @@ def test_follower_that_needs_compacted_entries_is_sent_a_snapshot() -> None:
 
 
 def test_inactive_follower_is_sent_no_snapshot_until_it_responds() -> None:
-    """It may take long and be lost; the next sign of life brings it."""
+    """A snapshot for a silent follower may take long to send and then be lost."""
     node = leader((1,))
     follow(node, 2, 3)
     for _ in range(2):
@@ -416,7 +415,6 @@ class RememberingStorage(SlowStorage):
 
 @pytest.mark.parametrize("sends_empty", [True, False], ids=["must send", "may send"])
 def test_compacted_entries_with_known_terms_trigger_a_snapshot_on_a_rejection_not_on_an_ack(sends_empty: bool) -> None:
-    """What must be sent then is the snapshot; what merely could be is left."""
     storage = RememberingStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))
     storage.made = snapshot(5, 1, ConfState((1, 2, 3)))
     node = SlowHost(storage)
@@ -495,7 +493,7 @@ def test_restart_takes_the_configuration_and_applied_index_from_the_snapshot() -
 
 
 def test_leader_resumes_replication_after_a_snapshot_from_another_source() -> None:
-    """A leader may have another node send it; the follower's answer tells the leader where it stands."""
+    """A leader may let another node send a snapshot, and learns the result from the follower's response."""
     node = compacted()
     node.step(rejected(9, 2, (0, 3)))
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"

@@ -1,4 +1,4 @@
-"""What a node starts from: a Storage, which must not contradict itself, or the peers that it founds a cluster with."""
+"""Starting a node: the consistency checks of its Storage, and `bootstrap`."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ def test_inconsistent_storage_raises_storage_error_at_start(storage: Claims, tex
     ids=["term", "vote", "commit"],
 )
 def test_hard_state_number_above_63_bits_is_rejected(numbers: tuple[int, int, int]) -> None:
-    """Compiled, a hard state cannot even hold it."""
+    """The compiled build already raises when a HardState is constructed with a number beyond int64."""
     with pytest.raises((StorageError, TypeError), match=r"holds a number outside \[0, 2\^63\)$|^i64 object expected"):
         start_from(numbers)
 
@@ -204,7 +204,7 @@ def test_node_starts_as_a_follower_from_a_consistent_storage(storage: Claims) ->
 
 @pytest.mark.parametrize("commit", [4, 5, 7], ids=["commit index behind it", "at it", "after it"])
 def test_snapshot_index_counts_as_committed_and_applied_at_start(commit: int) -> None:
-    """Also where the log reaches further back."""
+    """The stored log reaches further back than the snapshot."""
     status = RawNode(config_of(Claims(HardState(2, 1, commit), snapshot=(5, 1)))).basic_status()
     assert (status.applied, status.commit) == (5, max(commit, 5))
 
@@ -223,7 +223,7 @@ def test_snapshot_index_counts_as_committed_and_applied_at_start(commit: int) ->
 def test_no_node_leads_a_term_below_that_of_its_last_entry(
     term: int, vote: int, last_term: int, expected: HardState
 ) -> None:
-    """The hard state is written last, and may not have been."""
+    """The hard state is written after the entries, so a crash can leave its term behind theirs."""
     state = HardState(term, vote, 4 if term else 0)
     node = RawNode(config_of(Claims(state, (1, last_term), conf_state=ConfState((1,)))))
     assert node.basic_status().hard_state == expected
@@ -307,7 +307,7 @@ def test_applied_entries_are_not_delivered_again_after_a_restart(applied: int, h
 
 
 def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
-    """It need not be synced, and a durable state machine may be ahead of it after a power failure."""
+    """The commit index need not be synced, so a durable state machine may be ahead of it after a power failure."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 4, 1)))
     storage.append([Entry(ENTRY_NORMAL, 2, index, b"x") for index in (5, 6, 7)])
@@ -317,8 +317,10 @@ def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
 
 
 def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
-    """The commit index was lost with the power. In the configuration before both, two nodes of a former three could
-    elect a leader while the present five have another.
+    """A power failure lost the commit index after two conf changes.
+
+    In the configuration before both, two of the former three voters could elect a leader while the present five have
+    another.
     """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 1, 1)))
@@ -332,7 +334,7 @@ def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
 
 @pytest.mark.parametrize("page_bytes", [1, 30, 2**20])
 def test_start_finds_conf_changes_in_the_log_at_any_page_size(page_bytes: int) -> None:
-    """Every order of writes and changes in five entries, which are read one by one, a few at a time, and at once."""
+    """Every mix of five normal and conf change entries is read singly, a few at a time, and all at once."""
     for kinds in product((ENTRY_NORMAL, ENTRY_CONF_CHANGE), repeat=5):
         storage = MemoryStorage()
         storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 1, 1)))
@@ -348,7 +350,7 @@ def test_start_finds_conf_changes_in_the_log_at_any_page_size(page_bytes: int) -
 
 
 def test_partly_written_bootstrap_entries_do_not_count_as_committed() -> None:
-    """They were written together, and a crash cut them off. Node 1 would elect itself alone."""
+    """A crash truncated the bootstrap entries. If the first counted as committed, node 1 would elect itself alone."""
     storage = MemoryStorage()
     changes = [encode_conf_change(ConfChange(ADD_NODE, id)) for id in (1, 2)]
     storage.append([Entry(ENTRY_CONF_CHANGE, 1, index, data) for index, data in enumerate(changes, 1)])
@@ -459,7 +461,7 @@ def test_bootstrap_rejects_invalid_peers_or_a_used_node(
     ],
 )
 def test_bootstrap_with_a_wrongly_typed_peer_raises_type_error(make: Callable[[], Any]) -> None:
-    """Compiled, such a Peer cannot even be made; the error is of the same type."""
+    """The compiled build raises the TypeError earlier, when the Peer is constructed."""
     node = new()
     before = node.export_state()
     with pytest.raises(TypeError):
@@ -548,7 +550,7 @@ def test_non_bytes_peer_context_raises_type_error(context: object) -> None:
 
 
 def test_bootstrap_rejects_a_peer_id_above_63_bits() -> None:
-    """Compiled, no peer can even have a larger one."""
+    """The compiled build already raises when a Peer is constructed with an id beyond int64."""
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     with pytest.raises((MisuseError, TypeError, OverflowError), match=r"is not in \[1, 2\^63\)|i64"):
         node.bootstrap([Peer(1), Peer(MAX_INTEGER + 1)])

@@ -1,4 +1,4 @@
-"""What `Config.trace_logger` is told: each step of the protocol, in the shape of the reference's state tracer."""
+"""The events that `Config.trace_logger` receives, in the format of etcd raft's state tracer."""
 
 from __future__ import annotations
 
@@ -295,7 +295,6 @@ def test_pre_votes_are_not_traced() -> None:
     ],
 )
 def test_forwarded_requests_transfers_and_reports_are_not_traced(commands: tuple[str, ...]) -> None:
-    """Nor is what is sent for them."""
     scene = Scene("2 voters=(1,2) index=10")
     scene.run("campaign 1", "stabilize")
     told = [event.name for command in commands for event in scene.run(command)]
@@ -417,7 +416,7 @@ class Failing:
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name != "InitState"])
 def test_trace_logger_error_fails_the_node(name: str) -> None:
-    """As a logger would: the one node that was at it."""
+    """Two nodes share the failing trace logger, and only the node that called it may fail."""
     failing = Failing(name)
     failing.armed = False
     env = InteractionEnv(trace_logger=failing)

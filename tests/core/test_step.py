@@ -1,4 +1,4 @@
-"""The term gate, the three role tables, and time."""
+"""How `step` handles terms and roles, how `tick` advances the timers, and a node's initial state."""
 
 from __future__ import annotations
 
@@ -180,7 +180,6 @@ def test_message_irrelevant_to_the_current_role_is_ignored(role: Role, m: Messag
 
 
 def test_transfer_to_a_non_member_is_counted_as_dropped() -> None:
-    """It names a stranger; the leader counts it."""
     node = in_role(LEADER)
     node.raw.step(Message(MSG_TRANSFER_LEADER, 1, 9, 3))
     assert node.raw.status().anomalies.dropped_transfers == 1
@@ -191,7 +190,7 @@ def test_transfer_to_a_non_member_is_counted_as_dropped() -> None:
 
 @pytest.mark.parametrize(("count", "beats"), [(0, 0), (1, 0), (2, 1), (7, 3), (10, 5), (1000, 5)])
 def test_tick_advances_by_its_count_up_to_one_election_timeout(count: int, beats: int) -> None:
-    """A long pause counts as one election timeout, so that it does not bring several elections."""
+    """A long pause counts as one election timeout, so that it does not cause several elections."""
     node = leader(voters=(1, 2), heartbeat_tick=2, check_quorum=False)
     node.settle()
     node.raw.tick(count)
@@ -206,7 +205,7 @@ def test_huge_tick_counts_start_only_one_election() -> None:
 
 
 def test_learner_does_not_campaign_and_an_append_resets_its_election_timer() -> None:
-    """It campaigns as soon as it becomes a voter, if it has heard of nobody for long."""
+    """A learner whose election timer has run out would campaign as soon as it is promoted."""
     node = host(voters=(2, 3), learners=(1,))
     node.raw.tick(10)
     node.raw.tick(10)
@@ -258,7 +257,6 @@ def test_node_starts_with_the_joint_configuration_from_its_storage() -> None:
 
 
 def test_each_config_gets_an_independently_seeded_random_source() -> None:
-    """Unless a source is given, each is seeded by the operating system."""
     drawn = {Config(id=1, storage=storage_of(MEMBERS)).random.randrange(2**60) for _ in range(4)}
     assert len(drawn) == 4
 

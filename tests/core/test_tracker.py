@@ -1,4 +1,4 @@
-"""All followers together; what the tracker counts in its own way is what `pyraft.core.quorum` says."""
+"""The progress tracker and its configuration. Its commit indexes and vote tallies agree with `pyraft.core.quorum`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handing leadership to a chosen voter: how it is started, what ends it, and what rests meanwhile."""
+"""Leadership transfer: how it starts and ends, and how proposals and reads are handled meanwhile."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_target_with_all_entries_in_flight_is_sent_an_empty_append() -> None:
 
 
 def test_repeated_ack_of_the_last_index_resends_timeout_now() -> None:
-    """An invitation may get lost."""
+    """MsgTimeoutNow may get lost."""
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()
@@ -299,7 +299,6 @@ def test_follower_forwards_a_transfer_request_to_the_leader() -> None:
 
 
 def test_follower_can_request_a_transfer_to_itself() -> None:
-    """The message then comes from the one it names."""
     cluster = Cluster()
     cluster.elect(1)
     assert cluster[3].raw.transfer_leader(3) is None
@@ -361,7 +360,6 @@ def test_transfer_to_an_unreachable_target_times_out() -> None:
 
 
 def test_stale_timeout_now_starts_no_second_election() -> None:
-    """Its term is over."""
     cluster = Cluster()
     cluster.elect(1)
     cluster[1].raw.transfer_leader(3)
@@ -376,7 +374,7 @@ def test_stale_timeout_now_starts_no_second_election() -> None:
 
 
 def test_the_old_leader_votes_for_the_target() -> None:
-    """Its own lease does not keep it from that."""
+    """The old leader's own lease must not block its vote for the transfer target."""
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()

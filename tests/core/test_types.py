@@ -1,4 +1,4 @@
-"""Names and sizes that everything shares."""
+"""The core's shared enums and its functions for entry sizes."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_empty_entry_list_has_size_zero() -> None:
 def test_limited_slice_returns_the_longest_fitting_prefix_but_at_least_one_entry(
     lengths: list[int], start: int, stop: int, fits: tuple[int, int] | None
 ) -> None:
-    """The longest beginning within the limit, but one entry if there is any; limits about the size of some entries."""
+    """`fits` puts the size limit near the encoded size of a prefix, as (number of entries, offset in bytes)."""
     stop = min(stop, len(lengths))
     start = min(start, stop)
     entries = [Entry(ENTRY_NORMAL, 1, index, bytes(length)) for index, length in enumerate(lengths, 1)]

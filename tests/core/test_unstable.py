@@ -1,4 +1,4 @@
-"""The tail of the log that is in memory, against a plain list of the whole log."""
+"""The unstable, in-memory tail of the log, compared with a list of the whole log."""
 
 from __future__ import annotations
 

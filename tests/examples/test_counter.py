@@ -1,4 +1,4 @@
-"""The counter as its users meet it: processes that are killed, clients that ask again, and sums that are right."""
+"""The counter example: its commands, its client, and exact sums while processes are killed."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_nonsense_is_refused(servers: Servers, line: str, answer: str) -> None:
 
 @pytest.mark.long
 def test_increments_count_once_while_leaders_are_killed(tmp_path: Path) -> None:
-    """Eight clients add; whoever leads is killed three times, and comes back."""
+    """Eight clients increment the counter while the current leader is killed and restarted three times."""
 
     async def add(servers: Servers, count: int) -> list[int]:
         client = CounterClient(list(servers.clients.values()), seconds=60)
@@ -142,8 +142,6 @@ def test_a_client_that_nobody_answers_says_so() -> None:
 
 
 def test_a_request_that_was_given_up_does_not_disturb_the_next() -> None:
-    """The answer to the first is still on its way when the second is asked."""
-
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while line := await reader.readline():

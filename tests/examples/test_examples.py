@@ -1,4 +1,4 @@
-"""The small examples do what their texts say, and the README shows the loop that runs."""
+"""The small examples print the expected output, and docs/ready.md matches the minimal Ready loop."""
 
 import asyncio
 import re
@@ -80,7 +80,6 @@ def test_a_log_on_disk_survives_the_process(capsys: pytest.CaptureFixture[str]) 
 
 
 def test_a_storage_on_disk_keeps_what_readies_say(tmp_path: Path) -> None:
-    """Against MemoryStorage: appended, overwritten, cut off by a snapshot of its own and by a received one."""
     kept, expected = SqliteStorage(tmp_path / "log.db"), MemoryStorage()
 
     def save(entries: list[Entry], snapshot: Snapshot | None = None, state: HardState | None = None) -> None:

@@ -1,4 +1,4 @@
-"""`local` of either store founds no second cluster, and takes no other nodes for its own."""
+"""The `local` command of raftexample and shardkv refuses to bootstrap a second cluster or use another's ports."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Locks: who has one is decided by the log alone, and a lease is never shorter than it says, whoever leads."""
+"""The lock example: the log alone decides who holds a lock, and leader changes never shorten a lease."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_lease_ends_with_its_steps_and_not_before() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 0.95, 2.5, 4.9])
 def test_a_lease_outlasts_its_leader(seconds: float) -> None:
-    """No time passes while nobody leads; what a leader had not counted is lost, and never counted twice."""
+    """A lock's lease does not run down without a leader, so a leader crash can lengthen it but never shorten it."""
 
     async def scenario() -> None:
         cluster = await LockCluster.open()
@@ -91,7 +91,7 @@ def test_a_lease_outlasts_its_leader(seconds: float) -> None:
 
 
 def test_a_leader_that_was_replaced_counts_no_more() -> None:
-    """It is cut off and goes on counting; none of its steps has an effect later."""
+    """The partitioned leader keeps proposing countdown steps for the lease, and none may take effect later."""
 
     async def scenario() -> None:
         cluster = await LockCluster.open()
@@ -114,8 +114,9 @@ def test_a_leader_that_was_replaced_counts_no_more() -> None:
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", range(8))
 def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
-    """Three owners take the lock in turn and never give it back, while nodes are cut off and crash at random. An owner
-    relies on its lease from the answer on, until 3 seconds after it asked.
+    """Three owners take the lock in turn and never release it, while nodes are partitioned and crash at random.
+
+    An owner relies on its lease from the reply until 3 seconds after its request.
     """
 
     async def own(cluster: LockCluster, owner: str, leases: list[tuple[float, float]]) -> None:
@@ -205,7 +206,7 @@ def test_nonsense_has_an_answer_and_no_effect(request_: bytes) -> None:
 
 @pytest.mark.long
 def test_processes_take_turns_and_a_dead_one_loses_its_lock(tmp_path: Path) -> None:
-    """The holder is killed together with the leader of the locks; a third waits until the lease has ended."""
+    """The lock holder is killed together with the Raft leader, so the next client must wait for the lease to expire."""
 
     async def hold_long(servers: Servers) -> int:
         client = LockClient(list(servers.clients.values()))

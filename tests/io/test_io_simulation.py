@@ -1,4 +1,4 @@
-"""Seeds of the simulator of `pyraft.io`, and a wrong subject for each of its invariants."""
+"""Seeded runs of the `pyraft.io` simulator, and a planted fault for each of its invariants."""
 
 from collections import Counter
 from dataclasses import replace

@@ -141,7 +141,7 @@ async def test_proposal_above_a_peers_size_limit_is_dropped(network, caplog):
 @pytest.mark.parametrize("bulk", ["snapshot", "entries"])
 @virtual
 async def test_large_transfer_over_a_slow_link_causes_no_election(network, bulk):
-    """It takes 20 s, which is longer than every timeout."""
+    """Sending the 4 MB takes 20 s, which is longer than every timeout."""
     network.bytes_per_second[2] = 200_000
     data = Random(1).randbytes(4 * 10**6)
     if bulk == "snapshot":
@@ -255,7 +255,7 @@ async def test_a_snapshot_reaches_a_member_in_any_role(network, members):
 @pytest.mark.parametrize("fate", ["sent", "split", "too large", "cut off"])
 @virtual
 async def test_queue_capacity_is_restored_after_a_message_is_sent_or_dropped(network, fate):
-    """Room that is lost would add up, until the peer gets heartbeats and no entries."""
+    """Leaked queue capacity would add up, until the peer gets heartbeats and no entries."""
     Member(network, 2, None, limits=SMALL)
     spy, lost = Spy(), []
     spy.report_unreachable = lost.append
@@ -290,7 +290,7 @@ async def test_queue_capacity_is_restored_after_a_message_is_sent_or_dropped(net
 @pytest.mark.parametrize("outage", [0.2, 1, 8, 30, 120])
 @virtual
 async def test_leader_reconnects_to_a_joining_peer_within_the_retry_interval_after_an_outage(network, outage):
-    """A joiner or a learner never campaigns, so it waits for the leader's next attempt."""
+    """A joining node or a learner never campaigns, so it waits for the leader's next connection attempt."""
     limits = Limits(first_retry_seconds=0.1, last_retry_seconds=2)
 
     async def beat():
@@ -332,7 +332,7 @@ def test_snapshot_missing_its_last_chunk_raises_decode_error():
 
 @pytest.mark.parametrize("is_released", [False, True])
 def test_a_snapshot_is_never_copied_as_a_whole(is_released):
-    """Such a copy holds up the event loop. It would show as a second snapshot in memory."""
+    """Copying a whole snapshot would block the event loop, and would show as twice its size in peak memory."""
     m = Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot_of(bytes(4 * MIB)))
     released = [encode_message(m)]
     tracemalloc.start()

@@ -1,4 +1,4 @@
-"""docs/guide/own-loop.md, by its own text."""
+"""The program and the commands of docs/guide/own-loop.md, run as the page shows them."""
 
 import os
 import re

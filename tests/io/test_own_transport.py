@@ -1,4 +1,7 @@
-"""pyraft.io.Transport, by the rules of docs/transport.md. All ports are the tests' own, on loopback."""
+"""pyraft.io.Transport, by the rules of docs/transport.md. All ports are the tests' own, on loopback.
+
+A number at the start of a test's name is the number of the rule.
+"""
 
 import asyncio
 import functools

@@ -1,4 +1,4 @@
-"""A snapshot that `SqliteStorage` takes in pieces stays on the disk until it is asked for."""
+"""Snapshots that `SqliteStorage` receives in chunks, and keeps on disk until they are read."""
 
 import errno
 import os

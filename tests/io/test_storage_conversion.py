@@ -184,7 +184,10 @@ def moments_of_conversions(tree, home, faults):
     [(1, 3, 40), *(pytest.param(format, 12, 3, marks=pytest.mark.extended) for format in (0, 1))],
 )
 def test_the_conversion_survives_a_crash_at_any_point(format, states, every, tmp_path, caplog):
-    """The power fails before each sync; or a process is killed or finds the disk full, and the next loses its power."""
+    """The power fails before each sync of a file conversion.
+
+    In further runs, the converting process is killed or finds the disk full, and the power fails in the next attempt.
+    """
     caplog.set_level(logging.ERROR)
     size, chance = INLINE_BYTES + 1, random.Random(format)
     tree = read_tree(write_old(tmp_path / "old", format, size, is_killed=True).parent)

@@ -1,4 +1,4 @@
-"""The codec against raft_pb2 in both directions, and against whatever bytes a network can bring."""
+"""The codec, compared with raft_pb2 in both directions, on valid, corrupted and random bytes."""
 
 from __future__ import annotations
 
@@ -327,7 +327,7 @@ def test_an_invalid_message_error_can_be_pickled() -> None:
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 1 << 62], ids=["none", "one", "7 bits", "8 bits", "63 bits"])
 @pytest.mark.parametrize("field", ["to", "from_", "term"])
 def test_message_header_matches_protobuf_for_short_and_long_varints(field: str, number: int) -> None:
-    """Four short fields are written and read at once."""
+    """The codec has a fast path that writes and reads four short header fields at once."""
     message = Message(MessageType.MsgAppResp, 2, 3, 4, index=5)
     setattr(message, field, number)
     data = codec.encode_message(message)

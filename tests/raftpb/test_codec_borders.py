@@ -1,7 +1,7 @@
-"""The codec's short cuts, crossed at their borders in both directions; protobuf judges.
+"""The codec's fast paths at their boundaries, compared with protobuf in both directions.
 
-Entries of a message share what lies around the low seven bits of their index; numbers of one byte are read on a short
-way; numbers of a message are checked by one comparison; of a field that is given twice the last counts.
+Entries of a message share the bytes around the low seven bits of their index. One-byte numbers have a fast path. A
+message's numbers are checked by one comparison. If a field occurs twice, the last value counts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The native values: equality, text, copies, and the small questions that they answer."""
+"""The raftpb value types: constructors, equality, repr, copying and helper methods."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the library hands out: equal by content, printable, copied and pickled without loss, and nobody's key."""
+"""Ready, Status and other returned values: their fields, equality, repr, copying and pickling."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_a_ready_is_empty_if_there_is_nothing_to_do(name: str) -> None:
 
 
 def test_lists_of_an_empty_ready_reject_append() -> None:
-    """All of them share their empty lists."""
+    """All Ready objects share the same empty lists."""
     with pytest.raises(TypeError, match="messages are values"):
         Ready().entries.append(Entry())
     with pytest.raises(TypeError, match="messages are values"):
@@ -165,7 +165,7 @@ def test_the_status_of_a_follower_has_no_progress() -> None:
 
 
 def test_quorum_recently_active_is_false_on_a_bootstrapped_follower() -> None:
-    """New members count as active, which says nothing on a node that hears from nobody."""
+    """New members count as recently active, which means nothing on a node that has heard from no peer."""
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     node.bootstrap([Peer(1)])
     assert not node.status().quorum_recently_active

@@ -1,4 +1,4 @@
-"""The wire format at its edges, and bytes that are meant to hurt."""
+"""Decoding edge cases of the wire format, and malformed or malicious input."""
 
 from __future__ import annotations
 
@@ -250,7 +250,7 @@ def _calls(data: bytes) -> int:
 
 @pytest.mark.long
 def test_snapshot_field_repeated_100000_times_decodes_to_one_merged_snapshot() -> None:
-    """Were each piece merged by copying what there is already, five thousand million ids would be copied."""
+    """A decoder that merged each repeated field by copying would copy five billion ids for this input."""
     message = codec.decode_message(_pieces(100_000))
     assert message.snapshot == Snapshot(b"", SnapshotMetadata(ConfState([7] * 100_000)))
 

@@ -1,4 +1,4 @@
-"""What the example answers, with its nodes in this process, where their logs can be read."""
+"""The own_loop example's responses to requests. Its nodes run in this process, so their logs can be read."""
 
 import asyncio
 import io

@@ -1,4 +1,4 @@
-"""The parts of the chaos run: its network, the judgement of what rivals saw, the picture."""
+"""The chaos run's fault proxy, its linearizability checker for contended keys, and its timeline SVG."""
 
 from __future__ import annotations
 

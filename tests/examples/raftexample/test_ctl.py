@@ -1,4 +1,4 @@
-"""`local` and `ctl` as a user meets them: one cluster for all tests, then Ctrl-C."""
+"""The `local` and `ctl` commands of raftexample. The tests share one cluster, which Ctrl-C stops at the end."""
 
 from __future__ import annotations
 

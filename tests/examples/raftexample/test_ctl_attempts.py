@@ -1,4 +1,4 @@
-"""What `ctl` says when nodes fail: each attempt ends in a way that is known, or not."""
+"""The retries and the output of `ctl` when nodes fail, with known and unknown outcomes."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def test_backup_starts_over_after_history_lost_error(tmp_path: Path) -> None:
 
 
 def test_idle_watch_resumes_at_its_revision_after_its_node_fails(capsys: pytest.CaptureFixture[str]) -> None:
-    """It has seen nothing but its position when the node dies; then nobody serves for a moment."""
+    """The watch has received only a revision when its node dies, and its first reconnection fails too."""
 
     async def scenario() -> None:
         streams = [[Changes(4, {})], [], [Changes(4, {}), Changes(5, {b"\xff": b"x"})]]
@@ -168,7 +168,7 @@ def status_of(changes, *, behind=()):
 
 
 def test_status_labels_learners_and_members_that_do_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
-    """Raft itself calls a learner a follower."""
+    """The Raft core reports a learner's role as follower."""
     assert not status_of({3: None})
     rows = [line.split("http://")[0].split(maxsplit=1) for line in capsys.readouterr().out.splitlines()[1:]]
     assert [(id, role.strip()) for id, role in rows] == [("1", "leader"), ("2", "learner"), ("3", "no answer")]

@@ -1,4 +1,4 @@
-"""One cause has one exit code of raftexample, and one line."""
+"""raftexample's exit code and error line for each cause of failure."""
 
 import asyncio
 import errno

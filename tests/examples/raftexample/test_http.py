@@ -1,4 +1,4 @@
-"""The face of the store: what each request is answered with, by a node of a cluster of one."""
+"""The store's HTTP responses and client limits, on a single-node cluster."""
 
 from __future__ import annotations
 
@@ -510,8 +510,6 @@ def test_a_client_that_has_sent_nothing_is_disconnected_at_the_client_limit(tmp_
 
 @pytest.mark.slow
 def test_an_absent_key_has_revision_0(tmp_path: Path) -> None:
-    """As the answer to a condition that does not hold says; it was refused for ever."""
-
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             assert (await ask("PUT", "/new", b"1", {"If-Match": '"0"'}))[0] == 204

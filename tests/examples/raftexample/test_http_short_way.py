@@ -1,4 +1,4 @@
-"""The short way of the store's HTTP: nobody can tell it from aiohttp's way, except by its speed."""
+"""The store's HTTP fast path, which must behave exactly like the aiohttp path."""
 
 from __future__ import annotations
 

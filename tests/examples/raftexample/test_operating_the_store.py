@@ -1,4 +1,4 @@
-"""examples/raftexample/operating.md, command by command, in one shell."""
+"""The commands of examples/raftexample/operating.md, run in order in one shell."""
 
 from __future__ import annotations
 

@@ -310,8 +310,6 @@ def test_acknowledged_writes_survive_a_kill_and_restart(
 def test_a_node_that_waits_for_others_while_it_starts_can_be_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One whose state was lost waited for it, and heard no signal."""
-
     async def wait_for_ever(*_: object, **__: object) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
         await asyncio.sleep(3600)

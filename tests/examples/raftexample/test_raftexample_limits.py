@@ -1,4 +1,4 @@
-"""Too little of something: file descriptors, names that can be looked up, the speed of a link."""
+"""raftexample with few file descriptors, slow DNS lookups or a slow link."""
 
 from __future__ import annotations
 

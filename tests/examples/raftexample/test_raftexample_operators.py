@@ -1,4 +1,4 @@
-"""What operators do, and get wrong: addresses that change, lists that differ, members that come, go and return."""
+"""Operating raftexample: changed addresses, mismatched member lists, and membership changes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) ->
 @pytest.mark.long
 @pytest.mark.extended
 def test_cluster_recovers_when_all_nodes_restart_at_new_addresses(tmp_path: Path) -> None:
-    """By `--cluster`; the guide of tests/examples/raftexample/test_operating_the_store.py has `--join`."""
+    """The new addresses are given with `--cluster`. test_operating_the_store.py covers `--join`."""
 
     async def scenario() -> None:
         async with running(tmp_path, 2) as at:

@@ -1,4 +1,4 @@
-"""The example's store as a state machine: against a plain model, and that the same commands lead to the same store."""
+"""raftexample's state machine: its agreement with a plain model, its determinism and its limits."""
 
 from __future__ import annotations
 
@@ -99,7 +99,6 @@ def test_store_matches_the_model_on_random_commands_across_a_snapshot(
     prefix: bytes,
     page: int,
 ) -> None:
-    """Also when the state moves to another node, by snapshot, in the middle of it."""
     store, model = Store(), Model()
     for number, (conditions, writes) in enumerate(commands):
         if number == moved_at:
@@ -138,7 +137,7 @@ def test_equal_stores_have_equal_digests(
 
 
 def test_paged_scan_plus_later_changes_equals_the_current_state() -> None:
-    """Each page is of another moment; what changed in between is in the history."""
+    """Each page of a scan is read at a different revision. The history has the changes made in between."""
     store = Store()
     apply(store, *(command(put(b"%03d" % number, b"old")) for number in range(100)))
     since = store.revision + 1

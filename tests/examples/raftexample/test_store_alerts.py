@@ -1,4 +1,4 @@
-"""The alerts of the store, as Prometheus evaluates them; and its images, as Kubernetes and Compose find them."""
+"""The store's Prometheus alert rules, and the image names in its Kubernetes and Compose files."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ def client_of(ask: Client) -> StoreClient:
 
 @pytest.mark.slow
 def test_requests_honour_if_match_and_if_none_match(tmp_path: Path) -> None:
-    """Each row: the request, its condition, the status, the revision of the key or of the store after it."""
+    """Each row has a method, a conditional header, the expected status and the expected ETag."""
     steps: list[tuple[str, str, int, str]] = [
         ("PUT", "If-None-Match: *", 204, '"2"'),
         ("PUT", "If-None-Match: *", 412, ""),
@@ -286,7 +286,7 @@ def test_a_watch_whose_client_does_not_read_is_ended(tmp_path: Path, monkeypatch
 
 @pytest.mark.slow
 def test_client_raises_unavailable_error_for_an_unreachable_node() -> None:
-    """Neither one whose machine is switched off, where no packet is answered, nor one whose URL is none."""
+    """Node 1 answers no packet, like a machine that is switched off. Node 2 has a malformed URL."""
 
     async def scenario() -> None:
         with socket.create_server(("127.0.0.1", 0), backlog=0) as full, ExitStack() as waiting:
@@ -321,8 +321,6 @@ def test_pagination_works_with_keys_of_maximum_length(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_lease_reads_return_the_latest_write(tmp_path: Path) -> None:
-    """The leader need not ask; what it answers is as new."""
-
     async def scenario() -> None:
         async with serving(tmp_path, "--lease", "read") as ask, client_of(ask) as client:
             for number in range(5):
@@ -336,7 +334,7 @@ def test_lease_reads_return_the_latest_write(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("path", ["/key", "/key?forward=true"], ids=["usual", "with a query"])
 def test_conditional_writes_follow_http_etag_comparison_rules(tmp_path, path):
-    """Each row: the headers, in which N stands for the present revision, and the status."""
+    """Each row has request headers, in which N stands for the current revision, and the expected status."""
     rows = [
         ([("If-Match", '"1", "N"')], 204),
         ([("If-Match", '"1"'), ("if-match", '"N"')], 204),
@@ -386,7 +384,7 @@ def test_write_with_several_if_match_etags_is_applied_once(tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
 def test_watch_fails_only_if_changes_to_its_own_keys_exceed_the_history_limit(tmp_path, monkeypatch, own, is_ended):
-    """All writes are applied at once, so the watch has no turn before the history drops them."""
+    """All writes are applied at once, so the watch cannot run before the history drops them."""
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(watches, "MAX_EVENTS", 10)
     keys = [key for number in range(40) for key in [b"other", b"quiet/%d" % number][: 1 + (number < own)]]

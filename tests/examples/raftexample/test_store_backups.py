@@ -127,7 +127,7 @@ def test_an_empty_file_succeeds_and_warns_that_nothing_was_restored(tmp_path, fi
 @pytest.mark.long
 @pytest.mark.parametrize("is_first_version", [False, True])
 def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_first_version):
-    """Neither those in the backup, nor those that followed it, nor those of a store that was restored before."""
+    """A restore must invalidate revisions in the backup, those written after it, and those of earlier restores."""
     file = tmp_path / "backup"
     with StoreCluster(tmp_path / "old", 1) as old:
         assert ctl(old, "put", "balance", "1")[0] == 0

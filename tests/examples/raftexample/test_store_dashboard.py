@@ -143,7 +143,7 @@ def test_refused_membership_change_shows_a_notice(page: Browser) -> None:
 
 
 def test_member_row_shows_the_software_version_only_if_members_run_different_versions(page: Browser) -> None:
-    """During an upgrade, node by node."""
+    """Members run different versions during a rolling upgrade."""
     until(page, "Boolean(state.overview)", True)
     place = row(1, ".url")
     assert "version" not in str(page.run(place))
@@ -165,7 +165,7 @@ def test_theme_follows_the_system_until_the_user_selects_a_theme(page: Browser) 
 
 
 def test_page_contacts_only_its_node_and_causes_no_browser_errors(page: Browser, cluster: StoreCluster) -> None:
-    """All that it did in the tests above."""
+    """The browser is shared, so its recorded requests and errors include those of the earlier tests in this file."""
     until(page, text("#by"), "seen by node 1")
     assert [one for one in page.complaints if "409 (Conflict)" not in one] == []
     assert {url.split("/")[2] for url in page.requests if url.startswith("http")} == {cluster.url(1)[7:]}

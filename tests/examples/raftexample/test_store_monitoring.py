@@ -146,7 +146,7 @@ def test_readiness_fails_without_a_quorum_while_health_stays_ok(
 
 @pytest.mark.long
 def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients that go elsewhere when they are sent away get an answer to everything."""
+    """Sixteen clients keep writing, and each moves on to the next node when a request is refused."""
     monkeypatch.setattr(clients, "_NEXT_REQUEST_SECONDS", 0.5)  # they are slow on a busy machine
     with StoreCluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
@@ -187,7 +187,7 @@ def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: p
 
 @pytest.mark.long
 def test_stopping_node_answers_cluster_overview_with_503(tmp_path: Path) -> None:
-    """A dashboard that is open asks on, until the very end."""
+    """An open dashboard keeps polling a node while that node shuts down."""
     with StoreCluster(tmp_path, 2) as cluster:
         assert get(cluster, 1, "/-/overview?all=true")[0] == 200
         cluster.run(cluster.nodes[1].operation.close())
@@ -198,7 +198,7 @@ def test_stopping_node_answers_cluster_overview_with_503(tmp_path: Path) -> None
 @pytest.mark.long
 @pytest.mark.parametrize("address", ["http://[::1]@", "http://xn--a", "http://a:b", "http://127.0.0.1:9"])
 def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, address: str) -> None:
-    """What a member says of itself reaches the library that is to ask it."""
+    """The client URL that a member announces is passed to the HTTP client library."""
 
     async def scenario() -> None:
         async with serving(tmp_path) as ask:

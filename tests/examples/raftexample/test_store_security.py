@@ -1,4 +1,4 @@
-"""Who may do what at a secured node: the table of examples/raftexample/operating.md; and hostile clients."""
+"""A secured raftexample node: the permission table of examples/raftexample/operating.md, TLS and hostile clients."""
 
 from __future__ import annotations
 
@@ -224,7 +224,7 @@ def test_callers_token_is_forwarded_for_overview_and_leader_transfer(folder: Pat
 def test_token_used_over_tls_is_never_forwarded_over_plain_http(
     secured: StoreCluster, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Node 2 says that clients reach it at http: neither node 1 nor a client tells it there who they are."""
+    """Node 2 announces an http:// client URL. Neither node 1 nor a client may send a token there."""
     heard: list[bytes] = []
 
     async def scenario() -> str:

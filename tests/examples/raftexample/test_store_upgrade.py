@@ -1,4 +1,4 @@
-"""A cluster gets to a new version node by node, while clients write; then it uses what is new."""
+"""Rolling upgrades of raftexample, and upgrades of its store format."""
 
 from __future__ import annotations
 

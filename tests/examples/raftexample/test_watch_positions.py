@@ -63,7 +63,7 @@ def test_watch_counts_changes_across_reads_to_send_periodic_positions(tmp_path, 
 
 @pytest.mark.slow
 def test_idle_watch_sends_a_resumable_revision_when_its_last_revision_is_compacted(tmp_path):
-    """The large value pushes itself out of the history, and what remains is less than an eighth."""
+    """The large value is evicted from the history at once, and the rest fills less than an eighth of the history."""
 
     async def scenario():
         async with serving(tmp_path) as ask, Client({1: ask.base}) as client:

@@ -1,4 +1,4 @@
-"""The agent, with a host that opens groups as a test wants."""
+"""shardkv's agent, which opens a node's shard groups and changes their members, on a fake host."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ class SettlingRoutes:
 def test_a_node_that_is_not_wanted_any_more_is_let_out_before_its_replica_goes(
     reached: tuple[int, ...], is_settled: bool
 ) -> None:
-    """A member that was still to come stayed a voter, and deleted its log."""
+    """An earlier change is still adding node 4, which must not stay a voter after it deletes its log."""
 
     async def scenario() -> None:
         group, wanted = ChangingGroup(reached), ShardGroup((1, 2, 5), change=9)
@@ -152,7 +152,10 @@ def test_a_node_that_is_not_wanted_any_more_is_let_out_before_its_replica_goes(
 
 
 def test_a_node_that_has_left_does_not_say_that_the_change_has_ended() -> None:
-    """It does not know whether those who stay can elect a leader without those who left, whose logs go after that."""
+    """Removed nodes delete their logs once a membership change is settled.
+
+    A removed node cannot know whether the remaining members can elect a leader without those logs.
+    """
 
     async def scenario() -> None:
         group, wanted = ChangingGroup((2, 4, 5)), ShardGroup((2, 4, 5), change=9)
@@ -167,7 +170,7 @@ def test_a_node_that_has_left_does_not_say_that_the_change_has_ended() -> None:
 
 
 def test_a_change_of_members_that_another_one_has_followed_is_left_out() -> None:
-    """The members may be those of the later change already, and whoever is removed can never come back."""
+    """The group may already have the members of a later change, and a node removed by mistake can never rejoin."""
 
     async def scenario() -> None:
         group = ChangingGroup((1, 2, 5))

@@ -1,4 +1,4 @@
-"""The store from the shell."""
+"""shardkv's `ctl`, `chaos` and `serve` commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A shard on the disk does what one in memory does, and their snapshots are the same bytes."""
+"""The on-disk shard, which must match the in-memory shard in behaviour and snapshots, and its space limits."""
 
 import asyncio
 import importlib.util

@@ -1,4 +1,4 @@
-"""A few seeds of the sharded store on real hosts; `run_seeds.py` runs more of them."""
+"""Seeded fault simulations of shardkv on real hosts. `run_seeds.py` runs more seeds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rafttest.virtual.fault_loop import COMMON_FAULTS
 
 @pytest.mark.long
 def test_nothing_is_lost_when_processes_die_while_slots_move() -> None:
-    """What one seed draws changes with the host's code, so only the sums are expected to have everything."""
+    """A seed's events change with the host's code, so minimum counts apply only to the sum over all seeds."""
     outcomes = [simulate(SeededShards(seed)) for seed in (1, 2, 4, 6)]
     assert [outcome.violation for outcome in outcomes] == [None] * 4
     for name, least in (("additions", 80), ("move", 4), ("crashes", 4)):

@@ -1,4 +1,4 @@
-"""The measurement of writes, with a client that writes nothing."""
+"""shardkv's load generator, with a fake client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The map of slots: how it changes, what is refused, and that no more slots move than must."""
+"""The meta group's slot map: its commands, their refusals, and rebalancing with the fewest moves."""
 
 from __future__ import annotations
 
@@ -50,7 +50,6 @@ def test_groups_join_and_leave() -> None:
 
 
 def test_a_move_that_was_cancelled_does_not_begin_again() -> None:
-    """Not even if it was one to balance the groups."""
     meta = founded("1 1")
     give(meta, "0 join 1")
     for slot in meta.map.moves:

@@ -1,4 +1,4 @@
-"""The mover, with groups that answer as a test wants."""
+"""shardkv's mover, which drives slot moves between groups, with fake groups."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others(timeout) ->
 
 
 def test_an_error_that_ends_all_moves_is_told() -> None:
-    """Slots would wait for ever, on a node that looks well."""
+    """If the mover failed silently, slots would wait for ever on a node that looks healthy."""
 
     class NoMap(TwoGroups):
         def learn(self, found: ClusterMap) -> None:
@@ -122,7 +122,7 @@ def test_a_group_that_was_lost_before_it_owned_a_slot_can_leave(owner: int) -> N
 
 
 def test_a_frozen_slot_is_not_taken_back_without_its_receiver() -> None:
-    """The receiver may own it, and may have acknowledged writes."""
+    """The receiving group may already own a frozen slot, and may have acknowledged writes to it."""
     meta, routes = leaving_without_a_quorum(2)
     freeze(routes.shard, 7)
     move_for_a_while(meta, routes)
@@ -131,7 +131,7 @@ def test_a_frozen_slot_is_not_taken_back_without_its_receiver() -> None:
 
 
 def test_a_slot_without_an_owner_is_not_taken_back_after_one_that_the_receiver_has() -> None:
-    """It may run there, and a scan would take it for empty."""
+    """The receiving group may already serve a slot that has no owner in the map, and a scan would miss its keys."""
     meta, routes = leaving_without_a_quorum(META)
     meta.apply([Request(1, 1, end_command(7, 5, True))])
     move_for_a_while(meta, routes)

@@ -1,4 +1,4 @@
-"""Slots that move while they are used, by seed: `shard_simulation` has the laws."""
+"""Seeded simulations of slot moves under load. `shard_simulation` checks the invariants."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a group is away when the process of its leader dies, in virtual time: this machine has no say in it."""
+"""How long a shard group is unavailable after its leader's process dies, measured in virtual time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The page with the map of slots, and the figures of a node."""
+"""A shardkv node's web page with the slot map, and its metrics."""
 
 from __future__ import annotations
 

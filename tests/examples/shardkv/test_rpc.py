@@ -1,4 +1,4 @@
-"""The store over gRPC, asked by a stock client."""
+"""shardkv's gRPC service, called by a standard gRPC client."""
 
 from __future__ import annotations
 

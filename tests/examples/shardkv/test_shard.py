@@ -55,7 +55,7 @@ def test_operations(operations: list[tuple[Kind, bytes]], replies: list[bytes], 
 
 
 def test_a_group_that_got_too_much_still_changes_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slots of a group that has left may fill the others beyond their limit."""
+    """The slots of a group that has left may fill the remaining groups beyond their size limit."""
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"10"))
     monkeypatch.setattr(machine, "MAX_BYTES", shard.size() - 10)
@@ -106,7 +106,7 @@ def orders() -> st.SearchStrategy[tuple[Step, int, bytes]]:
     [(Step.PREPARE, 1, b""), (Step.FILL, 0, Page(ALL_BUCKETS, b"", b"", [(b"n", b"\xff" * 8)]).encode()), Kind.OPEN]
 )
 def test_whatever_is_sent_is_answered_and_can_be_saved(sent: list[tuple[Step, int, bytes] | Kind]) -> None:
-    """What `apply` raises ends every node of the group, and again at each start."""
+    """An exception from `apply` would stop every node of the group, and again at each restart."""
     shard, copy = Shard(), Shard()
     for one in sent:
         if isinstance(one, Kind):
@@ -149,7 +149,7 @@ def test_a_request_counts_once_in_its_session() -> None:
 
 
 def test_a_session_counts_in_its_slot_alone() -> None:
-    """Slots gave the same numbers: whoever took one for that of another used up the requests of somebody else."""
+    """If slots shared session ids, a request to the wrong slot could use up another client's request numbers."""
     other = b"{b}"
     shard = owning(SLOT, slot_of(other))
     session, innocent = (int(give(shard, Operation(Kind.OPEN, key)).data) for key in (KEY, other))

@@ -1,4 +1,4 @@
-"""The client of the store, with groups that answer as a test wants."""
+"""shardkv's client and its gRPC statuses, with fake groups: sessions, timeouts and routing."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def refuse() -> None:
 
 
 def test_a_session_that_could_not_be_opened_is_opened_later() -> None:
-    """Also if whoever wanted it first did not wait for the end."""
+    """The first write is cancelled while its session is being opened, and the second write is refused."""
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -101,7 +101,7 @@ def test_a_session_that_could_not_be_opened_is_opened_later() -> None:
 
 
 def test_writes_wait_for_the_same_session_each_for_its_own_time() -> None:
-    """Who had long ended when a write with less time had, and a write that was never sent could have been done."""
+    """Opening the session takes 2 s. One write has a timeout of 1 s, and the other of 30 s."""
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -159,7 +159,7 @@ def test_a_client_does_not_wait_longer_than_it_was_told() -> None:
 
 
 def test_writes_that_wait_for_earlier_ones_do_not_wait_longer_than_they_were_told() -> None:
-    """A slot keeps 64 replies for a session, so the other writes are not sent before one of these has ended."""
+    """A slot keeps 64 replies per session, so the client holds back further writes until one of the 64 ends."""
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -177,7 +177,7 @@ def test_writes_that_wait_for_earlier_ones_do_not_wait_longer_than_they_were_tol
 
 
 def test_a_reply_does_not_wait_for_the_map() -> None:
-    """The group elects a leader, and the meta group has no quorum."""
+    """The delays imitate a shard group that is electing a leader, and a meta group without a quorum."""
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -192,7 +192,7 @@ def test_a_reply_does_not_wait_for_the_map() -> None:
 
 
 def test_while_a_group_receives_a_slot_the_one_before_it_is_asked() -> None:
-    """Also by a client that remembers the receiver from an earlier move."""
+    """The client has cached the importing group as the slot's location, as after an earlier move."""
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -219,7 +219,7 @@ def test_a_change_that_was_made_is_not_said_to_have_failed() -> None:
 
 
 def test_a_slot_that_moves_on_from_where_it_went_is_found() -> None:
-    """It went from group 1 to 2 and on to 3, and is being copied to 2 again: the first two sent the client around."""
+    """The slot moved from group 1 to 2 to 3, and group 2 is importing it again, so redirects alone go in a circle."""
 
     class Moving(OneGroup):
         async def refresh(self) -> ClusterMap:
@@ -287,7 +287,7 @@ def test_the_status_of_several_operations_counts_those_that_were_done(first: Any
 
 
 def test_a_write_that_is_sent_again_may_have_been_done_before() -> None:
-    """The first attempt is unknown to the node that is asked now."""
+    """A write with a client token may be a retry, and the node cannot know whether an earlier attempt was applied."""
 
     async def scenario() -> None:
         routes = OneGroup()

@@ -16,7 +16,7 @@ from pyraft.host import GroupOptions
 
 @pytest.mark.slow
 def test_a_change_that_was_held_up_does_not_undo_the_one_that_followed() -> None:
-    """The second change has ended, and node 4, which never joined, has deleted its replica for good."""
+    """The old leader is partitioned while adding node 4. It returns after a new leader has added node 5 instead."""
 
     async def scenario() -> None:
         cluster, settled = await Cluster.open(), list[str]()

@@ -1,4 +1,4 @@
-"""The ports of a node: who gets in by gRPC, its limits, and who may send the steps of a move."""
+"""A shardkv node's ports: gRPC authentication and limits, and the authorization of slot move steps."""
 
 import asyncio
 import subprocess

@@ -164,7 +164,7 @@ def test_moves_go_on_when_the_node_that_drives_them_is_lost(tmp_path: Path) -> N
 
 @pytest.mark.long
 def test_a_node_that_starts_again_serves_its_groups_without_the_meta_group(tmp_path: Path) -> None:
-    """It has the map on its disk. A group may need it for its quorum."""
+    """A node keeps the slot map on disk, because a shard group may need that node for its quorum."""
 
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes):
@@ -198,7 +198,7 @@ def test_a_node_that_starts_again_serves_its_groups_without_the_meta_group(tmp_p
 
 @pytest.mark.long
 def test_a_group_moves_to_other_nodes_while_it_is_used(tmp_path: Path) -> None:
-    """Node 4 is no founder of the cluster. In the end the group has none of the members that it began with."""
+    """The group moves from nodes 1 and 2 to nodes 3 and 4. Node 4 is not an initial member of the cluster."""
 
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes):
@@ -224,8 +224,6 @@ def test_a_group_moves_to_other_nodes_while_it_is_used(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
-    """The others did not let it in, and none of them could open the group."""
-
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes), newcomer(tmp_path, nodes, routes) as fourth:
             await routes.change("join 2,3,4")
@@ -288,7 +286,7 @@ def test_a_command_that_would_end_every_node_does_not_reach_the_map(tmp_path: Pa
 
 
 def test_an_address_where_no_client_reaches_it_is_refused() -> None:
-    """Everybody would have looked for the node on his own machine."""
+    """If a node announced 0.0.0.0, each client would look for that node on the client's own machine."""
 
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, client_address="0.0.0.0:8301")
