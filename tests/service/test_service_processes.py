@@ -177,6 +177,10 @@ def test_all_ports_have_tls_and_the_admin_port_upgrades(tmp_path):
             await settled(service)
         async with Service(Shop2, settings=settings) as service:
             await settled(service)
+            as_peer = files("node-2").context(is_server=False)
+            _, peer = await asyncio.open_connection(*settings.listen.split(":"), ssl=as_peer)
+            assert ("DNS", "node-1") in peer.get_extra_info("peercert")["subjectAltName"]
+            peer.transport.abort()
             async with AsyncClient(Shop2, settings.client_listen, seconds=0.3) as stranger:
                 with pytest.raises(NotServedError):
                     await stranger.call(Shop.items)

@@ -103,8 +103,7 @@ def test_swapped_copies_keep_an_unknown_field_that_both_have():
         tx.set(orders, "a", deepcopy(b))
         tx.set(orders, "b", deepcopy(a))
 
-    with suppress(UnknownFieldsError):
-        assert after(stored, swap) == {"a": stored["b"], "b": stored["a"]}
+    assert after(stored, swap) == {"a": stored["b"], "b": stored["a"]}
 
 
 def test_an_attribute_is_renamed_by_an_alias_in_a_model_with_camel_case():
@@ -136,8 +135,7 @@ def write_counter(stored):
 
 
 def test_overwriting_a_record_whose_names_are_spelled_otherwise_keeps_its_unknown_fields():
-    with suppress(UnknownFieldsError):
-        assert "fragile" in write_counter({"hitCount": 1, "giftNote": "fragile"}).values()
+    assert "fragile" in write_counter({"hitCount": 1, "giftNote": "fragile"}).values()
 
 
 def test_overwriting_a_record_with_another_name_for_a_required_field_does_not_double_the_field():

@@ -231,7 +231,8 @@ def test_each_listed_record_is_read_in_another_spelling():
     async def read(tx):
         assert [show.seats_left for show in (await tx.items(table)).values()] == [0, 1, 2]
 
-    outcome(read, {"a": {"id": 1, "hall": 1}, "b": {"id": 1, "seatsLeft": 1}, "c": {"id": 1, "seatsLeft": 2}})
+    stored = {"a": {"id": 1, "hall": 1}, "b": {"id": 1, "seatsLeft": 1}, "c": {"id": 1, "seatsLeft": 2}}
+    assert outcome(read, stored) == stored
 
 
 @pytest.mark.parametrize("name", ["dataclass", "attrs", "pydantic dataclass"])

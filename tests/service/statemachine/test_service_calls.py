@@ -157,7 +157,9 @@ async def test_a_value_that_a_deeper_stack_could_not_decode_is_refused(raft_clus
 async def test_a_number_that_cannot_be_compared_stops_no_digest(raft_cluster):
     nodes = await raft_cluster(Service(Notes), replay=False)
     await nodes[1].call(Notes.add, Note(price=Decimal("sNaN")))
+    index = nodes[1].node.group.status().applied
     await asyncio.sleep(30)
+    assert all(node.node.group.status().digest_index >= index for node in nodes)
     assert [await node.call(Notes.count, {}) for node in nodes] == [0] * 3
 
 

@@ -543,6 +543,10 @@ def test_any_commit_is_applied_whole_or_changes_nothing(monkeypatch):
             outcome = type(error)
         outcomes.add(outcome)
         assert outcome is Outcome.DONE or parts.digest() == before
+        if outcome is Outcome.DONE:
+            for key, (value, _, _) in writes.items():
+                found = parts.find(key)
+                assert (found[0] if found else None) == value
         assert parts.keys.size <= 1000
     assert outcomes == {*Outcome, KeysFullError, TransactionTooLargeError}
 
