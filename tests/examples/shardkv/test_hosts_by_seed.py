@@ -29,9 +29,13 @@ def test_a_seed_is_the_same_history_each_time() -> None:
 
 @pytest.mark.long
 def test_a_campaign_counts_crashes_by_step_and_role(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "3", "--until", "3", "--without", "cut"]) == 0
+    outcomes = (simulate(SeededShards(seed, ("cut",), until=3)) for seed in range(3, 23))
+    crashed = next((outcome for outcome in outcomes if outcome.counts.keys() & POINTS.keys()), None)
+    assert crashed is not None, "no seed counted a crash at a step of a move"
+    assert main(["--seed", str(crashed.options.seed), "--until", "3", "--without", "cut"]) == 0
     printed = capsys.readouterr().out
-    assert all(point in printed for point in POINTS)
+    for point in POINTS:
+        assert f" {crashed.counts.get(point, 0)}  {point}" in printed
     assert "1 seeds" in printed
 
 
