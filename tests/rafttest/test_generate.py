@@ -1,4 +1,4 @@
-"""Random scripts: a function of the seed, well-formed, varied, and mostly alive."""
+"""Randomly generated trace scripts are deterministic, well-formed and varied, and most of them make progress."""
 
 import random
 from collections.abc import Iterator
@@ -152,7 +152,6 @@ def outputs(script: str) -> Iterator[str]:
 
 @pytest.mark.long
 def test_most_scripts_make_progress() -> None:
-    """A leader, its entries, some of them committed, a membership change: not everywhere, but in most."""
     seen = {"StateLeader": 0, 'EntryNormal "p': 0, "CommittedEntries": 0, "EntryConfChange": 0}
     for seed in MANY:
         text = "".join(outputs(random_script(seed)))

@@ -129,7 +129,6 @@ def a_run(random: Random, count: int, clients: int, fails: float) -> list[Op]:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_two_hundred_operations_on_four_keys_are_cheap(seed: int) -> None:
-    """Cheap by count: at most some dozens of steps for each operation."""
     history = a_run(Random(seed), 200, 6, fails=0.15)
     assert judge(history, budget=10_000).verdict is Verdict.LEGAL
 

@@ -1,4 +1,4 @@
-"""What a profiled build learns from does what it should."""
+"""The training workloads of the profile-guided build run to completion."""
 
 from __future__ import annotations
 

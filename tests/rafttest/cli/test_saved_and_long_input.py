@@ -1,4 +1,4 @@
-"""Traces and results as people save them, and the cost of long ones, counted in calls."""
+"""The command line handles trace and result files that have Windows encodings or are very long."""
 
 import cProfile
 import pstats

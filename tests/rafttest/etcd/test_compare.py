@@ -1,4 +1,4 @@
-"""The comparison with the reference: a Go program, run on traces of our own; skipped where it cannot be built."""
+"""`rafttest compare` runs traces on etcd raft and reports differences. Tests that need Go are skipped without it."""
 
 import importlib.util
 import shutil
@@ -298,7 +298,7 @@ def test_a_documented_difference_is_recognised(text, cause, monkeypatch, capfd) 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_any_other_difference_fails(monkeypatch, capfd) -> None:
-    """Also behind a refused change, if the limit does not bind at its bytes."""
+    """The script has a refused conf change, but its size limit is too high to cause the documented difference."""
     text = script("max-committed-size-per-ready=40", *REFUSED, "raft-state")
     monkeypatch.setattr(compare_generated, "random_script", lambda seed, restarts: text)
     assert main(["compare", "--generated", "1"]) == 0

@@ -1,4 +1,4 @@
-"""State traces as files, from the command line, and against the reference; skipped where that cannot be built."""
+"""Writing state traces to files, and comparing them with those of etcd raft where Go is available."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Recorder(StateTraceWriter):
 
 
 def test_a_file_has_a_line_an_event_and_is_in_order_also_when_sorted(tmp_path: Path) -> None:
-    """The reference's validator of traces sorts by what follows the second colon."""
+    """The trace validator of etcd raft sorts lines by the text after their second colon."""
     path = tmp_path / "run.ndjson"
     with path.open("w", encoding="utf-8") as stream:
         recorder = Recorder(stream)
@@ -152,7 +152,6 @@ def go(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.long
 @pytest.mark.usefixtures("has_go")
 def test_the_reference_tells_the_same_of_all_traces(capfd: pytest.CaptureFixture[str]) -> None:
-    """Arithmetic, which is among them, is left out."""
     assert main(["compare", "--state-traces", str(OWN_TRACES)]) == 0, capfd.readouterr().out
     files = len(list(OWN_TRACES.glob("interaction/**/*.txt")))
     events, _, said = capfd.readouterr().out.partition(" ")

@@ -1,4 +1,4 @@
-"""Groups of this library and Go's: the laws see what breaks them, and real groups break none."""
+"""Mixed groups of pyraft and etcd raft nodes violate no invariant, and their checker detects violations."""
 
 from __future__ import annotations
 
@@ -396,7 +396,7 @@ def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Checke
 
 
 def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:
-    """It was elected before, and writes its first entry late."""
+    """Node 2 was elected before the commit in term 3, and writes its first entry late."""
     made = checker()
     made.check(2, Answer(term=2, role=LEADER))
     made.check(1, Answer(term=3, commit=3, entries=[entry(3)], committed=[entry(3)]))

@@ -1,4 +1,4 @@
-"""What does not mix, as docs/differences.md says, shown by a few nodes of both libraries."""
+"""The limits of mixing pyraft and etcd raft nodes in one group, as docs/differences.md lists them."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ def test_an_empty_context_is_answered_by_raft_3_7_and_never_by_raft_3_6(process:
 
 @pytest.mark.parametrize("libraries", ["ppg", "ggp"])
 def test_a_node_that_alone_lacks_the_guards_cannot_come_back(process: GoProcess, libraries: str) -> None:
-    """It has raised its term, ignores the leader's older one, and nobody votes for it while a leader is alive."""
+    """Node 3 has raised its term and ignores the leader. The other nodes deny it votes while the leader is alive."""
     group = Three(process, libraries, {3: UNGUARDED})
     group.elect(1)
     term = group.shown[1].term
@@ -309,7 +309,7 @@ def test_a_leader_of_this_library_refuses_it(process: GoProcess) -> None:
 
 @pytest.mark.parametrize("libraries", ["pgg", "gpp"])
 def test_a_removed_leader_that_leads_on_answers_no_forwarded_reads(process: GoProcess, libraries: str) -> None:
-    """Both libraries refuse the answer of a node that is no member, so `step_down_on_removal` belongs on."""
+    """Both libraries refuse responses from a non-member, which is why `step_down_on_removal` should be on."""
     group = Three(process, libraries, dict.fromkeys((1, 2, 3), replace(SETTINGS, step_down_on_removal=False)))
     group.elect(1)
     group.take(1, group.nodes[1].change(encode_conf_change_v2(ConfChangeV2(parse_changes("r1")))))

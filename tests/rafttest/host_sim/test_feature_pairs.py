@@ -1,4 +1,4 @@
-"""The report of which features have met."""
+"""The host simulator's report of which pairs of features occurred together."""
 
 from __future__ import annotations
 

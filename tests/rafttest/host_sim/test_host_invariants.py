@@ -1,4 +1,4 @@
-"""Laws of simulated hosts: for each of them something that breaks it."""
+"""Each invariant of the host simulator detects an invalid history or a planted bug."""
 
 from __future__ import annotations
 

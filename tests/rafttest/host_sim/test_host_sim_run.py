@@ -1,4 +1,4 @@
-"""Whole runs of simulated hosts: nothing is violated, a seed is one history everywhere, and planted bugs are found."""
+"""Whole runs of the host simulator violate no invariant, are deterministic, and find planted bugs."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def test_the_command_counts_and_goes_on_after_its_results(tmp_path: Path, capsys
 def test_a_planted_bug_is_found_shrunk_and_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A request is proposed again, outside its session, although it was applied."""
+    """The planted bug proposes each applied request a second time, outside its session."""
     propose = Group.propose
 
     async def propose_twice(self, data, **more):
@@ -197,7 +197,7 @@ def test_what_is_left_out_does_not_happen() -> None:
 
 
 def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A made-up flaw: it needs crashes, and shows after two seconds."""
+    """The fake simulator fails only if crashes are enabled and the run lasts at least two seconds."""
 
     def pretend(one: SeededRun) -> object:
         class Result:

@@ -54,7 +54,7 @@ async def start(machine: HostMachine, values: Values) -> Group:
 
 @pytest.mark.long
 def test_a_follower_behind_a_slow_link_catches_up_while_writes_go_on() -> None:
-    """It is offered a snapshot that takes longer than the leader needs for the next one, and gets what follows it."""
+    """The snapshot transfer outlasts the leader's next snapshot. The follower must still need only one snapshot."""
     loop = VirtualLoop()
     network = loop.network = VirtualNetwork(loop, Random(1), lambda *_: 0.001, lambda _: None)
     network.bytes_per_second[3] = LINK

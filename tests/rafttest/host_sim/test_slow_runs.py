@@ -1,4 +1,4 @@
-"""Slow disks, links and state machines on real hosts in virtual time: no election, no copies, every call completes."""
+"""Slow disks, links and state machines cause no needless elections or duplicate entries in simulated hosts."""
 
 from __future__ import annotations
 

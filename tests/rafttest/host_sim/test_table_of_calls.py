@@ -1,4 +1,4 @@
-"""The table of drawn calls is complete: each public call, parameter and option has a row, values or a reason."""
+"""The host simulator's table of random calls covers each public call, parameter and option, or says why not."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def listed():
 
 
 def test_each_public_call_parameter_and_option_has_a_row_or_a_reason():
-    """Add it to ROWS or REASONS in rafttest/host_sim/calls/table.py, or to VALUES in settings.py beside it."""
+    """Add a missing name to ROWS or REASONS in rafttest/host_sim/calls/table.py, or to VALUES in settings.py."""
     missing = sorted(public() - listed())
     assert not missing, str(missing)
 

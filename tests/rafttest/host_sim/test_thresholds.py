@@ -1,4 +1,4 @@
-"""Seeds with small thresholds cross them, restart nodes from each kind of snapshot, and leave the constants alone."""
+"""Simulated runs with lowered size thresholds restart nodes from each kind of snapshot, and restore the constants."""
 
 import re
 import runpy

@@ -1,4 +1,4 @@
-"""Clients cancel calls if a Program asks for that."""
+"""The clients of `sim-loop` cancel calls if the Program sets `cancels_calls`."""
 
 import asyncio
 import json

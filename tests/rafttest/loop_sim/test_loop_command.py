@@ -1,4 +1,4 @@
-"""`rafttest sim-loop`, and a failure's command and page."""
+"""The `rafttest sim-loop` command, and the reproduction command and HTML timeline that it gives for a failure."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The simulator of own loops keeps each node's directories and databases as a real machine would, in little space."""
+"""`sim-loop` keeps each node's directories and databases as a real machine would, in little space."""
 
 import os
 import sqlite3

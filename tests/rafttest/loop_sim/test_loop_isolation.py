@@ -1,4 +1,4 @@
-"""A seed of the simulator of own loops repeats exactly, leaves the interpreter as it was, and refuses what is real."""
+"""A `sim-loop` run is deterministic, restores the interpreter's global state, and refuses real threads and sockets."""
 
 import asyncio
 import builtins
@@ -167,7 +167,7 @@ def test_a_failure_that_does_not_repeat_says_so(tmp_path):
 
 
 def test_each_seam_is_used(monkeypatch, tmp_path):
-    """A wrapper that pyraft no longer calls would turn a check off without a word."""
+    """A wrapper that pyraft no longer calls would silently disable one of the simulator's checks."""
     used = set()
 
     class Recorded(Simulated):

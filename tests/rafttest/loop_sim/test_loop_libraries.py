@@ -1,4 +1,4 @@
-"""Real libraries run in the simulator of own loops, and what it cannot run is refused with the way out."""
+"""Third-party libraries run in `sim-loop`, and unsupported uses of them are refused with advice."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The simulator of own loops does not blame ordinary Python, and lets nothing escape from a simulated process."""
+"""`sim-loop` raises no false alarms for ordinary Python code, and confines its effects to the simulated process."""
 
 import asyncio
 import contextvars

@@ -1,4 +1,4 @@
-"""The simulator of own loops finds mistakes in a program's own log and transport, and passes correct ones."""
+"""`sim-loop` finds bugs in a program's own log and transport, and passes correct ones."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What a simulated power loss leaves of a few operations on a program's own files and databases."""
+"""Which writes to a program's own files and SQLite databases survive a simulated power loss."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""A run blames a program only on certain evidence, obeys the test's time limit, and leaves the collector as it was."""
+"""`sim-loop` reports only certain failures, obeys the test's time limit, and restores the garbage collector's state."""
 
 import asyncio
 import datetime

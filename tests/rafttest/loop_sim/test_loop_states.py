@@ -1,4 +1,4 @@
-"""States are compared by their contents, and a difference is named by its path."""
+"""`sim-loop` compares application states by their contents, and names the path to a difference."""
 
 import sqlite3
 from collections import deque

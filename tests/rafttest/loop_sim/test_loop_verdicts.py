@@ -1,4 +1,4 @@
-"""The simulator of own loops passes correct programs, fails each kind of mistake, and lists what it has not checked."""
+"""`sim-loop` passes correct programs, detects each kind of bug, and lists the checks that it has skipped."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The table of calls: it has every method of a node, and each row reads what it writes."""
+"""The recorder's table of calls covers every node method, and each call round-trips through its encoding."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_storage_random_and_logger_calls_are_numbered_consecutively() -> None:
 
 
 def test_recorded_outgoing_calls_cover_storage_random_and_logger() -> None:
-    """A Storage is asked for its initial state by a constructor alone, which is not recorded."""
+    """`Storage.initial_state` is left out, because only the node's constructor calls it, and that is not recorded."""
     assert {question.name for question in QUESTIONS} == (methods(Storage) - {"initial_state"}) | {"randrange", "log"}
 
 

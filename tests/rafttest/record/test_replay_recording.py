@@ -1,4 +1,4 @@
-"""Recordings are run again: the same comes out, a difference is found where it is, and a bad file harms nobody."""
+"""Replaying recordings reproduces their outputs, locates differences, and refuses damaged files."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_each_segment_replays_to_the_starting_state_of_the_next_segment(
 def test_recordings_of_a_simulated_cluster_replay_without_differences(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Crashes, lost messages and changed members, and nobody notices that they are recorded."""
+    """The recorded simulation includes crashes, lost messages and membership changes."""
     unrecorded = simulate(3)
     made: list[RecordingNode] = []
 
@@ -199,7 +199,7 @@ def test_missing_input_is_reported_as_a_difference_or_as_damage(scenario: Path) 
 
 @pytest.mark.parametrize("change", ["another answer", "another question", "no answer", "one answer more"])
 def test_altered_random_draws_are_reported_as_a_difference(change: str, tmp_path: Path) -> None:
-    """A node that founds its cluster draws a time-out, and stands for election when it has passed."""
+    """A bootstrapped node draws a random election timeout, and campaigns when that timeout has passed."""
     alone = Alone(tmp_path)
     alone.node.bootstrap([Peer(1)])
     alone.work()
@@ -278,7 +278,7 @@ def test_damage_in_the_middle_raises_with_the_offset_of_the_record(scenario: Pat
 
 
 def test_damaged_length_of_a_large_record_is_not_taken_for_a_torn_tail(tmp_path: Path) -> None:
-    """A length that is damaged leads nowhere; the mark of a later write tells."""
+    """A damaged length hides where the next record begins. The marker of a later write shows that the file goes on."""
     alone = Alone(tmp_path)
     alone.lead()
     alone.write(Random(2).randbytes(200_000))
@@ -592,7 +592,7 @@ def test_folder_replay_runs_both_traces_and_recordings_and_lists_skipped_files(
 def test_recordings_of_killed_node_processes_replay_without_differences(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Three nodes under load; the leader is killed with SIGKILL, comes back, and in the end all are killed."""
+    """Three nodes run under load. The leader is killed with SIGKILL and restarted, and finally all nodes are killed."""
     recording = tmp_path / "recording"
 
     async def scenario() -> None:
@@ -629,7 +629,6 @@ def test_recordings_of_killed_node_processes_replay_without_differences(
 
 
 def test_recording_of_an_unused_node_replays_with_no_inputs(tmp_path: Path) -> None:
-    """A node that has done nothing has a recording all the same."""
     node = RecordingNode(Config(id=9, storage=MemoryStorage()), tmp_path)
     node.close()
     assert play_all(tmp_path / "node-9-00000001.rec").inputs == 0

@@ -1,4 +1,4 @@
-"""What a campaign prints about a failure."""
+"""The output of a simulation campaign for a failing seed."""
 
 import shlex
 from argparse import ArgumentParser

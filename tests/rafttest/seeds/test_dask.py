@@ -1,4 +1,4 @@
-"""Campaigns on a Dask cluster of two worker processes, one of which is killed."""
+"""Simulation campaigns on a Dask cluster, with killed workers, missing modules and time limits."""
 
 from __future__ import annotations
 

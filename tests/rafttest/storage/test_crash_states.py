@@ -1,4 +1,4 @@
-"""Crash states: what a power failure may leave of a few changes, and that all ways to change a file are seen."""
+"""The model of which file changes survive a power failure, and the recorder that observes those changes."""
 
 import ctypes
 import mmap
@@ -126,7 +126,9 @@ def test_a_sync_of_data_that_was_overwritten_in_place_carries_no_names() -> None
 
 @pytest.mark.parametrize("has_journal", [False, True])
 def test_if_all_that_is_pending_arrives_the_files_are_those_of_the_page_cache(has_journal: bool) -> None:
-    """A change that is neither certain nor pending would be lost in every state, and never be torn."""
+    """A file change that the model held neither durable nor pending would be lost in every crash state,
+    and never torn.
+    """
     for seed in range(20):
         chance, disk = Random(seed), Disk("/root", has_journal, numbers={100: 0})
         for number in range(1, 30):

@@ -1,4 +1,4 @@
-"""The checks find the loss of any field and of any kind of write, with next to no random search."""
+"""The storage checks detect the loss of any field and of any kind of write, with almost no random search."""
 
 import lossy
 import pytest

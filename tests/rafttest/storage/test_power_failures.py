@@ -68,7 +68,7 @@ def test_files_that_are_never_synced_are_found(name, seed, monkeypatch):
 
 @pytest.mark.parametrize(("name", "seed"), cases([one for one in NAMES if "rocksdb" not in one], {"segments_log"}))
 def test_directories_that_are_never_synced_are_found(name, seed, monkeypatch):
-    """Not for RocksDB: with a journal, the sync of a file makes the names durable as well."""
+    """RocksDB is left out: with a file system journal, syncing a file also makes the directory entries durable."""
     ignore_syncs(monkeypatch, of_files=False)
     with pytest.raises(CrashError, match="were not synced, and were lost"):
         check(name, seed)

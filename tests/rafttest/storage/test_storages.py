@@ -1,4 +1,4 @@
-"""The conformance suite of storages: ours pass, and each wrong one is refused by the name of its law."""
+"""The storage conformance checks pass the built-in storages, and name the invariant that a faulty one violates."""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -114,7 +114,6 @@ def test_the_example_log_store_remembers_its_admission(tmp_path: Path) -> None:
 @pytest.mark.long
 @needs_recorder
 def test_the_example_log_store_survives_power_failures() -> None:
-    """test_power_failures.py has the logs of the host."""
     report = check_crashes(OneFileLog, states=150)
     assert report.states >= 150
     assert report.histories > 3

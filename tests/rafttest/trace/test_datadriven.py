@@ -283,7 +283,7 @@ line_text = st.text(st.characters(exclude_characters="\n", exclude_categories=["
 @pytest.mark.slow
 @given(st.lists(line_text, min_size=1), st.data())
 def test_output_comparison_detects_a_changed_character(lines: list[str], data: st.DataObject) -> None:
-    """Changed to one that is neither a space nor part of a log level."""
+    """The replacement character is neither a space nor part of a log level, since the comparison ignores those."""
     output = "".join(line + "\n" for line in lines)
     kept = [at for at, line in enumerate(lines) if significant_lines(line + "\n") == [line.rstrip(" ")] and line]
     if kept:

@@ -1,4 +1,4 @@
-"""Commands of the interaction environment that ask nodes for something, show them, or move their work on."""
+"""The trace commands that send requests to nodes, print their state, deliver messages and process Readys."""
 
 import pytest
 from environments import last_index, leader_of, led, run, say
@@ -277,7 +277,9 @@ def test_conf_change_context_is_applied_as_application_data() -> None:
 
 
 def test_installing_a_snapshot_leaves_the_application_snapshot_empty() -> None:
-    """As in the reference: what the application gives others is the state after the entry it applied last."""
+    """As in etcd raft's test environment, the application's snapshot is the state after the last entry
+    that it applied.
+    """
     env = run("add-nodes 1", "propose-conf-change 1\nl2", "stabilize", env=led(1))
     node = env.nodes[1]
     assert node.storage.last_index() == 4

@@ -1,4 +1,4 @@
-"""The project's own traces: each tells the scenario of its opening comment, and together they leave no command out."""
+"""The project's own traces replay with their expected output, and together cover every command."""
 
 import shutil
 import subprocess
@@ -127,7 +127,6 @@ def test_etcd_gives_the_same_output_for_every_project_trace(capfd: pytest.Captur
 
 @pytest.mark.slow
 def test_output_comparison_detects_a_changed_character_in_any_expected_block() -> None:
-    """One character of each expected block, here and there, replaced by what it is not."""
     for path in FILES:
         for at, directive in enumerate(read_trace(path).directives):
             assert significant_lines(changed(directive, at)) != significant_lines(directive.expected), f"{path}:{at}"

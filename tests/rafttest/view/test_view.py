@@ -1,4 +1,4 @@
-"""Timelines: what a trace, a seed and a recording become, and how that gets into a page."""
+"""The viewer builds timelines from traces, seeds and recordings, and writes them as HTML pages."""
 
 from __future__ import annotations
 
@@ -540,14 +540,13 @@ def heartbeat(term: int = 1) -> Message:
 
 
 def test_each_receipt_of_a_message_from_outside_is_one_of_its_own() -> None:
-    """Of a recorded node's peers nothing is known but what arrived: equal messages are several."""
+    """A recording does not show what the peers sent, so each received message counts as a new one."""
     recorder = Recorder(Timeline(""), lambda _: None)
     events = [recorder.came_from_outside(Kind.RECEIVE, moment, heartbeat(), "", 1) for moment in range(3)]
     assert [event.message for event in events] == [0, 1, 2]
 
 
 def test_what_was_seen_leaving_arrives_as_the_same() -> None:
-    """The object that was sent, or the last that equals it."""
     recorder = Recorder(Timeline(""), lambda _: None)
     sent = heartbeat()
     recorder.sent(0, sent)
@@ -558,7 +557,6 @@ def test_what_was_seen_leaving_arrives_as_the_same() -> None:
 
 
 def test_a_message_is_found_without_looking_at_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A search through all of them made a page of 1.6 MB take twenty seconds."""
     encoded = 0
     encode_one = codec.encode_message
 

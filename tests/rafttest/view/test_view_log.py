@@ -1,4 +1,4 @@
-"""The viewer and long recordings: logs share their entries, and the work grows as the recording does."""
+"""The viewer's `SharedLog` shares entries between states, so that the cost of a page is linear in the recording."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ MOVES = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.integers(0, 
 
 @given(MOVES)
 def test_a_log_shows_what_a_copy_would(moves: list[tuple[int, int, int, bool]]) -> None:
-    """Cut off, added to with old and new terms, compacted, grown out of any earlier moment: nothing shown changes."""
+    """Each log is derived from an earlier one by truncating, appending and compacting. No earlier log may change."""
     logs = [SharedLog(1)]
     copies: list[tuple[int, list[tuple[int, int]]]] = [(1, [])]
     term = 1
@@ -167,7 +167,6 @@ def steps_of(work: Callable[[], object]) -> int:
 
 @pytest.mark.long
 def test_the_work_grows_as_the_recording_does(tmp_path: Path) -> None:
-    """It once grew with the square: 21 seconds for 1.6 MB."""
     counts = []
     for rounds in (50, 100, 200):
         folder = tmp_path / str(rounds)

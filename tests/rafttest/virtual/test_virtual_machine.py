@@ -1,4 +1,4 @@
-"""The virtual machine and the fault loop, under a program that is no host."""
+"""Pausing, killing and healing a simulated machine that runs a plain asyncio program."""
 
 import asyncio
 from random import Random

@@ -1,4 +1,4 @@
-"""The machine that simulated hosts run on: time, processes that die, connections, disks."""
+"""The virtual time, processes, connections and disks that simulated hosts run on."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def tell_end(heard: list[str], name: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("dies", [False, True])
 def test_an_error_that_a_dead_process_has_left_is_none(scene: Scene, dies: bool) -> None:
-    """Seed 10555 of the sharded store: it died between the error and the callback that would have taken it."""
+    """A process can be killed between a future's exception and the callback that would have retrieved it."""
     one = Process(1)
     future = one.context.run(scene.loop.create_future)
     future.set_exception(ValueError("nobody asks"))
@@ -254,7 +254,6 @@ def test_after_a_write_that_failed_nothing_is_written_and_the_next_process_sees_
 
 
 def test_a_process_dies_between_two_steps_with_its_files() -> None:
-    """What it has not done by then is never done, whatever its code tries."""
     files, process = VirtualFiles(), Process(1)
     of_process = FilesOfProcess(files, process)
     of_process.create("7/a/one")

@@ -1,4 +1,4 @@
-"""Alarms that were false: what the laws once took for a fault, told to them again, and what must still be caught."""
+"""The simulator's checker accepts legal histories that resemble violations, and still detects the real violations."""
 
 from __future__ import annotations
 
@@ -65,8 +65,8 @@ def test_without_that_snapshot_its_configuration_is_asked(arrived: int | None) -
 
 
 def test_a_follower_with_a_longer_log_takes_a_snapshot_and_is_not_asked_for_its_old_configuration() -> None:
-    """By real nodes. 1 is cut off with entries that nobody else has. 4 and 5 join, and 3 is cut off and removed; the
-    snapshot of that ends in the middle of the log of 1. By the configuration that 1 knows, 1 and 3 are a quorum.
+    """Node 1 is isolated with uncommitted entries. Nodes 4 and 5 join, and node 3 is isolated and removed. The
+    resulting snapshot ends in the middle of node 1's log. In node 1's old configuration, nodes 1 and 3 are a quorum.
     """
     s = DirectedSchedule(3, spares=2, **plain())
     s.elect(1)
@@ -155,7 +155,7 @@ def test_an_invitation_from_before_changes_the_leader_before_reads_are_judged(mo
 
 
 def test_it_would_change_the_leader_while_they_are(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that the test above tests something."""
+    """This control shows that the delayed MsgTimeoutNow of `LateInvitation` can disturb the liveness check of reads."""
     monkeypatch.setattr(liveness_phase.LivenessPhase, "_end_old_transfers", lambda self: None)
     violation = run(1, options=quiet(), observer=LateInvitation(1120)).violation
     assert violation is not None

@@ -1,7 +1,7 @@
-"""The borders of the simulator's laws: the last history that each allows, and the first that it does not.
+"""Boundary cases of the simulator's invariants: a history that is just legal, and one that is just illegal.
 
-A law that is too strict raises false alarms, one that is too lax sees nothing; a comparison that is off by one is
-noticed by one of the two histories only.
+An invariant that is too strict raises false alarms, and one that is too lax misses bugs. Only one of the two histories
+detects a comparison that is off by one.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ CHANGES = st.builds(
 @pytest.mark.slow
 @given(st.lists(CHANGES, min_size=1, max_size=6))
 def test_the_oracle_and_the_core_agree_about_changes(changes: list[ConfChangeV2]) -> None:
-    """They share no code. What is impossible for one is for the other."""
+    """The simulator's oracle shares no code with the core. Both must also refuse the same conf changes."""
     conf = ConfState((1, 2, 3), (4,))
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(conf, 2, 1)))

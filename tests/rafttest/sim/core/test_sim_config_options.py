@@ -1,4 +1,4 @@
-"""The simulator turns every knob and makes every call; what it leaves out is named here with its reason."""
+"""The simulator varies every Config option and calls every RawNode method, apart from the exceptions listed here."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_each_knob_of_safety_is_off_in_some_seed() -> None:
 
 
 def test_a_lease_is_kept_by_all_or_its_law_is_off() -> None:
-    """Whoever asks a quorum in a group that reads by lease keeps promises, whatever else it was told."""
+    """In a group with lease reads, a node that reads by quorum must still set `promise_lease`."""
     groups = [options for options in DRAWN if options.lease_reads]
     for options in groups:
         for node in range(1, options.voters + options.spares + 1):

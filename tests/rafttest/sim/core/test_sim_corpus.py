@@ -1,4 +1,4 @@
-"""The seeds that once failed, each for the reason that `rafttest.sim.core.corpus` gives."""
+"""The regression seeds of `rafttest.sim.core.corpus` pass."""
 
 from __future__ import annotations
 

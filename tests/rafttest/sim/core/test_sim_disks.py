@@ -1,6 +1,4 @@
-"""The simulator's disks: what a start finds after a crash, whatever reached the disk and in whatever order; and that no
-damage goes by unseen.
-"""
+"""The simulator's disks recover a valid log after any crash, and detect corruption."""
 
 from __future__ import annotations
 

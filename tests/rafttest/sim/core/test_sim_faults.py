@@ -1,4 +1,4 @@
-"""The simulator's faults: each is reached, what must be caught is caught, and a planted bug in front of it is found."""
+"""The simulator's network and disk faults take effect, are survived, and expose planted bugs."""
 
 from __future__ import annotations
 
@@ -245,7 +245,7 @@ def played(options: Options, ticks: int) -> Simulation:
 @pytest.mark.long
 @pytest.mark.parametrize(("is_asynchronous", "ticks"), [(False, 14), (True, 11)])
 def test_whichever_access_to_a_disk_fails_nothing_is_lost(is_asynchronous: bool, ticks: int) -> None:
-    """D9: the first, the second, and so on, until there is none of that number."""
+    """The first run fails node 1's first disk access, the next run its second, and so on until no access is left."""
     seen = dict[str, int]()
     for number in count(1):
         intervals = {"propose": 1, "compact": 4}
@@ -283,7 +283,7 @@ def test_a_disk_that_has_failed_fails_until_the_next_start(access: str) -> None:
 
 @pytest.mark.slow
 def test_a_core_whose_storage_failed_is_dead_and_a_start_heals_it() -> None:
-    """The run demands at each failure that all later calls raise NodeFailedError."""
+    """After each storage failure, the simulator checks that all later calls of the node raise NodeFailedError."""
     result = run(1, options=quiet(ticks=200, intervals={"propose": 1, "compact": 4, "lag": 10, "read_fails": 6}))
     assert result.violation is None
     assert result.counts["nodes whose disk failed at a read"] > 1
@@ -296,7 +296,6 @@ def test_a_core_that_would_go_on_is_found() -> None:
 
 
 def test_a_sync_that_lies_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug of D6: the error of a sync is passed over."""
 
     def sync(self: SimDisk) -> None:
         if self.fails(SYNC):
@@ -400,7 +399,7 @@ def test_what_does_not_exist_cannot_be_left_out() -> None:
 
 
 def test_a_disk_that_failed_unnoticed_ends_with_the_faults() -> None:
-    """`status` hides that a read has failed. The node is started anew at once, and runs on afterwards."""
+    """`RawNode.status` hides a failed storage read, so a node can be running with a failed disk when the faults end."""
     sim = cluster(quiet())
     node = sim.nodes[2]
     boot, node.disk.has_failed = node.boot, True
@@ -419,7 +418,7 @@ def test_a_disk_that_failed_unnoticed_ends_with_the_faults() -> None:
     ],
 )
 def test_an_election_that_one_node_alone_can_win_may_take_longer(timeouts: int, law: str) -> None:
-    """The other node has the shorter log, and without pre-vote it raises the term before the first one campaigns."""
+    """Without pre-vote, the node with the shorter log keeps raising the term before the electable node campaigns."""
     sim = cluster(quiet(voters=2, pre_vote=False, check_quorum=False))
     workload = Workload(sim)
     leader = next(node for node in sim.up() if node.raw.basic_status().soft_state.role is Role.StateLeader)

@@ -1,4 +1,4 @@
-"""The list of laws: each has a history that breaks it and is told in the documentation; none goes by another name."""
+"""Each listed invariant of the simulator has a check and a violating test case, and no check uses an unlisted name."""
 
 from __future__ import annotations
 
@@ -83,7 +83,6 @@ def sources() -> list[Path]:
 
 @pytest.mark.parametrize("law", LAWS)
 def test_a_history_breaks_it(law: str) -> None:
-    """Each of these is a test of its own, which demands that this law is what catches it."""
     assert law in BORDERED or test_sim_liveness.CASES.get(law) or CASES.get(law)
 
 

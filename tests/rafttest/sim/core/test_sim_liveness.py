@@ -1,4 +1,4 @@
-"""What a cluster without faults owes, and what its clients may see: made-up views and histories that break each law."""
+"""The simulator's liveness and client checks, tested with constructed cluster states and histories."""
 
 from __future__ import annotations
 

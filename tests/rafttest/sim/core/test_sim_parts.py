@@ -1,4 +1,4 @@
-"""The simulator's own parts: time, disk, network, and the second opinion about quorums and membership."""
+"""The simulator's scheduler, disk and network, and its independent oracle for quorums and membership."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted bugs of an application: the clients' history tells of them, though no node does anything wrong."""
+"""The simulator detects planted application bugs from the clients' history, although every Raft node is correct."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ def laws_broken() -> set[str]:
 
 @pytest.mark.long
 def test_a_read_of_what_happens_to_be_there_is_not_linearizable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It does not ask for a read index, while faults go on."""
     ask = Clients._try_read
 
     def read_at_once(self: Clients, client: _Client, node: SimNode) -> None:
@@ -35,7 +34,6 @@ def test_a_read_of_what_happens_to_be_there_is_not_linearizable(monkeypatch: pyt
 
 @pytest.mark.long
 def test_a_write_that_was_only_proposed_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The application says that it is done as soon as it is in somebody's hands."""
 
     def write_at_once(self: Clients, client: _Client, number: int, node: SimNode) -> None:
         if client.write is not None:

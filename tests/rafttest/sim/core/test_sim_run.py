@@ -1,4 +1,4 @@
-"""Whole simulations: the same seed is the same history everywhere; faults are reached; planted bugs are found."""
+"""Whole runs of the core simulator are deterministic, reach their faults, and find planted bugs."""
 
 from __future__ import annotations
 
@@ -138,7 +138,6 @@ def test_the_whole_trace_can_be_kept() -> None:
 def test_a_disk_that_does_not_sync_is_found(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The planted bug of the host: it says that the write is durable, and it is not."""
     monkeypatch.setattr(SimDisk, "sync", lambda self: None)
     result = run(2)
     assert isinstance(result.violation, Violation)
@@ -230,7 +229,7 @@ def test_every_event_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_shrinking_finds_what_matters() -> None:
-    """A made-up flaw: it needs crashes and a spare node, and shows at tick 57."""
+    """The fake simulator fails with S1 only if the run has crashes, a spare node and at least 57 ticks."""
 
     def invariant_of(one: Run) -> str:
         options = one.options()

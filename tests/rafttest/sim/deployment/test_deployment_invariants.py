@@ -1,4 +1,4 @@
-"""`rafttest sim-host --replicas`: its laws hold, and each of them fails for a planted bug."""
+"""The invariants of `rafttest sim-host --replicas` hold, and each of them detects a planted bug."""
 
 import errno
 import re
@@ -171,7 +171,7 @@ BUGS = [
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
 def test_a_law_fails_for_a_planted_bug(law, plant, first, monkeypatch):
-    """The first seed showed it when this was written; after other changes a later one may."""
+    """Up to 60 seeds are tried, because changes to the code can shift which seed exposes a planted bug."""
     plant(monkeypatch)
     runs = (ReplicasRun(seed, first.without, first.until) for seed in range(first.seed, first.seed + 60))
     assert any((found := simulate(one).violation) and found.law == law for one in runs)
@@ -191,7 +191,7 @@ def test_each_law_has_a_planted_bug():
     ],
 )
 def test_a_seed_that_has_shown_a_bug_passes(run, point):
-    """The rows of tests/mutants that name this test plant those bugs again."""
+    """Each seed exposes a bug that tests/mutants plants."""
     result = simulate(run)
     assert result.violation is None
     assert result.counts[point] > 0

@@ -1,4 +1,4 @@
-"""Directed schedules about disks: what a crash leaves, and disks that forget what their node had promised."""
+"""Scripted scenarios in which nodes crash, lose unsynced writes, or restart from wiped or outdated disks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def hard_state(s: DirectedSchedule, n: int) -> HardState:
 
 
 def test_wiped_follower_commit_ahead() -> None:
-    """3 has acknowledged up to 5 and lost its disk. It may not fall over, nor commit what it has not, now or later."""
+    """Node 3 acknowledges entries up to index 5 and then loses its disk, so the leader's commit index is ahead of its
+    log.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.propose(1, b"a", b"b")
@@ -42,7 +44,7 @@ def test_wiped_follower_commit_ahead() -> None:
 
 @pytest.mark.parametrize("backup", [False, True], ids=["emptied", "an old backup"])
 def test_a_leader_that_answers_at_once_does_not_keep_a_wiped_follower_busy(backup: bool) -> None:
-    """A leader of the Go library does, as one without `retry_lost_acks_at_heartbeat`. What 2 and 3 agree on goes on."""
+    """Without `retry_lost_acks_at_heartbeat`, a leader retries a rejected append at once, as etcd raft does."""
     s = DirectedSchedule(3, retry_lost_acks_at_heartbeat=False)
     s.elect(1)
     old = s.backup(3)
@@ -62,7 +64,9 @@ def test_a_leader_that_answers_at_once_does_not_keep_a_wiped_follower_busy(backu
 
 
 def test_restored_backup_follower() -> None:
-    """The backup of 1 holds "lost", which was replaced later. To commit as far as its log goes would bring it back."""
+    """Node 1's backup holds an entry that was later replaced. Committing to the end of that log would
+    revive the entry.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(1)
@@ -86,7 +90,9 @@ def test_restored_backup_follower() -> None:
 
 
 def test_a_backup_that_is_long_enough_is_not_noticed() -> None:
-    """Nothing in Raft can: the leader knows 4 to be there, and something is. That is why an id is one log for ever."""
+    """The leader believes that node 1 has entry 4, and the backup has another entry at that index. Raft cannot detect
+    this, which is why a node ID must never be reused with another log.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(1)
@@ -104,7 +110,7 @@ def test_a_backup_that_is_long_enough_is_not_noticed() -> None:
 
 
 def test_cross_delivered_heartbeat() -> None:
-    """A heartbeat for 2, who has everything, reaches 3, who has nothing of it; once as it is, once readdressed."""
+    """A heartbeat for the up-to-date node 2 reaches the lagging node 3, first unchanged and then readdressed."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.cut(to=3)
@@ -128,8 +134,8 @@ def test_cross_delivered_heartbeat() -> None:
 
 @pytest.mark.parametrize("kept", [True, False], ids=["written", "not-written"])
 def test_full_restart_term_vote(kept: bool) -> None:
-    """2 gives its vote of term 2 to 1; all nodes restart, and 3 asks for the same vote. It gets it if 2 does not know
-    that it gave it, and then nobody else does: the answer to 1 had not left.
+    """Node 2 votes for node 1, and all nodes restart before the response is sent. Node 3 then campaigns in the same
+    term.
     """
     s = DirectedSchedule(3, pre_vote=False)
     s.campaign(1)
@@ -147,7 +153,9 @@ def test_full_restart_term_vote(kept: bool) -> None:
 
 
 def test_a_vote_that_was_sent_survives_a_full_restart() -> None:
-    """The answer of 2 to 1 is still on its way, and 3 asks 2 in the same term."""
+    """Node 2's vote for node 1 is still in flight when node 2 restarts and node 3 asks for its vote in
+    the same term.
+    """
     s = DirectedSchedule(3, pre_vote=False)
     s.campaign(1)
     s.handle(1)
@@ -168,7 +176,7 @@ def test_a_vote_that_was_sent_survives_a_full_restart() -> None:
 @BOTH_WAYS
 @pytest.mark.parametrize("keep", [0, 1])
 def test_crash_between_term_and_vote(keep: int, asynchronous: bool) -> None:
-    """Term and vote are one record: after a crash both are there, or neither is, and no second vote can be given."""
+    """Term and vote are stored in one record, so a crash cannot keep the term and allow a second vote in it."""
     s = DirectedSchedule(3, pre_vote=False, async_storage_writes=asynchronous)
     s.campaign(1)
     s.handle(1)
@@ -196,7 +204,6 @@ def test_crash_between_term_and_vote(keep: int, asynchronous: bool) -> None:
 @BOTH_WAYS
 @pytest.mark.parametrize("persisted", [False, True], ids=["before-persist", "after-persist"])
 def test_single_node_crash_before_persist(persisted: bool, asynchronous: bool) -> None:
-    """A node that is alone is its own majority, but only with what is on its disk."""
     s = DirectedSchedule(1, async_storage_writes=asynchronous)
     s.elect(1)
     s.propose(1, b"x")
@@ -214,7 +221,7 @@ def test_single_node_crash_before_persist(persisted: bool, asynchronous: bool) -
 @BOTH_WAYS
 @pytest.mark.parametrize("keep", [0, 1, 2, 9])
 def test_power_cut_with_unsynced_tails(keep: int, asynchronous: bool) -> None:
-    """All nodes stop at once, each at another point, and lose different tails. What was applied anywhere is kept."""
+    """All nodes crash at once, each at another stage of a write, and lose different tails of their logs."""
     s = DirectedSchedule(5, async_storage_writes=asynchronous)
     s.elect(1)
     s.propose(1, b"applied")
@@ -239,8 +246,8 @@ def test_power_cut_with_unsynced_tails(keep: int, asynchronous: bool) -> None:
 
 @ON_OFF
 def test_read_single_voter_after_restart(on: bool) -> None:
-    """x is applied, and its client told; that it is committed is not on the disk. After a crash 1 leads again, and the
-    reference answers a read before its first entry is committed, without x.
+    """Node 1 applies a write and crashes before its commit index is durable. With `single_voter_reads_need_commit` off,
+    as in etcd raft, the re-elected node answers a read that misses the write.
     """
     s = DirectedSchedule(1, single_voter_reads_need_commit=on)
     s.elect(1)

@@ -1,4 +1,4 @@
-"""Directed schedules about elections: late and repeated votes, cut links, two leaders, and who has to answer whom."""
+"""Scripted election scenarios with late and duplicated votes, cut links, and leaders in different terms."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from rafttest.sim.directed.schedule import DirectedSchedule
 
 @pytest.mark.parametrize("copies", [1, 4])
 def test_a_vote_that_the_network_copies_counts_once(copies: int) -> None:
-    """Duplicated VoteResp: 1 has its own vote and that of 2, out of five."""
+    """Node 1 has only its own vote and that of node 2, out of five."""
     s = DirectedSchedule(5, **plain())
     s.campaign(1)
     s.handle(1)
@@ -49,7 +49,9 @@ def test_a_vote_that_the_network_copies_counts_once(copies: int) -> None:
     ids=["acknowledgement", "vote", "pre-vote", "pre-vote refused"],
 )
 def test_a_term_out_of_reach_uses_up_no_terms(kind: MessageType, refused: bool, pre_vote: bool) -> None:
-    """It reaches the leader and a follower. Taken by either, it would be the term of all, with none left after it."""
+    """If the leader or a follower adopted the huge term, it would spread to all nodes and leave no terms
+    for elections.
+    """
     s = DirectedSchedule(3, pre_vote=pre_vote)
     s.elect(1)
     term = s.status(1).term
@@ -65,8 +67,8 @@ def test_a_term_out_of_reach_uses_up_no_terms(kind: MessageType, refused: bool, 
 
 @pytest.mark.parametrize("restarted", [False, True], ids=["same-life", "restarted"])
 def test_a_vote_of_an_older_term_does_not_count(restarted: bool) -> None:
-    """2 agrees to term 2, but 1 asks for term 3 when it hears of it. In term 3, 2 votes for 3: two leaders, if both
-    votes of 2 counted.
+    """Node 2's vote of term 2 reaches node 1 during its campaign for term 3. In term 3, node 2 votes for node 3, so
+    counting the old vote would give two leaders.
     """
     s = DirectedSchedule(3, **plain())
     s.campaign(1)
@@ -93,7 +95,6 @@ def test_a_vote_of_an_older_term_does_not_count(restarted: bool) -> None:
 
 
 def test_a_vote_for_an_earlier_life_of_the_candidate() -> None:
-    """1 was promised the vote of term 2, crashed, and runs again as a follower of that term: it did not ask."""
     s = DirectedSchedule(3, **plain())
     s.campaign(1)
     s.handle(1)
@@ -111,8 +112,9 @@ def test_a_vote_for_an_earlier_life_of_the_candidate() -> None:
     ("hold", "forgives", "law"), [(True, [], ""), (False, [], "S3"), (False, ["S3"], "S8")], ids=["on", "off", "harm"]
 )
 def test_a_candidate_asks_twice_in_one_term_with_two_logs(hold: bool, forgives: list[str], law: str) -> None:
-    """With asynchronous writes the reference lets MsgVote leave before term and vote are durable. 1 is writing "a",
-    which 3 and 2 have committed, and asks 2 for its vote; crashes; asks again without "a". The first answer elects it.
+    """With asynchronous writes, etcd raft sends MsgVote before term and vote are durable. Node 1 requests a vote while
+    it is writing a committed entry, crashes, and campaigns in the same term without the entry. The response to the
+    first request would elect it.
     """
     own: dict[int, Knobs] = {1: {"persist_before_vote_request": hold}}
     s = DirectedSchedule(3, forgives=forgives, own=own, **plain(async_storage_writes=True))
@@ -159,8 +161,8 @@ def test_a_candidate_asks_twice_in_one_term_with_two_logs(hold: bool, forgives: 
 
 @ON_OFF
 def test_a_link_that_is_cut_deposes_nobody(on: bool) -> None:
-    """1 leads, and 2 does not hear from it; 3 reaches both. With pre-vote and check-quorum nothing happens, however
-    long it lasts. Without them 2 raises the term again and again.
+    """The link between leader 1 and node 2 is cut, and node 3 reaches both. Without pre-vote and check-quorum, node 2
+    keeps raising the term.
     """
     s = DirectedSchedule(3, pre_vote=on, check_quorum=on)
     s.elect(1)
@@ -175,7 +177,6 @@ def test_a_link_that_is_cut_deposes_nobody(on: bool) -> None:
 
 
 def test_asymmetric_cut_of_the_leader() -> None:
-    """The leader speaks, and hears nobody: it steps down, and somebody leads who is heard and hears."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.cut(to=1)
@@ -189,7 +190,6 @@ def test_asymmetric_cut_of_the_leader() -> None:
 
 
 def test_two_leaders_in_different_terms() -> None:
-    """Legal, and harmless: the old one commits nothing, and confirms no read."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(1)
@@ -210,8 +210,8 @@ def test_two_leaders_in_different_terms() -> None:
 
 
 def test_a_candidate_of_a_higher_term_is_heard_by_the_leader() -> None:
-    """3 was cut off and has raised its term. Those who hear from 1 ignore its requests, it ignores what 1 sends; its
-    answer to that, an acknowledgement in its own term, is what gets them together again.
+    """The other nodes ignore node 3's vote requests while they have a leader, and node 3 ignores the leader's older
+    term. Only node 3's MsgAppResp tells the leader of the higher term.
     """
     s = DirectedSchedule(3, pre_vote=False)
     s.elect(1)
@@ -222,8 +222,8 @@ def test_a_candidate_of_a_higher_term_is_heard_by_the_leader() -> None:
 
 
 def test_a_pre_vote_of_a_lower_term_is_answered() -> None:
-    """3 had no pre-vote, was cut off, and has a high term and a short log. 2 has the longer log and the lower term:
-    only the refusal tells it which term to ask for.
+    """Node 3 has a high term and a short log, and node 2 has a lower term and the longer log. Only the rejection of its
+    pre-vote tells node 2 which term to campaign for.
     """
     s = DirectedSchedule(3, own={3: {"pre_vote": False}})
     s.elect(1)
@@ -241,7 +241,7 @@ def test_a_pre_vote_of_a_lower_term_is_answered() -> None:
 
 
 def test_a_pre_candidate_has_no_leader_to_protect() -> None:
-    """1 is dead. 2 knows it first and asks in vain; when 3 asks, 2 agrees, although it heard from 1 a moment ago."""
+    """Leader 1 crashes, and node 2's pre-vote requests are lost. Node 3 then campaigns and needs node 2's vote."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.pass_time(1)
@@ -257,7 +257,7 @@ def test_a_pre_candidate_has_no_leader_to_protect() -> None:
 
 
 def test_a_learner_that_is_promoted_while_cut_off_votes() -> None:
-    """1 and 2 have made 3 a voter, which it does not know. Without 1, 2 needs its vote."""
+    """Node 3 is promoted while it is isolated. After leader 1 crashes, node 2 needs node 3's vote."""
     s = DirectedSchedule(2, learners=1)
     s.elect(1)
     s.isolate(3)
@@ -275,7 +275,9 @@ def test_a_learner_that_is_promoted_while_cut_off_votes() -> None:
 
 @BOTH_WAYS
 def test_nobody_campaigns_over_a_snapshot_that_is_not_written(asynchronous: bool) -> None:
-    """It has nothing else; if it wins and crashes, the majority that elected it has not what was committed."""
+    """Node 3 has the committed entries only in an unwritten snapshot, so it would lose them if it won
+    and then crashed.
+    """
     s = DirectedSchedule(3, async_storage_writes=asynchronous)
     s.elect(1)
     s.isolate(3)

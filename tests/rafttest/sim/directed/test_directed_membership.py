@@ -1,4 +1,4 @@
-"""Directed schedules about membership: changes that are half done when somebody crashes, leads, or is cut off."""
+"""Scripted scenarios in which crashes, elections and partitions interrupt membership changes."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def write_only(s: DirectedSchedule, *nodes: int) -> None:
 @BOTH_WAYS
 @pytest.mark.parametrize("steps", range(12))
 def test_leader_crash_between_enter_and_leave(steps: int, asynchronous: bool) -> None:
-    """4 takes the place of 1, in a joint configuration that leaves itself, and 1, the leader, crashes somewhere on the
-    way. Either the change never was, or it is completed by another leader.
+    """Node 4 replaces leader 1 through a joint configuration with auto-leave. The leader crashes after
+    `steps` steps.
     """
     s = DirectedSchedule(3, spares=1, async_storage_writes=asynchronous)
     s.elect(1)
@@ -66,8 +66,8 @@ def test_leader_crash_between_enter_and_leave(steps: int, asynchronous: bool) ->
 
 
 def test_the_next_leader_leaves_what_it_had_applied_before() -> None:
-    """1 crashes when it has applied the change and told the others so, but not yet asked to leave. 2 has applied all
-    that there is when it is elected: nothing of it will be applied again to remind it.
+    """Leader 1 crashes before it proposes to leave the joint configuration. Node 2 has applied the change before its
+    election, so applying that entry cannot trigger the auto-leave.
     """
     s = DirectedSchedule(3, spares=1)
     s.elect(1)
@@ -86,7 +86,7 @@ def test_the_next_leader_leaves_what_it_had_applied_before() -> None:
 
 
 def test_a_joint_configuration_is_left_once() -> None:
-    """Whatever is applied while the change to leave it is under way, and whoever else asks for it."""
+    """While the auto-leave entry is pending, the leader applies other entries and gets a manual request to leave."""
     s = DirectedSchedule(3, spares=1)
     s.elect(1)
     s.change(1, "v4 r3")
@@ -112,7 +112,9 @@ def test_a_joint_configuration_is_left_once() -> None:
 
 
 def test_the_only_voter_demotes_itself() -> None:
-    """1 steps down while both halves have to agree. It campaigns, and its own vote counts for the half that it is."""
+    """Node 1 steps down in the joint configuration. When it campaigns, its own vote must count for the
+    outgoing voters.
+    """
     s = DirectedSchedule(1, learners=1)
     s.elect(1)
     s.change(1, "v2 l1", TRANSITION_JOINT_EXPLICIT)
@@ -154,8 +156,8 @@ TRANSFERS_IN_VAIN: dict[str, Callable[[DirectedSchedule], object]] = {
 @ON_OFF
 @pytest.mark.parametrize("end", TRANSFERS_IN_VAIN)
 def test_no_idle_cluster_stays_in_a_joint_configuration(end: str, on: bool, asynchronous: bool) -> None:
-    """1 would leave it when it applies the change, but is handing leadership to 2 just then, and no invitation arrives.
-    Nobody writes anything, so nothing will be applied that would remind 1 of it.
+    """Leader 1 applies the joint change during a transfer whose MsgTimeoutNow is lost, so it cannot propose to leave.
+    No later write triggers another attempt.
     """
     s = DirectedSchedule(3, async_storage_writes=asynchronous, retry_auto_leave=on)
     s.elect(1)
@@ -189,8 +191,8 @@ def test_no_idle_cluster_stays_in_a_joint_configuration(end: str, on: bool, asyn
     ],
 )
 def test_an_impossible_change_of_an_older_leader(impossible: AnyConfChange, asynchronous: bool) -> None:
-    """1 does not check what it proposes, like leaders of before. Every node applies it without an effect, goes on, and
-    does the same when it meets the entry again after a crash. A leader that checks refuses it, also from a follower.
+    """Leader 1 does not validate conf changes. Every node applies the invalid change without effect, and again after a
+    restart. A validating leader refuses the same change, even if a follower forwards it.
     """
     s = DirectedSchedule(
         3, spares=1, async_storage_writes=asynchronous, own={1: {"disable_conf_change_validation": True}}
@@ -228,8 +230,8 @@ def test_an_impossible_change_of_an_older_leader(impossible: AnyConfChange, asyn
 
 @pytest.mark.parametrize("old_form", [False, True], ids=["v2", "v1"])
 def test_two_confchanges_unapplied_campaign(old_form: bool) -> None:
-    """4 and 5 have joined, but 2 and 3, who know both changes to be committed, are slow to apply them. In their eyes 2
-    and 3 are a majority; 1, 4 and 5 are one in truth. Nobody may campaign like that, not even if invited.
+    """Nodes 2 and 3 have committed but not applied the additions of nodes 4 and 5. They are a majority of the old
+    configuration, while nodes 1, 4 and 5 are a majority of the new one.
     """
     s = DirectedSchedule(3, spares=2, async_storage_writes=True)
     s.elect(1)
@@ -260,8 +262,8 @@ def test_two_confchanges_unapplied_campaign(old_form: bool) -> None:
 
 
 def test_a_new_leader_first_applies_the_change_that_it_found() -> None:
-    """A change is in the log of 2 when it is elected, and may be committed, for all it knows. A second one on top of it
-    could lead to a configuration whose majorities miss those of the first.
+    """Node 2 is elected with a conf change in its log that may be committed. A second change on top of it could produce
+    majorities that do not overlap.
     """
     s = DirectedSchedule(3, spares=2)
     s.elect(1)
@@ -282,9 +284,7 @@ def test_a_new_leader_first_applies_the_change_that_it_found() -> None:
 
 
 def test_a_snapshot_with_the_configuration_of_another_index() -> None:
-    """The application's mistake: a snapshot from before 2 was demoted says that it was. The checker finds it where it
-    is installed.
-    """
+    """The application wrongly lists node 2 as a learner in a snapshot from before its demotion."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(3)
@@ -301,8 +301,8 @@ def test_a_snapshot_with_the_configuration_of_another_index() -> None:
 
 
 def test_changes_are_applied_while_a_snapshot_that_covers_them_waits() -> None:
-    """3 applies slowly. It has two changes in hand when a snapshot comes with a third. What `apply_conf_change` returns
-    belongs to the changes: 3 makes a snapshot of its own with it, and starts from that after a crash.
+    """Node 3 has two unapplied conf changes when a snapshot with a third arrives. It makes its own snapshot from the
+    result of `apply_conf_change`, and restarts from that snapshot.
     """
     s = DirectedSchedule(3, spares=2, async_storage_writes=True)
     s.elect(1)
@@ -345,7 +345,6 @@ def test_changes_are_applied_while_a_snapshot_that_covers_them_waits() -> None:
 
 @pytest.mark.parametrize("steps_down", [True, False], ids=["steps-down", "leads-on"])
 def test_leader_removes_itself(steps_down: bool) -> None:
-    """It leads until it has applied that, does not count itself, and then either follows or takes no more proposals."""
     s = DirectedSchedule(3, step_down_on_removal=steps_down)
     s.elect(1)
     s.hold(MSG_APP_RESP, from_=3)
@@ -368,8 +367,8 @@ def test_leader_removes_itself(steps_down: bool) -> None:
 
 @pytest.mark.parametrize("steps_down", [True, False], ids=["steps-down", "leads-on"])
 def test_own_removal_is_applied_with_a_write_under_way(steps_down: bool) -> None:
-    """The write ends when 1 is no member any more, and answers two things: that 1 has the entry, which concerns nobody,
-    and that it is durable, which frees memory.
+    """The write finishes when node 1 is no longer a member. Its acknowledgement no longer counts for a quorum, but the
+    storage response must still release the unstable entries.
     """
     s = DirectedSchedule(2, async_storage_writes=True, step_down_on_removal=steps_down)
     s.elect(1)
@@ -401,7 +400,9 @@ def test_own_removal_is_applied_with_a_write_under_way(steps_down: bool) -> None
 
 @pytest.mark.parametrize("when", ["before it hears", "as candidate", "as leader"])
 def test_transfer_to_a_node_that_crashes(when: str) -> None:
-    """Proposals wait for an election timeout at most: then 1 leads on, or there is an election."""
+    """A transfer blocks proposals for at most one election timeout. Then the old leader continues, or an election
+    follows.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     assert s.transfer(1, 2) is None
@@ -432,7 +433,6 @@ def test_transfer_to_a_node_that_crashes(when: str) -> None:
 
 @pytest.mark.parametrize("steps", ["l2", "r2"], ids=["demoted", "removed"])
 def test_transfer_target_goes(steps: str) -> None:
-    """2 is to lead when it has caught up, and is no voter any more before that: proposals are taken again at once."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.hold(to=2)
@@ -449,7 +449,7 @@ def test_transfer_target_goes(steps: str) -> None:
 
 
 def test_removed_node_is_not_waited_for() -> None:
-    """3 is cut off; the change that removes it needs no word from it, and leaves one vote less to win."""
+    """Two of four nodes cannot commit. After the isolated node 4 is removed, the same two nodes can."""
     s = DirectedSchedule(4)
     s.elect(1)
     s.isolate(3)

@@ -1,4 +1,4 @@
-"""Directed schedules about reads: what a leader knows, who confirms it, and leases that outlive their leader."""
+"""Scripted scenarios for ReadIndex and lease reads during restarts, leader changes and membership changes."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def read_stale_or_not(s: DirectedSchedule, old: int, new: int, on: bool) -> None
 
 @ON_OFF
 def test_a_lease_survives_the_restart_of_who_granted_it(on: bool) -> None:
-    """`far` does not hear from the leader, and asks for votes; `near` does, and refuses them. It crashes, restarts at
-    once, and has forgotten the leader: the reference lets it vote, while the leader trusts its answer of a moment ago.
+    """Follower `far` is cut off from the leader and campaigns, and follower `near` restarts. With
+    `lease_survives_restart` off, as in etcd raft, `near` votes while the leader still trusts its lease.
     """
     s, old, near, far = with_leases({"lease_survives_restart": on})
     s.part(old, far)
@@ -83,7 +83,7 @@ def test_a_lease_survives_the_restart_of_who_granted_it(on: bool) -> None:
 
 @ON_OFF
 def test_transfer_aborted_then_lease_read(on: bool) -> None:
-    """The leader gives a transfer up, but its invitation arrives late. The votes that follow ignore leases."""
+    """The leader aborts a transfer, but its MsgTimeoutNow arrives late. The resulting election ignores leases."""
     s, old, target, _ = with_leases({"lease_ends_with_transfer": on})
     s.transfer(old, target)
     s.handle(old)
@@ -101,7 +101,9 @@ def test_transfer_aborted_then_lease_read(on: bool) -> None:
 
 @ON_OFF
 def test_a_lease_ends_before_others_may_elect(on: bool) -> None:
-    """The leader is cut off. Check-quorum tells it so after two election timeouts; others may vote after one."""
+    """Check-quorum can take two election timeouts to depose an isolated leader, but the followers may
+    vote after one.
+    """
     s, old, new, _ = with_leases({"bounded_lease": on})
     s.pass_time(8)  # a round of check-quorum has just ended
     s.isolate(old)
@@ -145,8 +147,8 @@ def promised_and_then_of_a_later_term(s: DirectedSchedule, old: int, near: int, 
 
 @ON_OFF
 def test_a_promise_outlives_its_term(on: bool) -> None:
-    """`near` learns of a later term by a refusal of its own old pre-vote. The reference forgets the leader with
-    that, and grants the vote that it would have refused a moment earlier, while the leader answers by lease.
+    """Follower `near` learns of a higher term from the rejection of an old pre-vote. With `lease_outlives_term` off, as
+    in etcd raft, it then grants a vote while the leader still serves lease reads.
     """
     s, old, near, far = with_leases({"pre_vote": True, "lease_outlives_term": on})
     promised_and_then_of_a_later_term(s, old, near, far)
@@ -166,7 +168,7 @@ def test_a_promise_outlives_its_term(on: bool) -> None:
 @ON_OFF
 @pytest.mark.parametrize("later", [False, True], ids=["same-term", "later-term"])
 def test_a_promise_holds_up_the_campaign_of_who_gave_it(on: bool, later: bool) -> None:
-    """An application that campaigns over its own node's promise would take it back."""
+    """A follower that campaigned would break its promise to elect no other leader during the lease."""
     s, old, near, far = with_leases({"pre_vote": later, "lease_outlives_term": on})
     if later:
         promised_and_then_of_a_later_term(s, old, near, far)
@@ -185,7 +187,9 @@ def test_a_promise_holds_up_the_campaign_of_who_gave_it(on: bool, later: bool) -
 
 
 def test_read_before_term_commit() -> None:
-    """2 is elected with x in its log, and does not know that it is committed, and its client told. It has to wait."""
+    """Node 2 is elected with an entry that the old leader has applied, but does not know that the entry
+    is committed.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.propose(1, b"x")
@@ -210,8 +214,8 @@ def test_read_before_term_commit() -> None:
 
 @pytest.mark.parametrize("back", [False, True], ids=["deposed", "leads-again"])
 def test_read_pause_leader_change(back: bool) -> None:
-    """1 asks for confirmation and is paused. When the answers arrive another leader has been there, and perhaps 1 leads
-    again, and asks about its first read again.
+    """Leader 1 starts a read and is paused while node 2 takes over. The old heartbeat responses arrive when node 1 is a
+    follower, or when it leads again and has a new read pending.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -242,8 +246,8 @@ def test_read_pause_leader_change(back: bool) -> None:
 
 
 def test_a_read_in_a_joint_configuration_is_confirmed_by_both_halves() -> None:
-    """1, 4 and 5 are to take over from 1, 2 and 3. 2 and 3 do not know yet that this is decided: they elect 2, and
-    commit. 1 is cut off from them, and 4 and 5 go on confirming its reads.
+    """Voters 1, 4 and 5 are replacing 1, 2 and 3. Nodes 2 and 3 do not know that the change is committed, elect node 2,
+    and commit. Leader 1 is cut off from them, but nodes 4 and 5 still answer its heartbeats.
     """
     s = DirectedSchedule(3, spares=2)
     s.elect(1)
@@ -273,8 +277,8 @@ def test_a_read_in_a_joint_configuration_is_confirmed_by_both_halves() -> None:
 
 
 def test_a_read_that_the_network_copies_is_answered_once() -> None:
-    """2 has passed a read on to 1, and has its answer. A copy of the question comes to 1 when 2 leads, and so, passed
-    on once more, back to 2.
+    """Node 2 forwards a read to leader 1 and gets its answer. A duplicate reaches node 1 after node 2 has become
+    leader, and is forwarded back to node 2.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -301,7 +305,7 @@ def test_a_read_that_the_network_copies_is_answered_once() -> None:
 @ON_OFF
 @pytest.mark.parametrize("asks", [1, 2], ids=["leader", "follower"])
 def test_a_read_waits_until_its_leader_is_the_only_voter(asks: int, on: bool, asynchronous: bool) -> None:
-    """Nobody is left whose answer could confirm it."""
+    """After node 2 is removed, no follower is left whose heartbeat response could confirm the pending read."""
     s = DirectedSchedule(2, async_storage_writes=asynchronous, recheck_reads=on)
     s.elect(1)
     s.hold(MSG_HEARTBEAT)
@@ -328,8 +332,8 @@ def test_a_read_waits_until_its_leader_is_the_only_voter(asks: int, on: bool, as
 
 @ON_OFF
 def test_a_read_is_confirmed_by_those_who_are_left(on: bool) -> None:
-    """3 has answered; 4 and 5, who have not, are removed. What 1 is told by nobody it does not believe: the read that
-    comes later waits for an answer of its own.
+    """Only node 3 has confirmed the first read when nodes 4 and 5 are removed. The second read, which no follower has
+    confirmed, must keep waiting.
     """
     s = DirectedSchedule(5, recheck_reads=on)
     s.elect(1)
@@ -361,8 +365,8 @@ def test_a_read_is_confirmed_by_those_who_are_left(on: bool) -> None:
 
 @BOTH_WAYS
 def test_a_leader_that_was_replaced_shrinks_no_quorum_to_answer_a_read(asynchronous: bool) -> None:
-    """2 and 3 have appended the removal of 4 and say so. Then 2 leads, with the votes of 3 and 4, and writes. The
-    answers come late: 1 commits the removal, but of the three that are left only 1 itself has confirmed its read.
+    """Nodes 2 and 3 acknowledge the removal of node 4, and then node 2 is elected and writes. The acknowledgements
+    reach the old leader late. It commits the removal, but no other voter has confirmed its read.
     """
     s = DirectedSchedule(4, async_storage_writes=asynchronous, check_quorum=False)
     s.elect(1)

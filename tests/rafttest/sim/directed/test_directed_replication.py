@@ -1,4 +1,4 @@
-"""Directed schedules about logs: old entries and old acknowledgements, tails that part, writes that end late."""
+"""Scripted replication scenarios with old entries, stale acknowledgements, diverging logs and late writes."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def fail(s: DirectedSchedule, n: int) -> None:
 
 @BOTH_WAYS
 def test_older_term_commit_fig8(asynchronous: bool) -> None:
-    """Figure 8 of the thesis, all of it. "old", of term 2, is on four of five, three of them acknowledged to its leader
-    of term 4; that commits nothing, for 5, whose log ends in term 3, may still be elected and replace it.
+    """This is Figure 8 of the Raft paper. An entry of term 2 is on four of five nodes under a leader of term 4. Node 5,
+    whose log ends in term 3, can still be elected and replace the entry.
     """
     s = DirectedSchedule(
         5, **plain(async_storage_writes=asynchronous, max_size_per_msg=0, max_committed_size_per_ready=100)
@@ -71,8 +71,8 @@ def test_older_term_commit_fig8(asynchronous: bool) -> None:
 
 
 def test_an_append_vouches_for_no_more_than_it_holds() -> None:
-    """3 has an old tail beyond the entry that an empty append speaks of, and the leader has committed other entries
-    there. This library's leader sends an empty append only to whom it believes in step; other leaders do as they like.
+    """Node 3 has stale entries after the index of an empty append, and the leader has committed others there. A pyraft
+    leader sends empty appends only to followers that it believes up to date, but other implementations may differ.
     """
     s = DirectedSchedule(3, **plain())
     s.elect(3)
@@ -95,8 +95,8 @@ def test_an_append_vouches_for_no_more_than_it_holds() -> None:
 
 
 def test_stale_acknowledgement_of_an_earlier_term() -> None:
-    """2 has acknowledged "a" and "b" of leader 1, in term 2, and a leader of term 3 has replaced them since. The word
-    of it comes, reordered behind all that, when 1 leads again.
+    """Node 2 acknowledges two entries of leader 1, and a later leader replaces them. The acknowledgement arrives when
+    node 1 leads again.
     """
     s = DirectedSchedule(5, **plain())
     s.elect(1)
@@ -122,7 +122,6 @@ def test_stale_acknowledgement_of_an_earlier_term() -> None:
 
 
 def test_acknowledgements_in_the_wrong_order() -> None:
-    """The later one counts for both; the earlier one, and a copy of it, take nothing back."""
     s = DirectedSchedule(3)
     s.elect(1)
     for data in (b"a", b"b"):
@@ -144,7 +143,6 @@ def test_acknowledgements_in_the_wrong_order() -> None:
 @BOTH_WAYS
 @pytest.mark.parametrize("written", [True, False], ids=["written", "being-written"])
 def test_snapshot_conflicting_tail(written: bool, asynchronous: bool) -> None:
-    """3 has a longer log than the snapshot that it gets, and none of its tail was committed."""
     s = DirectedSchedule(3, **plain(async_storage_writes=asynchronous))
     s.elect(3)
     s.hold(MSG_APP, from_=3)
@@ -167,8 +165,8 @@ def test_snapshot_conflicting_tail(written: bool, asynchronous: bool) -> None:
 
 
 def test_append_aba() -> None:
-    """3 gets "a" of term 2, then another entry in its place, then "a" again, and only now hears from its disk that "a"
-    is written. That was the first one: the disk holds what came between, so "a" may not be applied yet.
+    """Node 3 receives entry "a", then another entry at that index, then "a" again. Only then does its storage confirm
+    the first write. The disk holds the other entry, so "a" must not be applied yet.
     """
     s = DirectedSchedule(5, **plain(async_storage_writes=True))
     s.elect(1)
@@ -205,7 +203,6 @@ def test_append_aba() -> None:
 
 
 def test_a_window_of_bytes_that_was_full_is_empty_afterwards() -> None:
-    """Everything on its way to 2 is lost, and the transport says so."""
     s = DirectedSchedule(3, max_size_per_msg=20, max_inflight_bytes=20)
     s.elect(1)
     s.cut(to=2)
@@ -219,7 +216,7 @@ def test_a_window_of_bytes_that_was_full_is_empty_afterwards() -> None:
 
 
 def test_a_snapshot_that_did_not_arrive_is_sent_again() -> None:
-    """The leader knows no more of 3 than before: next it sends a snapshot, not what follows the one that was lost."""
+    """After a failed snapshot, the leader must send a snapshot again, and not the entries that follow the lost one."""
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(3)
@@ -245,9 +242,6 @@ def test_a_snapshot_that_did_not_arrive_is_sent_again() -> None:
 
 
 def test_uncommitted_size_across_terms() -> None:
-    """What one leader could not commit does not count against the next, nor against itself when it leads again; and
-    what was counted is given back once, whoever commits it.
-    """
     s = DirectedSchedule(3, max_uncommitted_entries_size=10)
     ten = b"0123456789"
 
@@ -298,8 +292,8 @@ def handed_out(s: DirectedSchedule, n: int) -> list[int]:
 
 
 def test_a_snapshot_that_overtakes_an_application_gives_back_what_was_handed_out() -> None:
-    """3 is still applying "a" when a snapshot comes that covers it. While its bytes are out, nothing is handed out. The
-    snapshot gives them back, and the late answer of the application, later, nothing.
+    """Node 3 is still applying an entry that fills `max_committed_size_per_ready` when a snapshot covers the entry. The
+    snapshot frees those bytes, and the late apply response must not free them again.
     """
     s = DirectedSchedule(3, async_storage_writes=True, max_committed_size_per_ready=40)
     s.elect(1)

@@ -1,7 +1,7 @@
-"""Directed schedules: each way in which Raft implementations are known to have failed has its own scenario here.
+"""`DirectedSchedule` runs scripts faithfully, and each known failure of Raft implementations has a scenario.
 
-A scenario is a trace (`tests/traces/interaction`), which the reference agrees on, or, where disks, copies or knobs play
-a part, a script in one of the files `test_directed_*`. `STORIES` is the list; this file sees to it that none gets lost.
+A scenario is a trace in `tests/traces/interaction`, on which etcd raft agrees. If it needs disks, duplicated messages
+or options, it is a test in one of the files `test_directed_*`. `STORIES` lists the scenarios.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ def test_a_script_says_when_there_is_nothing_to_do() -> None:
 
 @pytest.mark.parametrize(("keep", "entries"), [(0, 0), (1, 0), (2, 1), (3, 2), (9, 2)])
 def test_a_crash_keeps_as_many_records_as_the_script_says(keep: int, entries: int) -> None:
-    """The first is the commit index of before, which nobody had to sync."""
+    """The first unsynced record is an earlier commit index, so keeping one record keeps no new entry."""
     s = DirectedSchedule(1)
     s.elect(1)
     before = s.status(1).last_index

@@ -1,8 +1,8 @@
-"""Answers that arrive when their asker is another: of an earlier life, of an earlier term, or about an earlier request.
+"""Stale responses: those from before a restart, from an earlier term, or to an earlier request.
 
-One schedule for each place where an answer is matched to who asked; `test_directed_elections.py` holds those of votes,
-`test_durability.py` those of the storage threads, `test_directed_reads.py` the late invitation of a transfer. The
-checker watches each step; what is asserted besides is that the late answer counts for nothing.
+There is one scenario for each place where a response is matched to its request. Votes are in
+`test_directed_elections.py`, storage responses in `test_durability.py`, and a late MsgTimeoutNow in
+`test_directed_reads.py`. The invariants are checked after each step.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def test_a_pre_vote_for_an_earlier_life_is_no_campaign(asynchronous: bool) -> No
 
 @BOTH_WAYS
 def test_a_pre_vote_for_an_earlier_life_brings_no_vote(asynchronous: bool) -> None:
-    """The second life asks the same question, and the old answer fits: it may stand, and needs real votes then."""
+    """The restarted node repeats its pre-vote request, so the old response makes it a candidate, but not the leader."""
     s, late = granted_late(asynchronous)
     s.isolate(1)
     s.campaign(1)
@@ -66,8 +66,8 @@ def test_a_pre_vote_for_an_earlier_life_brings_no_vote(asynchronous: bool) -> No
 
 
 def test_an_acknowledgement_for_an_earlier_leadership() -> None:
-    """1 sends an entry while it is being written, 2 acknowledges it, and 1 crashes without it. Elected once more, 1 has
-    another entry at that index, which 2 lacks.
+    """Leader 1 sends an entry that it is still writing, node 2 acknowledges it, and node 1 loses it in a crash. Once
+    re-elected, node 1 has another entry at that index, which node 2 lacks.
     """
     s = DirectedSchedule(3, **plain(async_storage_writes=True))
     s.elect(1)
@@ -91,8 +91,8 @@ def test_an_acknowledgement_for_an_earlier_leadership() -> None:
 
 @BOTH_WAYS
 def test_a_confirmed_read_of_an_earlier_leadership(asynchronous: bool) -> None:
-    """2 confirms a read to 1, which is deposed before the answer arrives; leading again, 1 gives its next read the
-    same number. Meanwhile 3 leads a later term, with a write that this read must not miss.
+    """Leader 1 restarts before node 2's confirmation of a read arrives. Once re-elected, it gives its next read the
+    same number. Meanwhile node 3 leads a later term, and commits a write that this read must not miss.
     """
     s = DirectedSchedule(3, **plain(async_storage_writes=asynchronous))
     s.elect(1)
@@ -144,7 +144,6 @@ def test_a_read_answer_for_an_earlier_life(asynchronous: bool) -> None:
 
 @BOTH_WAYS
 def test_a_read_answer_that_is_copied(asynchronous: bool) -> None:
-    """The question was asked once, and is answered once."""
     s, late = asked_late(asynchronous)
     s.arrive(late)
     s.handle(2)
@@ -156,8 +155,8 @@ def test_a_read_answer_that_is_copied(asynchronous: bool) -> None:
 
 
 def test_a_context_that_an_earlier_life_has_used_is_not_safe() -> None:
-    """The wire carries nothing but the context to tell two questions apart: the answer to the first is taken for one to
-    the second. `RawNode.read_index` says that a node uses each context once, over its restarts too.
+    """Only the context matches a read response to its request. `RawNode.read_index` therefore requires contexts to be
+    unique across restarts.
     """
     s, late = asked_late(asynchronous=False)
     s.crash(2)
@@ -172,7 +171,6 @@ def test_a_context_that_an_earlier_life_has_used_is_not_safe() -> None:
 
 @BOTH_WAYS
 def test_a_read_answer_of_an_earlier_leader(asynchronous: bool) -> None:
-    """2 follows another leader already. The answer would be right; it is not taken, as a stranger's would not be."""
     s, late = asked_late(asynchronous)
     s.elect(3)
     s.arrive(late)
@@ -183,7 +181,6 @@ def test_a_read_answer_of_an_earlier_leader(asynchronous: bool) -> None:
 
 @BOTH_WAYS
 def test_a_report_about_an_earlier_snapshot(asynchronous: bool) -> None:
-    """That the first snapshot failed is told when the second is on its way. It costs a third attempt at most."""
     s = DirectedSchedule(3, **plain(async_storage_writes=asynchronous))
     s.elect(1)
     s.isolate(3)
@@ -205,7 +202,6 @@ def test_a_report_about_an_earlier_snapshot(asynchronous: bool) -> None:
 
 @BOTH_WAYS
 def test_a_read_answer_of_a_node_that_does_not_lead(asynchronous: bool) -> None:
-    """In the same term, 3 answers what 2 has asked the leader: it is not taken, and the leader's answer is."""
     s, late = asked_late(asynchronous)
     s.arrive(Message(MSG_READ_INDEX_RESP, 2, 3, late.term, index=late.index, entries=late.entries))
     s.handle(2)

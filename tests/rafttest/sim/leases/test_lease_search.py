@@ -1,4 +1,4 @@
-"""The search for broken leases: it can see one, it admits just the clocks that leases assume, and finds none."""
+"""The search for lease violations detects planted ones, models the assumed clock drift, and finds none in pyraft."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ C2 = [
 
 @pytest.mark.parametrize("forgets", [False, True], ids=["kept", "forgotten"])
 def test_it_sees_a_promise_that_is_forgotten_with_its_term(monkeypatch: pytest.MonkeyPatch, forgets: bool) -> None:
-    """The schedule that the search found when the bug was planted: `near` votes though it has just promised."""
+    """The test replays a schedule in which the planted bug lets a follower vote just after it has granted a lease."""
     if forgets:
         if COMPILED:
             pytest.skip("compiled code cannot be patched")
@@ -77,7 +77,9 @@ def test_it_sees_a_promise_that_is_forgotten_with_its_term(monkeypatch: pytest.M
 
 @pytest.mark.long
 def test_it_finds_a_promise_that_its_own_node_takes_back() -> None:
-    """With the knob off, `campaign()` goes ahead over a promise, here that of a heartbeat that has just arrived."""
+    """With `lease_outlives_term` off, `campaign()` proceeds although the node has just granted a lease
+    to the leader.
+    """
     setting = setting_of("defaults", 3, 4, lease_outlives_term=False)
     begun = start("quiet", setting, BUDGETS["two campaigns"])
     for kind, node in (("tick", 1), ("deliver", 2)):
@@ -121,7 +123,7 @@ def test_a_start_has_a_leader_and_no_broken_lease(name: str) -> None:
 
 @pytest.mark.long
 def test_a_small_search_comes_to_its_end() -> None:
-    """With every message lost, time alone goes on until nobody leads."""
+    """Every message is lost, so the nodes only tick until no leader is left."""
     setting = setting_of("defaults", 3, 6)
     first = start("elected", setting, NONE)._replace(wire=())
     setting.most_messages = 0
@@ -174,7 +176,6 @@ def test_the_clock_admits_just_the_orders_that_a_lease_assumes(election_tick: in
 
 
 def test_a_state_and_its_renaming_are_one() -> None:
-    """Nodes 2 and 3 of a quiet group are alike: whichever campaigns, the same may follow."""
     state = start("elected", SETTING, BUDGETS["two campaigns"])
     budget = BUDGETS["two campaigns"]
     state = state._replace(wire=(), clock=clock.begin(3))
@@ -189,7 +190,6 @@ def test_a_state_and_its_renaming_are_one() -> None:
 
 
 def test_time_that_has_passed_makes_no_difference() -> None:
-    """The same group 99 ticks, 33 election timeouts, later: numbers of reads and ticks have grown."""
     early = start("elected", SETTING, NONE)
     late = early
     for _ in range(99):

@@ -1,4 +1,4 @@
-"""The laws of `rafttest sim-host --parts` for commands that fail: each of them fails for a planted bug."""
+"""Each invariant of `rafttest sim-host --parts` about failing commands detects a planted bug."""
 
 from itertools import count, islice
 

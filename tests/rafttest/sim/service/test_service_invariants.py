@@ -1,4 +1,4 @@
-"""`rafttest sim-host --parts`: its laws hold, and each of them fails for a planted bug."""
+"""The invariants of `rafttest sim-host --parts` hold, and each of them detects a planted bug."""
 
 import asyncio
 import subprocess
@@ -530,7 +530,9 @@ def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_networ
 
 
 def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_the_wait():
-    """Both members have just started, so neither can answer. No key expires while a node waits for an answer."""
+    """Both members have just started, so neither knows the lease time. No key expires while a node waits
+    to learn it.
+    """
     outage, round_trip = 3.0, 0.01
     delays = [outage, round_trip]
     state = SimpleNamespace(next_step=lambda: 500, clock=SimpleNamespace(is_asked=True))
