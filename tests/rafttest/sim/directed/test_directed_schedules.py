@@ -23,13 +23,13 @@ TESTS = Path(__file__).parent
 TRACES = TESTS.parents[2] / "traces" / "interaction"
 
 STORIES = {
-    "wiped_follower_commit_ahead": "test_directed_disks",
-    "restored_backup_follower": "test_directed_disks",
-    "cross_delivered_heartbeat": "test_directed_disks",
-    "full_restart_term_vote": "test_directed_disks",
-    "crash_between_term_and_vote": "test_directed_disks",
+    "wiped_follower_commit_ahead": ("test_directed_disks.py::test_wiped_follower_commit_ahead"),
+    "restored_backup_follower": ("test_directed_disks.py::test_restored_backup_follower"),
+    "cross_delivered_heartbeat": ("test_directed_disks.py::test_cross_delivered_heartbeat"),
+    "full_restart_term_vote": ("test_directed_disks.py::test_full_restart_term_vote"),
+    "crash_between_term_and_vote": ("test_directed_disks.py::test_crash_between_term_and_vote"),
     "read_before_term_commit": "read_before_term_commit.txt",
-    "read_single_voter_after_restart": "test_directed_disks",
+    "read_single_voter_after_restart": ("test_directed_disks.py::test_read_single_voter_after_restart"),
     "read_retry_same_ctx": "read_retry_same_context.txt",
     "read_pause_leader_change": "read_leader_change.txt",
     "two_confchanges_unapplied_campaign": "two_confchanges_campaign.txt",
@@ -47,9 +47,9 @@ STORIES = {
     "snapshot_not_in_confstate": "snapshot_not_in_confstate.txt",
     "snapshot_report_never_called": "snapshot_report_never_called.txt",
     "probe_recovers_by_heartbeat": "probe_recovers_by_heartbeat.txt",
-    "uncommitted_size_across_terms": "test_directed_replication",
+    "uncommitted_size_across_terms": ("test_directed_replication.py::test_uncommitted_size_across_terms"),
     "divergent_tail_rounds": "divergent_tail_rounds.txt",
-    "single_node_crash_before_persist": "test_directed_disks",
+    "single_node_crash_before_persist": ("test_directed_disks.py::test_single_node_crash_before_persist"),
     "append_aba": "append_aba.txt",
     "removed_node_campaigns": "removed_node_campaigns.txt",
     "prevote_checkquorum_mixed": "prevote_checkquorum_mixed.txt",
@@ -60,13 +60,13 @@ STORIES = {
     "older_term_commit_fig8": "older_term_commit_fig8.txt",
     "commit_never_regresses": "commit_never_regresses.txt",
 }
-"""Where each is told."""
+"""The trace or the test of each scenario."""
 
 
 def scripts() -> dict[str, set[str]]:
     """The tests of each file."""
     files = TESTS.glob("test_directed_*.py")
-    return {file.stem: {*re.findall(r"^def test_(\w+)", file.read_text(), re.MULTILINE)} for file in files}
+    return {file.name: {*re.findall(r"^def (test_\w+)", file.read_text(), re.MULTILINE)} for file in files}
 
 
 def test_all_stories_are_listed() -> None:
@@ -79,7 +79,8 @@ def test_the_story_is_told(name: str) -> None:
     if place.endswith(".txt"):
         assert (TRACES / place).is_file()
     else:
-        assert name in scripts()[place]
+        file, test = place.split("::")
+        assert test in scripts()[file]
 
 
 # The means: a script is what it says, the same every time, and cannot pass by telling nothing.
