@@ -74,10 +74,13 @@ def test_a_copy_of_a_disk_is_the_same() -> None:
 
 
 def test_a_received_snapshot_comes_with_its_commit_index() -> None:
-    disk = SimDisk()
-    disk.write(Snapshot(b"x", SnapshotMetadata(ConfState((1,)), 9, 4)), [entry(10, 4)], HardState(4, 2, 10))
-    disk.crash(SOME, Random(1))
-    assert disk.durable.initial_state()[0].commit in {0, disk.durable.last_index(), disk.durable.first_index() - 1}
+    seen = set()
+    for seed in range(40):
+        disk = SimDisk()
+        disk.write(Snapshot(b"x", SnapshotMetadata(ConfState((1,)), 9, 4)), [entry(10, 4)], HardState(4, 2, 10))
+        disk.crash(SOME, Random(seed))
+        seen.add((disk.durable.snapshot().metadata.index, disk.durable.initial_state()[0].commit))
+    assert seen == {(0, 0), (9, 9), (9, 10)}
 
 
 def network(drop: float = 0.0, duplicate: float = 0.0) -> tuple[SimNetwork, list[Message], list[Message]]:
