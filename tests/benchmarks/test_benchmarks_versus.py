@@ -163,7 +163,9 @@ def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, che
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
     assert order[10:18] == order[7::-1]  # without the two clusters with default snapshots
-    assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", capsys.readouterr().out)
+    printed = capsys.readouterr().out
+    assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", printed)
+    assert not re.search("kept|MISSED", printed)
     assert not results.exists()
 
 

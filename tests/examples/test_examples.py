@@ -38,7 +38,11 @@ def test_a_ready_loop_goes_on_from_its_file(
 
 def test_three_nodes_survive_the_loss_of_their_leader(capsys: pytest.CaptureFixture[str]) -> None:
     runpy.run_module("examples.three_nodes", run_name="__main__")
-    last = capsys.readouterr().out.splitlines()[-1]
+    _, failover, last = capsys.readouterr().out.splitlines()
+    old, new = re.match(r"node (\d) is cut off, node (\d) leads", failover).groups()
+    assert old != new
+    assert f"{old}: ['one']" in failover
+    assert f"{new}: ['one', 'two']" in failover
     assert last.endswith("{1: ['one', 'two'], 2: ['one', 'two'], 3: ['one', 'two']}")
 
 

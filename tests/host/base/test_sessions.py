@@ -264,6 +264,10 @@ def test_runs_and_snapshots_make_no_difference(log: Sequence[Registration | Batc
         assert in_runs.state.digest() == one_by_one.state.digest()
         if data.draw(st.booleans()):
             in_runs.restart()
+    # A later entry of the same run can release an outcome before it is read, but cannot change it.
+    for (session, outcomes), (same_session, remaining) in zip(decided, in_runs_decided, strict=True):
+        assert session == same_session
+        assert all(outcome in outcomes for outcome in remaining)
     assert in_runs.notebook.lines == one_by_one.notebook.lines
 
 

@@ -134,7 +134,10 @@ def test_names_of_certificates_are_a_matter_of_choice(tmp_path: Path, authority:
         one = Host(1, tls=replace(files(tmp_path, "raft-1.shop.example", authority), node_name=shop))
         two = Host(2, tls=replace(files(tmp_path, "raft-2.shop.example", authority), node_name=shop))
         any_name = Host(3, tls=replace(files(tmp_path, "whoever.example", authority), node_name=""))
-        async with running(one, two, any_name):
+        other_name = Host(4, tls=replace(files(tmp_path, "somebody.example", authority), node_name=""))
+        async with running(one, two, any_name, other_name):
+            any_name.meet(4, other_name.address)
+            await until(lambda: any_name.connected(4))
             one.meet(2, two.address)
             any_name.meet(1, one.address)
             await until(lambda: one.connected(2))

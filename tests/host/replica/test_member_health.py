@@ -84,7 +84,14 @@ def test_a_transfer_waits_for_its_target_and_the_group_goes_on():
         with pytest.raises(NotServedError, match="node 3 has not caught up") as caught:
             await hosts.on(1, hosts.group(1).transfer(3))
         assert not caught.value.may_still_happen
-        assert await hosts.on(1, hosts.group(1).transfer(3, seconds=60)) == 3
+        transfer = hosts.on(1, hosts.group(1).transfer(3, seconds=60))
+        await asyncio.sleep(0.2)
+        await asyncio.wait_for(hosts.propose(1), 0.1)
+        assert not transfer.done()
+        while not transfer.done():
+            await asyncio.sleep(0.1)
+            await hosts.propose(1)
+        assert await transfer == 3
 
     play(scenario)
 

@@ -270,7 +270,9 @@ def test_states_of_a_seed_are_possible(simulated: Timeline) -> None:
         assert state.first - 1 <= state.commit <= state.last or not state.is_up
         assert [entry.index for entry in state.log] == list(range(state.first, state.last + 1))
         if known is not None and known.is_up and state.is_up:
-            assert (known.term, known.commit, known.applied) <= (state.term, state.commit, state.applied)
+            assert known.term <= state.term
+            assert known.commit <= state.commit
+            assert known.applied <= state.applied
         before[event.node] = state
 
 
