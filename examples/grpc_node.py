@@ -163,12 +163,10 @@ class Node(pyraft.Duties):
         match from_json(command[ID_BYTES:]):  # A new leader's empty entry matches no case.
             case ["put", str(key), str(value)]:
                 self.values[key] = value
-                self.answer(command)
             case ["add", int(id), str(address)] if is_valid_peer(id, address):
-                if self.members.setdefault(id, address) == address:
-                    self.answer(command)
-                else:
+                if self.members.setdefault(id, address) != address:
                     self.answer(command, StatusCode.ALREADY_EXISTS, f"node {id} is at {self.members[id]}")
+        self.answer(command)  # Only the first answer to a request counts.
 
     def refuse_changes(self, refused: Sequence[pyraft.RefusedConfChange]) -> None:
         for refusal in refused:
@@ -210,6 +208,8 @@ class Node(pyraft.Duties):
                     self.raft.propose(request_id + request)
                 case ["get", str()]:
                     self.raft.read_index(request_id)
+                case ["add", id, address] if any(at == address and one != id for one, at in self.members.items()):
+                    self.answer(request_id, StatusCode.ALREADY_EXISTS, f"another member is at {address}")
                 case ["add", int(id), str(address)] if is_valid_peer(id, address):
                     self.raft.propose_conf_change(raftpb.ConfChange(node_id=id, context=request_id + request))
                 case _:
@@ -230,7 +230,6 @@ class Node(pyraft.Duties):
 
 async def serve(id: int, address: str, founders: list[str], first_start: bool) -> None:
     with SqliteStorage(f"node-{id}.db", create=first_start, strict=True) as storage:
-        storage.claim(id, SERVICE)
         node = Node(id, address, storage)
         if founders and storage.last_index() == 0:
             adds = {one: bytes(ID_BYTES) + to_json(["add", one, at]) for one, at in enumerate(founders, 1)}
@@ -239,6 +238,7 @@ async def serve(id: int, address: str, founders: list[str], first_start: bool) -
         methods = grpc.method_handlers_generic_handler(SERVICE, {"Step": unary(node.step), "Call": unary(node.call)})
         server = grpc.aio.server(handlers=[methods], options=OPTIONS)
         server.add_secure_port(address, grpc.local_server_credentials())  # Only this machine may connect (rule 8).
+        storage.claim(id, f"{SERVICE} at {address}")  # The others would not find this node at a new address.
         await server.start()
         try:
             await node.run()

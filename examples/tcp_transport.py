@@ -124,7 +124,7 @@ class Transport:
                     self._received(decode_message(data))
                 logger.error("refused a frame of %d bytes, because MAX_FRAME_BYTES is %d", size, MAX_FRAME_BYTES)
         except DecodeError as error:
-            logger.error("refused a frame that is not a message: %s", error)
+            logger.error("refused a frame whose content cannot be decoded: %s", error)
         finally:
             self._accepted.discard(writer)
             writer.close()

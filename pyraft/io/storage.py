@@ -377,7 +377,7 @@ class SqliteStorage:
 
         Example:
             ```python
-            index, conf_state = node.applied_state()
+            index = node.basic_status().applied
             storing = pool.submit(storage.keep_snapshot, index, conf_state, data)
             ```
         """

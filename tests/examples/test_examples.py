@@ -135,7 +135,7 @@ def test_messages_travel_over_tcp(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.parametrize(
     ("frame", "reason"),
-    [((tcp_transport.MAX_FRAME_BYTES + 1).to_bytes(4), "MAX_FRAME_BYTES"), (b"\0\0\0\1\xff", "not a message")],
+    [((tcp_transport.MAX_FRAME_BYTES + 1).to_bytes(4), "MAX_FRAME_BYTES"), (b"\0\0\0\1\xff", "cannot be decoded")],
     ids=["too large", "undecodable"],
 )
 def test_the_tcp_transport_logs_a_frame_that_it_refuses(caplog, frame, reason):

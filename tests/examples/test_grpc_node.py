@@ -177,6 +177,7 @@ def test_a_malformed_or_refused_request_gets_its_status_and_the_node_serves_on(t
         assert {cluster.send(1, request)[0] for request in MALFORMED} == {Status.INVALID_ARGUMENT}
         assert cluster.send(1, ["put", "", "x" * (2 << 20)])[0] is Status.RESOURCE_EXHAUSTED
         assert cluster.send(1, ["add", 1, cluster.addresses[2]])[0] is Status.ALREADY_EXISTS
+        assert cluster.send(1, ["add", 2, cluster.addresses[1]])[0] is Status.ALREADY_EXISTS
 
         sender = [("sender-bin", json.dumps([2, cluster.addresses[2]]).encode())]
         assert cluster.send(1, b"", "Step")[0] is Status.INVALID_ARGUMENT
@@ -190,6 +191,17 @@ def test_a_malformed_or_refused_request_gets_its_status_and_the_node_serves_on(t
         assert cluster.send(1, ["put", "a", "b"])[0] is Status.UNAVAILABLE
         cluster.launch(2)
         assert cluster.call(2, "get", "") == "чай \ud800"
+
+
+def test_a_node_refuses_to_restart_at_another_address(tmp_path):
+    with Cluster(tmp_path, founders=0) as cluster:
+        cluster.launch(1)
+        cluster.until(lambda: cluster.send(1, b"")[0] is Status.INVALID_ARGUMENT)
+        cluster.kill(1)
+        first, cluster.addresses[1] = cluster.addresses[1], cluster.addresses[2]
+        cluster.launch(1)
+        assert cluster.wait(1, 60) == 1
+        assert first in cluster.output(1)
 
 
 def test_the_manual_starts_three_nodes_and_reads_what_it_wrote(tmp_path):

@@ -53,8 +53,8 @@ def new_raft(config: Config) -> Raft:
         _check_no_change_is_skipped(r, covered)
         if covered != 0 and conf_state.is_empty():
             r.logger.warning(
-                "%x: the storage has a snapshot at %d, but no members, so this node cannot campaign; start it with "
-                "the members in Config.conf_state, and take those of each snapshot from applied_state()",
+                "%x: the storage has a snapshot at %d, but no members, so this node may never campaign; start it "
+                "with the members in Config.conf_state, and take those of each snapshot from applied_state()",
                 r.id,
                 covered,
             )
