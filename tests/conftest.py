@@ -52,7 +52,7 @@ _LONGEST_FIRST: Final = (
 
 _NOT_COVERED: Final = (
     *("tests/rafttest/", "tests/project/", "tests/benchmarks/", "tests/builds/", "tests/commands/test_supervisor"),
-    *("tests/releases/test_rolling_upgrade", "tests/releases/test_convert", "tests/procedures/test_store"),
+    *("tests/releases/test_rolling_upgrade", "tests/releases/test_convert_from_0_1", "tests/procedures/test_store"),
     *("tests/core/test_core_state", "tests/core/test_applying", "tests/core/test_hostile_fuzz"),
     *("tests/examples/", "tests/host/snapshots/test_snapshot_kills"),
 )

@@ -39,7 +39,7 @@ def test_commands_find_the_secret_and_the_port_in_the_environment_of_a_node(tmp_
 
 
 @pytest.mark.slow
-def test_an_address_stands_for_its_member(tmp_path, monkeypatch):
+def test_commands_accept_a_members_address_in_place_of_its_id(tmp_path, monkeypatch):
     monkeypatch.setattr(peers, "_FAREWELL_SECONDS", 0.0)  # a repetition comes after node 3 is no peer any more
 
     async def scenario():
@@ -69,7 +69,7 @@ def test_an_address_stands_for_its_member(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_successor_at_the_same_address_is_never_taken_for_its_predecessor(tmp_path):
+def test_commands_do_not_confuse_a_member_with_its_replacement_at_the_same_address(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", spare=1) as nodes:
             address = nodes.addresses[4] = nodes.addresses[3]

@@ -9,7 +9,7 @@ from pyraft.host.backup import verify_all
 
 
 @pytest.mark.slow
-def test_a_set_is_written_and_replaced(tmp_path):
+def test_backup_all_writes_every_group_and_replaces_an_earlier_set(tmp_path):
     async def scenario():
         async with operated(tmp_path, "a", "b", size=1) as nodes:
             async with AdminClient(nodes.servers[1].url) as admin:
@@ -26,7 +26,7 @@ def test_a_set_is_written_and_replaced(tmp_path):
 
 
 @pytest.mark.slow
-def test_some_groups_of_a_set_are_renewed_and_it_stays_whole(tmp_path):
+def test_backing_up_some_groups_into_a_set_keeps_the_backups_of_the_others(tmp_path):
     async def scenario():
         async with operated(tmp_path, "a", "b", "c", size=1) as nodes:
             assert (await nodes.at(1, "backup", tmp_path / "set", "--all")).code == 0

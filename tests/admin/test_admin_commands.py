@@ -48,7 +48,7 @@ def test_status_needs_one_address_and_no_quorum(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_node_is_replaced_once_however_often_it_is_asked(tmp_path):
+def test_a_repeated_replace_command_changes_the_members_only_once(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", spare=1) as nodes:
             version = (await nodes.at(1, "status", "--json")).json["groups"][0]["version"]
@@ -90,7 +90,7 @@ def test_a_node_is_replaced_once_however_often_it_is_asked(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_delayed_change_does_not_undo_a_later_one(tmp_path):
+def test_a_delayed_membership_change_does_not_undo_a_later_one(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=2) as nodes:
             await nodes.group(1).read()
@@ -106,7 +106,7 @@ def test_a_delayed_change_does_not_undo_a_later_one(tmp_path):
 
 
 @pytest.mark.slow
-def test_any_node_serves_though_it_knows_no_other_admin_port(tmp_path):
+def test_a_follower_serves_commands_when_no_other_node_has_an_admin_port(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", serve=False) as nodes:
             leader = await nodes.leader()
@@ -128,7 +128,7 @@ def test_any_node_serves_though_it_knows_no_other_admin_port(tmp_path):
 
 
 @pytest.mark.long
-def test_many_groups_are_changed_wherever_they_are(tmp_path):
+def test_commands_with_all_reach_groups_that_the_asked_node_does_not_host(tmp_path):
 
     async def scenario():
         async with operated(tmp_path, "main", serve=False) as nodes:
@@ -152,7 +152,7 @@ def test_many_groups_are_changed_wherever_they_are(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_node_is_drained_by_way_of_another(tmp_path):
+def test_a_node_can_be_drained_through_the_admin_port_of_another_node(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=2) as nodes:
             assert (await nodes.at(1, "add", 2, "--priority=5")).code == 0
@@ -176,7 +176,7 @@ def test_a_node_is_drained_by_way_of_another(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_drain_fails_while_a_group_of_three_cannot_do_without_the_node(tmp_path):
+def test_drain_fails_while_a_group_of_three_needs_the_node_for_its_quorum(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main") as nodes:
             await nodes.hosts[3].close_group("main")
@@ -198,7 +198,7 @@ class Versioned(Notebook):
 
 
 @pytest.mark.slow
-def test_an_upgrade_waits_for_the_node_that_is_asked_too(tmp_path):
+def test_upgrade_is_refused_while_the_asked_node_itself_lacks_the_version(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=2) as nodes:
             for id in (1, 2):
@@ -219,7 +219,7 @@ def test_an_upgrade_waits_for_the_node_that_is_asked_too(tmp_path):
 
 
 @pytest.mark.slow
-def test_an_application_may_keep_the_members_to_itself(tmp_path):
+def test_refuse_changes_rejects_a_membership_change_with_the_applications_reason(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1, serve=False) as nodes:
             await nodes.serve(1, refuse_changes="the map decides")
@@ -230,7 +230,7 @@ def test_an_application_may_keep_the_members_to_itself(tmp_path):
 
 
 @pytest.mark.slow
-def test_wrong_ports_and_clusters_are_named(tmp_path, monkeypatch):
+def test_errors_identify_an_unreachable_address_a_wrong_port_and_mixed_clusters(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path / "a", "main", size=1) as one, operated(tmp_path / "b", size=1) as other:
             nobody = f"127.0.0.1:{free_ports(1)[0]}"
@@ -263,7 +263,7 @@ def test_wrong_ports_and_clusters_are_named(tmp_path, monkeypatch):
         ("snapshot --all --group a", 2, "not allowed"),
     ],
 )
-def test_bad_arguments_are_refused_before_anybody_is_asked(line, code, words, monkeypatch):
+def test_bad_arguments_are_refused_with_an_explanation_and_an_exit_code(line, code, words, monkeypatch):
     for name in ("PYRAFT_ADMIN", "PYRAFT_ADMIN_LISTEN"):
         monkeypatch.delenv(name, raising=False)
     done = asyncio.run(pyraft(*line.split()))
@@ -297,7 +297,7 @@ def test_without_the_extra_help_lists_all_commands_and_a_command_names_the_extra
 
 
 @pytest.mark.slow
-def test_a_problem_of_the_application_is_one_of_the_node(tmp_path):
+def test_a_problem_reported_by_the_application_fails_readiness_and_status_check(tmp_path):
     async def scenario():
         problems = ["its index is missing"]
         async with operated(tmp_path, "main", size=1, serve=False) as nodes:

@@ -77,13 +77,13 @@ async def fail_a_turn(caller, name):
     ],
     ids=range(12),
 )
-def test_each_value_has_a_json_form(data, form):
+def test_json_form_converts_any_stored_value_to_valid_json(data, form):
     assert json.loads(json.dumps(json_form(data), allow_nan=False)) == form
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 100])
 @pytest.mark.parametrize("prefix", ["", "b", "bé" + "é" * 400, "none"], ids=range(4))
-def test_pages_have_each_name_once_however_long_it_is(prefix, limit):
+def test_paging_lists_each_key_and_lock_once_even_with_long_names(prefix, limit):
     names = ["", "a", "a\0", "b", *(f"b{'é' * 450}{n}" for n in range(5)), "b" * 511, "b" * 512, "b" * 513, "c"]
     state = PartsState()
     for name in reversed(names):
@@ -98,7 +98,7 @@ def test_pages_have_each_name_once_however_long_it_is(prefix, limit):
         assert found == sorted(name for name in names if name.startswith(prefix))
 
 
-def test_answers_and_labels_are_bounded():
+def test_listings_are_truncated_and_metrics_drop_labels_when_there_are_many_jobs():
     state = PartsState()
     rows = Rows(None, lambda: state)
     for number in range(101):
@@ -113,7 +113,7 @@ def test_answers_and_labels_are_bounded():
 
 
 @pytest.mark.slow
-def test_an_operator_sees_keys_locks_and_jobs(tmp_path):
+def test_commands_and_metrics_report_keys_locks_and_jobs(tmp_path):
     def fail_in_a_thread(address):
         with connect(None, address) as client, suppress(OSError), client.turn("blocking"):
             raise OSError("no disk")
@@ -155,7 +155,7 @@ def test_an_operator_sees_keys_locks_and_jobs(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_reader_sees_names_and_neither_values_nor_errors(tmp_path):
+def test_a_read_token_may_list_data_but_sees_neither_values_nor_job_errors(tmp_path):
     (tokens := tmp_path / "tokens").write_text(f"rita read {READER}\nada admin {ADMINISTRATOR}\n")
     tokens.chmod(0o600)
 
@@ -178,7 +178,7 @@ def test_a_reader_sees_names_and_neither_values_nor_errors(tmp_path):
 
 
 @pytest.mark.slow
-def test_without_a_quorum_the_answer_is_one_view(tmp_path):
+def test_without_a_quorum_keys_are_listed_and_marked_as_possibly_stale(tmp_path):
     async def scenario():
         async with services(tmp_path, 2) as (one, other), AdminClient(one.admin_address) as admin:
             assert (await admin.keys()).is_linearizable
@@ -191,7 +191,7 @@ def test_without_a_quorum_the_answer_is_one_view(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_host_that_is_no_service_and_an_older_node_say_so(tmp_path, monkeypatch):
+def test_data_commands_report_no_service_on_a_plain_host_and_old_release_on_an_old_node(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             done = await nodes.at(1, "keys", "--json")
@@ -205,7 +205,7 @@ def test_a_host_that_is_no_service_and_an_older_node_say_so(tmp_path, monkeypatc
 
 
 @pytest.mark.slow
-def test_status_says_once_what_a_node_that_is_not_fit_waits_for(tmp_path):
+def test_status_reports_the_waiting_reason_of_an_unhealthy_node_only_once(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             await until(lambda: not nodes.group(1).why_unfit())
@@ -225,7 +225,7 @@ def test_status_says_once_what_a_node_that_is_not_fit_waits_for(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
-def test_the_dashboard_shows_data_as_text(tmp_path):
+def test_the_dashboard_shows_html_in_stored_data_as_plain_text(tmp_path):
     def look(address):
         with Browser(shutil.which("chromium"), tmp_path / "profile") as browser:
 

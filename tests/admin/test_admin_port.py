@@ -26,7 +26,7 @@ TOKEN = "0123456789abcdef"
 PAGE = Path(__file__).parents[2] / "docs" / "metrics.md"
 
 
-def test_beyond_loopback_it_needs_credentials(tmp_path):
+def test_serve_admin_refuses_an_unprotected_public_port_weak_tokens_and_bad_addresses(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=1, serve=False) as nodes:
             host = nodes.hosts[1]
@@ -44,7 +44,7 @@ def test_beyond_loopback_it_needs_credentials(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_blocking_host_is_operated_too():
+def test_the_admin_port_works_on_a_blocking_host():
     (port,) = free_ports(1)
     with BlockingHost(HostOptions(cluster="test", node=1, founders={1: f"127.0.0.1:{port}"})) as blocking:
         server = blocking.call(serve_admin(blocking.host, "localhost:0", token=TOKEN)).result()
@@ -60,7 +60,7 @@ def test_a_blocking_host_is_operated_too():
 
 
 @pytest.mark.slow
-def test_a_page_of_another_origin_changes_nothing(tmp_path):
+def test_cross_origin_requests_are_refused_and_change_nothing(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             server = nodes.servers[1]
@@ -77,7 +77,7 @@ def test_a_page_of_another_origin_changes_nothing(tmp_path):
 
 
 @pytest.mark.slow
-def test_tokens_have_roles_and_are_read_again(tmp_path, monkeypatch, caplog):
+def test_token_roles_are_enforced_and_a_changed_token_file_is_reread(tmp_path, monkeypatch, caplog):
     async def scenario():
         write_secret(tmp_path / "tokens", f"grafana read {TOKEN}\n".encode())
         async with operated(tmp_path, "main", size=1, serve=False) as nodes:
@@ -102,7 +102,7 @@ def test_tokens_have_roles_and_are_read_again(tmp_path, monkeypatch, caplog):
 
 
 @pytest.mark.slow
-def test_only_an_administrators_certificate_is_taken_also_after_a_renewal(tmp_path):
+def test_only_admin_certificates_are_accepted_and_renewed_tls_files_are_reloaded(tmp_path):
     async def ask(server, tls):
         async with AdminClient(server.address, authority=tls.authority, certificate=tls.certificate, key=tls.key) as it:
             return await it.snapshot()
@@ -156,7 +156,7 @@ def test_a_token_is_not_sent_to_a_port_with_a_clients_certificate(tmp_path):
     run(scenario())
 
 
-def test_a_large_body_is_told_the_limit_and_an_aborted_one_logs_no_error(tmp_path, caplog):
+def test_an_oversized_body_gets_413_with_the_limit_and_an_aborted_one_logs_no_error(tmp_path, caplog):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             server = nodes.servers[1]
@@ -172,7 +172,7 @@ def test_a_large_body_is_told_the_limit_and_an_aborted_one_logs_no_error(tmp_pat
 
 
 @pytest.mark.slow
-def test_bad_requests_get_an_error_and_idle_connections_make_way(tmp_path, caplog):
+def test_bad_requests_get_a_json_error_and_excess_idle_connections_are_closed(tmp_path, caplog):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             server = nodes.servers[1]
@@ -205,7 +205,7 @@ def test_bad_requests_get_an_error_and_idle_connections_make_way(tmp_path, caplo
 
 
 @pytest.mark.slow
-def test_a_backup_that_breaks_off_replaces_no_file(tmp_path, monkeypatch):
+def test_an_interrupted_backup_leaves_the_existing_file_intact(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path / "nodes", "main", size=1) as nodes:
             whole = nodes.group(1).backup
@@ -227,7 +227,7 @@ async def scrape(server):
 
 
 @pytest.mark.slow
-def test_metrics_are_by_group_until_there_are_too_many(tmp_path, monkeypatch):
+def test_per_group_metrics_are_dropped_above_the_group_limit(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path, "a", 'b "c"', size=1) as nodes:
             await nodes.group(1, "a").read()
@@ -286,7 +286,7 @@ def test_deleting_the_last_token_revokes_it(tmp_path):
 
 
 @pytest.mark.parametrize(("year", "warnings"), [(1999, 1), (2020, 1), (2049, 0), (2060, 0)])
-def test_an_expired_certificate_is_named_once(tmp_path, caplog, year, warnings):
+def test_an_expired_certificate_is_logged_once(tmp_path, caplog, year, warnings):
     authority, file = trustme.CA(), tmp_path / "node.pem"
     times = {"not_before": datetime(1990, 1, 1, tzinfo=UTC), "not_after": datetime(year, 2, 3, tzinfo=UTC)}
     authority.issue_cert("node-1", **times).private_key_and_cert_chain_pem.write_to_path(file)

@@ -76,7 +76,7 @@ def test_the_dashboard_shows_and_changes_the_group_that_is_chosen(nodes, tmp_pat
         assert page.complaints == []
 
 
-def test_a_node_that_hangs_and_dies_is_named_and_replaced(nodes, monkeypatch):
+def test_status_reports_a_hung_or_dead_node_and_add_replaces_it(nodes, monkeypatch):
     nodes.pause(3)
     with monkeypatch.context() as patch:
         patch.setattr(client, "_LEARNED_SECONDS", 2)

@@ -14,7 +14,7 @@ from pyraft.host import Versions
 
 
 @pytest.mark.slow
-def test_status_has_the_release_of_a_node_that_cannot_be_asked(tmp_path):
+def test_status_reports_the_release_of_nodes_without_a_reachable_admin_port(tmp_path):
     async def releases(nodes):
         return [(one["state"], one["release"]) for one in (await nodes.at(1, "status", "--json")).json["nodes"]]
 
@@ -59,7 +59,7 @@ async def deploy(nodes, version, levels):
 
 
 @pytest.mark.slow
-def test_the_level_is_raised_once_all_members_have_it(tmp_path):
+def test_upgrade_raises_the_protocol_version_only_once_all_members_support_it(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=2) as nodes:
             await deploy(nodes, 1, {1: 1, 2: 2})

@@ -25,7 +25,9 @@ class Flavoured(Notebook):
     ("flavours", "admins", "saved", "warns"),
     [("aab", [1, 2, 3], b"a", False), ("aab", [3], b"b", True), ("abc", [1, 2, 3], b"c", True)],
 )
-def test_the_replica_that_is_asked_differs(tmp_path, caplog, flavours, admins, saved, warns):
+def test_a_backup_via_a_diverged_replica_takes_the_quorums_state_or_warns(
+    tmp_path, caplog, flavours, admins, saved, warns
+):
     async def scenario():
         nodes = Operated(tmp_path, 3)
         try:

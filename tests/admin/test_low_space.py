@@ -57,7 +57,7 @@ async def write(hosts, mebibytes):
 
 
 @pytest.mark.parametrize(("free", "found"), [(71, []), (69, [("low_space", False, True)])])
-def test_low_space_fails_only_the_check(free, found):
+def test_low_disk_space_is_reported_as_a_problem_but_the_node_stays_ready(free, found):
     async def scenario(hosts):
         await start(hosts, free)
         host = hosts.hosts[1]
@@ -95,7 +95,7 @@ def test_the_needed_space_counts_the_snapshot_of_every_open_group(sizes, needed,
     play(scenario, 1)
 
 
-def test_a_disk_that_does_not_tell_its_space_has_no_problem():
+def test_a_disk_that_cannot_report_free_space_yields_no_figure_and_no_error():
     def fail():
         raise OSError("not supported")
 
@@ -113,7 +113,7 @@ def test_a_disk_that_does_not_tell_its_space_has_no_problem():
     [(30, NO_TAIL, 2), (100, NO_TAIL, 0), (2, NO_TAIL, 0), (30, GroupOptions(catch_up_bytes=8 * MIB), 0)],
     ids=["low", "enough", "does not fit", "frees too little"],
 )
-def test_a_snapshot_is_made_early_if_it_helps(free, options, made):
+def test_low_space_triggers_an_early_snapshot_only_if_it_fits_and_frees_enough(free, options, made):
     async def scenario(hosts):
         blob = await start(hosts, free, options)
         assert await write(hosts, 9) == made
@@ -122,7 +122,7 @@ def test_a_snapshot_is_made_early_if_it_helps(free, options, made):
     play(scenario, 1)
 
 
-def test_an_early_snapshot_of_a_grown_state_is_given_up_and_delays_no_other():
+def test_an_early_snapshot_of_a_grown_state_is_abandoned_without_delaying_the_regular_one():
     async def scenario(hosts):
         blob = await start(hosts, 30, GroupOptions(catch_up_entries=0, snapshot_bytes=5 * MIB))
         blob.size = 8 * MIB
@@ -134,7 +134,7 @@ def test_an_early_snapshot_of_a_grown_state_is_given_up_and_delays_no_other():
     play(scenario, 1)
 
 
-def test_a_small_snapshot_arrives_on_a_small_disk():
+def test_a_follower_low_on_disk_space_still_installs_a_small_snapshot():
     async def scenario(hosts):
         options = GroupOptions(snapshot_entries=5, catch_up_entries=0, slow_follower_bytes=0)
         await hosts.start_all("main", options=options)

@@ -107,7 +107,7 @@ def test_an_admin_port_beyond_loopback_without_tls_is_listed():
     asyncio.run(scenario())
 
 
-def test_a_node_that_does_not_say_is_not_listed_as_secure(capsys):
+def test_status_shows_open_ports_as_unknown_for_a_node_that_does_not_report_them(capsys):
     said = b'{"cluster":"c","id":1,"address":"node.example:1","release":"0.1.0","peers":{},"groups":[]}'
     status = summarize({"http://node.example:2": msgspec.json.decode(said, type=NodeState)}, [1], {})
     assert status.nodes[0].open_ports is None
@@ -118,7 +118,7 @@ def test_a_node_that_does_not_say_is_not_listed_as_secure(capsys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_seen", [True, False], ids=["down", "still connected"])
-def test_a_change_without_a_quorum_names_recover(tmp_path, is_seen):
+def test_a_membership_change_without_a_quorum_suggests_pyraft_recover(tmp_path, is_seen):
     async def scenario():
         async with operated(tmp_path, "g", size=2) as nodes:
             await (nodes.stop(2) if is_seen else nodes.hosts[2].close_group("g"))

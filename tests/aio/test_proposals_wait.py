@@ -297,7 +297,7 @@ def test_read_index_waits_while_max_pending_reads_is_reached() -> None:
     run(scenario())
 
 
-def test_a_task_that_proposes_without_a_pause_lets_others_run() -> None:
+def test_proposing_in_a_tight_loop_does_not_starve_other_tasks() -> None:
     async def scenario() -> None:
         async with group_of(1) as group:
             await group.elect(1)

@@ -72,7 +72,7 @@ def result(workload: str, label: str, times: Mapping[str, float], **shape: int) 
 
 class TestAWorkload:
     @pytest.mark.parametrize("name", sorted(SMALL_SHAPES))
-    def test_does_what_it_is_timed_for(self, name: str) -> None:
+    def test_workload_passes_its_own_verification_before_and_after_a_run(self, name: str) -> None:
         bench = WORKLOADS[name](SMALL_SHAPES[name])
         bench.verify()
         bench.run(20 * bench.granularity())
@@ -80,7 +80,7 @@ class TestAWorkload:
         bench.close()
 
     @pytest.mark.parametrize("name", sorted(looped.WORKLOADS))
-    def test_is_the_same_under_a_ready_loop(self, name: str) -> None:
+    def test_workload_has_the_same_traffic_and_digest_under_ready_loop(self, name: str) -> None:
         done = []
         for workloads in (WORKLOADS, looped.WORKLOADS):
             bench = workloads[name]({**SMALL_SHAPES[name], "check": 1})
@@ -92,7 +92,7 @@ class TestAWorkload:
 
     @pytest.mark.parametrize("kind", [ClusterBench, looped.Cluster], ids=["by hand", "ReadyLoop"])
     @pytest.mark.parametrize("knob", ["batch_append", "skip_bcast_commit"])
-    def test_is_complete_with_each_knob_before_and_after_it_runs(
+    def test_cluster_workload_verifies_with_batch_append_or_skip_bcast_commit(
         self, kind: Callable[[Mapping[str, int]], Bench], knob: str
     ) -> None:
         bench = kind({**CLUSTER, knob: 1})
@@ -100,51 +100,51 @@ class TestAWorkload:
         bench.run(20)
         bench.verify()
 
-    def test_that_is_in_the_plan_can_be_built(self) -> None:
+    def test_plan_names_exactly_the_implemented_workloads(self) -> None:
         assert set(map(name_of, plan.rows())) == set(WORKLOADS) == set(SMALL_SHAPES)
 
     @pytest.mark.parametrize(("nodes", "messages"), [(1, 0), (3, 8), (5, 16)])
-    def test_takes_as_many_messages_as_the_reference(self, nodes: int, messages: int) -> None:
+    def test_cluster_workload_sends_as_many_messages_per_entry_as_etcd(self, nodes: int, messages: int) -> None:
         bench = ClusterBench({**CLUSTER, "nodes": nodes, "batch": 1})
         before = bench.messages
         bench.run(10)
         assert bench.messages - before == 10 * messages
 
-    def test_notices_entries_in_the_wrong_order(self) -> None:
+    def test_workload_fails_if_entries_are_applied_out_of_order(self) -> None:
         bench = ClusterBench(CLUSTER)
         member = bench.nodes.members[2]
         member.node = Backwards(member.node)  # type: ignore[assignment]
         with pytest.raises(WrongResultError, match="was handed out where"):
             bench.run(2)
 
-    def test_notices_an_entry_that_somebody_did_not_apply(self) -> None:
+    def test_verify_fails_if_a_node_has_not_applied_an_entry(self) -> None:
         bench = ClusterBench(CLUSTER)
         bench.run(2)
         bench.nodes.members[1].applied -= 1
         with pytest.raises(WrongResultError, match="a node applied up to"):
             bench.verify()
 
-    def test_notices_a_log_that_holds_something_else(self) -> None:
+    def test_verify_fails_if_the_log_differs_from_the_proposals(self) -> None:
         bench = ClusterBench(CLUSTER)
         bench.run(2)
         bench.last_payloads[-1] = b"something else"
         with pytest.raises(WrongResultError, match="does not end in what was proposed"):
             bench.verify()
 
-    def test_has_payloads_that_every_language_makes(self) -> None:
+    def test_payloads_match_the_splitmix64_reference_output(self) -> None:
         # The second and third output of SplitMix64 from 0, as its authors' code gives them.
         made = payloads(2, 8)
         assert [int.from_bytes(data, "little") for data in made] == [0x6E789E6AA1B965F4, 0x06C45D188009454F]
 
 
 class TestTheProtocol:
-    def test_says_what_runs(self) -> None:
+    def test_worker_answers_hello_with_its_name_and_build(self) -> None:
         (hello,) = ask({"do": "hello"})
         assert hello["name"] == "pyraft"
         assert hello["compiled_driver"] is False
 
     @pytest.mark.long
-    def test_counts_from_the_beginning_of_a_run(self) -> None:
+    def test_worker_counts_messages_separately_for_each_run(self) -> None:
         prepare = {"do": "prepare", "workload": "cluster", "shape": CLUSTER}
         prepared, first, second = ask(prepare, {"do": "run", "operations": 2}, {"do": "run", "operations": 4})
         assert prepared["messages"] == 12
@@ -161,13 +161,13 @@ class TestTheProtocol:
             ({"do": "prepare", "workload": "unheard of", "shape": {}}, "unsupported"),
         ],
     )
-    def test_answers_what_it_cannot_do(self, request_: object, kind: str) -> None:
+    def test_worker_reports_a_bad_request_and_keeps_serving(self, request_: object, kind: str) -> None:
         bad, good = ask(request_, {"do": "hello"})
         assert kind in bad
         assert "name" in good
 
     @pytest.mark.long
-    def test_refuses_part_of_a_batch(self) -> None:
+    def test_worker_refuses_an_operation_count_that_is_no_multiple_of_the_batch(self) -> None:
         _, answer = ask({"do": "prepare", "workload": "cluster", "shape": CLUSTER}, {"do": "run", "operations": 3})
         assert "multiple of 2" in str(answer["error"])
 
@@ -200,7 +200,7 @@ class TestAMeasurement:
         return measure(row, engines, Effort(0.001, 2), turns.append), turns
 
     @pytest.mark.slow
-    def test_alternates_and_keeps_the_samples(self) -> None:
+    def test_measurement_alternates_engines_and_keeps_every_sample(self) -> None:
         environment = {"PYTHONPATH": str(ROOT)}
         ours = Engine("P", "ours", (sys.executable, "-P", "-m", "benchmarks.worker"), environment)
         row = Row("rawnode", "single-voter", {"voters": 1})
@@ -216,12 +216,14 @@ class TestAMeasurement:
         [({}, ""), ({"messages": 9}, "messages an operation differ"), ({"digest": 2}, "digest differ")],
         ids=["same", "messages", "checksum"],
     )
-    def test_refuses_a_row_in_which_ours_did_something_else(self, answer: dict[str, int], refusal: str) -> None:
+    def test_row_is_refused_if_engines_differ_in_message_count_or_digest(
+        self, answer: dict[str, int], refusal: str
+    ) -> None:
         measured, _ = self.measure([told("I", **answer), told("go37")], Row("cluster", "n=3", {}))
         assert measured.refusal.startswith(refusal)
         assert (measured.ratio("I", "go37") is None) == bool(refusal)
 
-    def test_goes_on_without_an_engine_that_dies(self) -> None:
+    def test_measurement_continues_after_one_engine_dies(self) -> None:
         dead = Engine("C", "the dead one", (sys.executable, "-c", "raise SystemExit(3)"))
         measured, _ = self.measure([dead, told("go37")], Row("cluster", "n=3", {}))
         assert "the dead one" in measured.timings["C"].failure
@@ -229,7 +231,7 @@ class TestAMeasurement:
 
 
 class TestTheTable:
-    def test_shows_ratios_of_medians_and_their_geometric_mean(self) -> None:
+    def test_table_shows_ratios_of_medians_and_their_geometric_mean(self) -> None:
         results = [
             result("cluster", "n=1", {"I": 2000.0, "go37": 4000.0}),
             result("cluster", "n=3", {"I": 8000.0, "go37": 4000.0}),
@@ -242,7 +244,7 @@ class TestTheTable:
         ]
         assert "| cluster n=1 | 2.00 | 4.00 | 2.00 | 200% |\n" in as_markdown(results, [])
 
-    def test_leaves_a_refused_row_out_of_the_mean(self) -> None:
+    def test_table_leaves_a_refused_row_out_of_the_mean(self) -> None:
         results = [
             result("cluster", "n=1", {"I": 2000.0, "go37": 4000.0}),
             result("cluster", "n=3", {"I": 8000.0, "go37": 4000.0}),
@@ -252,7 +254,7 @@ class TestTheTable:
         assert cells[1][3] == "refused"
         assert cells[2][3] == "2.00"
 
-    def test_judges_what_is_promised(self) -> None:
+    def test_verdicts_mark_each_speed_target_as_kept_or_missed(self) -> None:
         results = [
             result("cluster", "n=1", {"C": 300.0, "I": 1200.0, "go37": 1000.0, "rs": 400.0}, nodes=1),
             result("cluster", "n=3", {"C": 600.0, "I": 900.0, "go37": 1000.0}, nodes=3),
@@ -272,7 +274,7 @@ class TestTheTable:
             "I: codec against raft_pb2, worst row": (6.0, True),
         }
 
-    def test_judges_the_loop_of_the_library(self) -> None:
+    def test_verdicts_mark_each_ready_loop_target_as_kept_or_missed(self) -> None:
         results = [
             result("cluster", "n=1", {"L": 200.0, "go37": 1000.0, "rs": 100.0}),
             result("cluster", "n=3", {"L": 800.0, "go37": 1000.0, "rs": 800.0}),
@@ -306,7 +308,7 @@ class TestTheCommand:
         monkeypatch.setattr(command, "build", lambda *_: made[:count])
 
     @pytest.mark.long
-    def test_publishes_a_whole_run(self, results: Path) -> None:
+    def test_full_run_is_written_to_the_published_results(self, results: Path) -> None:
         assert command.main([]) == 0
         assert json.loads((results / "last.json").read_text())["effort"]["rounds"] == command.FULL.rounds
 
@@ -324,7 +326,9 @@ class TestTheCommand:
         ],
         ids=" ".join,
     )
-    def test_publishes_no_part_of_one(self, results: Path, arguments: list[str], tmp_path: Path) -> None:
+    def test_partial_run_is_written_only_to_an_explicit_output_directory(
+        self, results: Path, arguments: list[str], tmp_path: Path
+    ) -> None:
         assert command.main(arguments) == 0
         assert not results.exists()
         assert command.main([*arguments, "--output", str(tmp_path / "elsewhere")]) == 0
@@ -332,7 +336,7 @@ class TestTheCommand:
         assert not results.exists()
 
     @pytest.mark.parametrize("less", [{"count": 1}, {"digest": 2}], ids=["an engine left out", "a row refused"])
-    def test_publishes_nothing_that_is_not_whole(
+    def test_run_with_a_missing_engine_or_a_refused_row_is_not_published(
         self, results: Path, monkeypatch: pytest.MonkeyPatch, less: dict[str, int]
     ) -> None:
         self.engines(monkeypatch, 1, **less)
@@ -344,7 +348,7 @@ class TestTheCommand:
         [(1, []), (20, []), (20, ["--look"])],
         ids=["kept", "missed", "missed, only a look"],
     )
-    def test_prints_a_missed_target_and_succeeds(
+    def test_command_prints_a_missed_target_and_exits_with_0(
         self,
         results: Path,
         monkeypatch: pytest.MonkeyPatch,
@@ -356,16 +360,18 @@ class TestTheCommand:
         assert command.main(["--quick", *arguments]) == 0
         assert ("MISSED" in capsys.readouterr().out) == (slowness > 1)
 
-    def test_fails_if_a_row_is_refused(self, results: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_command_exits_with_1_if_the_engines_results_differ(
+        self, results: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         self.engines(monkeypatch, 1, digest=2)
         assert command.main(["--quick", "--look"]) == 1
 
-    def test_fails_without_an_engine_only_if_it_was_named(self, results, monkeypatch):
+    def test_missing_engine_fails_the_command_only_if_it_was_requested(self, results, monkeypatch):
         self.engines(monkeypatch, 1, count=1)
         assert command.main(["--quick"]) == 0
         assert command.main(["--quick", "--engines", "I,go37"]) == 1
 
-    def test_needs_a_row(self, results: Path) -> None:
+    def test_command_exits_with_2_if_no_row_matches(self, results: Path) -> None:
         assert command.main(["--match", "nothing is called this"]) == 2
 
 
@@ -386,26 +392,28 @@ class TestInstructions:
 
     @pytest.mark.parametrize("before", [[], ["--before", "."]], ids=["the baseline", "a directory"])
     @pytest.mark.parametrize(("limit", "code", "verdict"), [("2.1", 0, "kept"), ("1.9", 1, "MISSED")])
-    def test_more_than_the_limit_fails(
+    def test_instruction_count_check_fails_only_above_the_limit(
         self, before: list[str], limit: str, code: int, verdict: str, capsys: pytest.CaptureFixture[str]
     ) -> None:
         assert instructions.main([*before, "--engines", "C", "--limit", limit]) == code
         assert f"+2.00 %, limit +{limit} %: {verdict}" in capsys.readouterr().out
 
-    def test_some_rows_are_enough(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_instruction_count_check_runs_only_matching_rows_and_fails_if_none_match(
+        self, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         assert instructions.main(["--engines", "C", "--limit", "3", "--match", "wire"]) == 0
         assert capsys.readouterr().out.count("instructions an operation") == 1
         assert instructions.main(["--engines", "C", "--match", "nothing is called this"]) == 2
 
     @pytest.mark.parametrize(("before", "code"), [([], 0), (["--before", "."], 2)], ids=["the baseline", "a directory"])
-    def test_without_valgrind_nothing_is_compared(
+    def test_instruction_counts_are_not_compared_without_valgrind(
         self, before: list[str], code: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
         monkeypatch.setattr("shutil.which", lambda _: None)
         assert instructions.main(before) == code
         assert "not compared: valgrind is not here" in capsys.readouterr().out
 
-    def test_without_the_baseline_nothing_is_compared(
+    def test_instruction_counts_are_not_compared_without_the_baseline_commit(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
         monkeypatch.setattr(instructions, "has_commit", lambda *_: False)
@@ -423,7 +431,7 @@ def test_the_baseline_is_a_commit_of_this_project() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
-def test_a_baseline_is_checked_out_for_as_long_as_it_is_needed(tmp_path: Path) -> None:
+def test_baseline_worktree_has_the_old_files_and_is_removed_after_use(tmp_path: Path) -> None:
     def git(*arguments: str) -> str:
         names = ("-c", "user.name=a", "-c", "user.email=a@b")
         command = ["git", "-C", str(tmp_path), *names, *arguments]

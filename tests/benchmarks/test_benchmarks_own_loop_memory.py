@@ -45,7 +45,7 @@ def test_a_missed_target_sets_the_exit_code(monkeypatch, tmp_path, mib, here, co
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_every_step_sees_the_state_and_a_pause():
+def test_benchmark_reports_positive_memory_and_pause_figures_for_every_phase():
     found = measure(Build(compiled=COMPILED, find=lambda: (ROOT,)), 1)
     assert {name.partition(":")[0] for name in found} == {"steady writes", "making a snapshot", "sending", "joining"}
     assert all(figure > 0 for name, figure in found.items() if name != _TERMS)

@@ -6,7 +6,7 @@ from benchmarks import service
 
 
 @pytest.mark.parametrize("before", [0.4, 0.01])
-def test_the_tail_is_compared_with_that_of_another_checkout(tmp_path, monkeypatch, capsys, before):
+def test_tail_latency_is_printed_beside_that_of_another_checkout(tmp_path, monkeypatch, capsys, before):
     def run_cluster(system, modules, options):
         slow = before if modules == (tmp_path.resolve(),) else 0.01
         return {system: {"waits": [2.0, slow, *[0.001] * 999]}}

@@ -9,7 +9,7 @@ import pytest
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_the_memory_of_the_keys_and_of_their_copy_is_seen():
+def test_benchmark_reports_plausible_memory_for_the_state_and_a_snapshot_install():
     command = [sys.executable, "-m", "benchmarks.snapshot_memory", "--part", "0.02"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     rows = re.findall(r": (\d+) MiB; making adds -?\d+, installing (\d+)", done.stdout)

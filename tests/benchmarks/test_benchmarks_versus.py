@@ -59,7 +59,7 @@ def results(tmp_path, monkeypatch):
     return versus.RESULTS
 
 
-def test_a_row_divides_the_medians_and_shows_each_round():
+def test_result_row_shows_the_ratio_of_medians_and_the_ratio_of_each_round():
     ours = [Sample(1000, 5), Sample(1100, 7), Sample(3000, 9)]
     theirs = [Sample(1000, 1), Sample(500, 2), Sample(2000, 3)]
     result = Result(row_of("dragonboat: propose 16"), ours, theirs)
@@ -67,21 +67,21 @@ def test_a_row_divides_the_medians_and_shows_each_round():
     assert result.times_as_good == 1.1
 
 
-def test_of_a_time_less_is_better():
+def test_lower_figure_counts_as_better_in_a_row_that_measures_time():
     row, short, long = row_of("to the next write"), [Sample(50)], [Sample(1000)]
     assert Result(row, short, long).cells()[1:] == ["ms", "50.0", "1,000", "0.05", "0.05", "≤ 1.00", "kept", "", ""]
     assert Result(row, short, long).times_as_good == 20
     assert not Result(row, long, short).is_kept
 
 
-def test_loads_share_a_cluster_by_their_keys_and_none_follows_the_kill():
+def test_loads_with_the_same_setup_share_a_cluster_and_failover_runs_last():
     kill, p99 = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", "p99", 0, keys=9, rate=2)
     put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
     by_default = replace(p99, default_snapshots=True)
     assert by_cluster([kill, by_default, put, p99, get]) == [[put, get], [p99, kill], [by_default]]
 
 
-def test_a_pause_counts_for_every_write_that_was_due_in_it():
+def test_stall_adds_to_the_latency_of_every_write_scheduled_during_it():
     values = {}
     job = {"keys": 100, "value_bytes": 8, "rate": 1000, "warm_up_seconds": 0, "seconds": 0.05}
 
@@ -96,7 +96,7 @@ def test_a_pause_counts_for_every_write_that_was_due_in_it():
     assert "not applied" in asyncio.run(key_loads.fixed_rate(put, {}.get, job))["error"]
 
 
-def test_a_profile_runs_the_fixed_rate_once_for_its_three_rows(checkouts, monkeypatch):
+def test_profile_runs_a_fixed_rate_load_once_for_its_three_percentiles(checkouts, monkeypatch):
     profiled = []
     monkeypatch.setattr(Side, "build", lambda _: None)
     monkeypatch.setattr(versus, "profile", lambda side, load, seconds: load.side)
@@ -106,7 +106,7 @@ def test_a_profile_runs_the_fixed_rate_once_for_its_three_rows(checkouts, monkey
 
 
 @pytest.mark.slow
-def test_the_chart_is_drawn_from_the_file_alone(results):
+def test_chart_is_drawn_from_the_stored_results_alone(results):
     titles = {load.side: f"{load.side}-1.0" for row in ROWS for load in (row.ours, row.theirs)}
     rows = [Result(row, [Sample(200, 1, 5)], [Sample(1600, 1, 4)]) for row in ROWS]
     run = Run("today", "Measured on an abacus.", titles, rows)
@@ -148,7 +148,9 @@ def test_a_run_that_would_measure_nothing_or_the_wrong_code_is_refused(capsys, a
     assert complaint in capsys.readouterr().err
 
 
-def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, checkouts, tmp_path, monkeypatch, capsys):
+def test_before_flag_alternates_two_checkouts_and_neither_judges_nor_stores_the_results(
+    results, checkouts, tmp_path, monkeypatch, capsys
+):
     (tmp_path / "pyraft").mkdir()
     (tmp_path / "pyraft" / "__init__.py").touch()
     order = []
@@ -169,7 +171,7 @@ def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, che
     assert not results.exists()
 
 
-def test_a_partial_run_is_stored_only_where_output_says(results, checkouts, tmp_path, monkeypatch):
+def test_partial_run_is_stored_only_in_the_output_directory(results, checkouts, tmp_path, monkeypatch):
     monkeypatch.setattr(versus, "measure", lambda side, loads, *_: dict.fromkeys(loads, Sample(7)))
     monkeypatch.setattr(Side, "build", lambda _: None)
     assert main(["--match", "default snapshots", "--output", str(tmp_path / "part")]) == 0
@@ -203,7 +205,7 @@ def test_a_missed_target_is_printed_and_only_a_failed_measurement_fails(results,
     assert main(["--match", "put 64", *flags]) == 1
 
 
-def test_a_profile_adds_up_stacks():
+def test_profile_sums_sampled_stacks_into_shares_by_function_and_package():
     stacks = read_stacks("main.run;pyraft.host.driver.run 1\nmain.run;pyraft.host.driver.run;json.dumps 3\n")
     assert [(one.name, one.own, one.total) for one in shares(stacks)] == [
         ("json.dumps", 0.75, 0.75),
@@ -215,7 +217,7 @@ def test_a_profile_adds_up_stacks():
 
 @pytest.mark.long
 @needs_nodes
-def test_a_profile_has_the_functions_of_the_host_and_the_syncs_of_a_write(checkouts, capsys):
+def test_profile_reports_time_in_the_host_and_syncs_per_write(checkouts, capsys):
     assert main(["--profile", "--match", "dragonboat: propose 16", "--seconds", "0.3"]) == 0
     shown = capsys.readouterr().out
     assert 0 < float(re.search(r"([\d.]+) syncs", shown)[1]) <= 3
@@ -226,7 +228,7 @@ def test_a_profile_has_the_functions_of_the_host_and_the_syncs_of_a_write(checko
 @pytest.mark.long
 @pytest.mark.extended
 @needs_nodes
-def test_many_groups_serve_after_each_step(monkeypatch, capsys):
+def test_many_groups_benchmark_completes_its_start_kill_return_and_restart_steps(monkeypatch, capsys):
     monkeypatch.setattr(many_groups, "_IDLE_SECONDS", 2.0)
     result = many_groups.measure(imported_build(), 6, timeout=60)
     assert list(result.steps) == ["start", "kill", "return", "restart"]
@@ -237,7 +239,7 @@ def test_many_groups_serve_after_each_step(monkeypatch, capsys):
 @pytest.mark.extended
 @needs_nodes
 @pytest.mark.parametrize("error", [ConnectionRefusedError, ConnectionError])
-def test_an_admin_port_that_fails_at_once_does_not_count_as_fast(error, monkeypatch):
+def test_many_groups_benchmark_raises_if_the_admin_port_fails(error, monkeypatch):
     def ask(*_, seconds):
         raise error("no answer")
 
@@ -248,7 +250,7 @@ def test_an_admin_port_that_fails_at_once_does_not_count_as_fast(error, monkeypa
 
 @pytest.mark.long
 @needs_nodes
-def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
+def test_host_is_measured_under_both_propose_loads_and_a_load_error_raises():
     side = as_imported_here("host")
     loads = [Load("host", "propose", 4), Load("host", "propose_all", 512)]
     assert list(measure(side, loads, 0.2, lambda _: None)) == loads
@@ -258,7 +260,7 @@ def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
 
 @pytest.mark.long
 @needs_nodes
-def test_the_example_runs_with_a_store_that_only_counts():
+def test_own_loop_with_a_counting_store_gives_a_positive_rate():
     load = Load("own_loop counting", "propose", 4)
     assert measure(as_imported_here(load.side), [load], 0.2, lambda _: None)[load].figure > 0
 
@@ -266,7 +268,7 @@ def test_the_example_runs_with_a_store_that_only_counts():
 @pytest.mark.long
 @needs_nodes
 @pytest.mark.parametrize("name", ["host", "own_loop"])
-def test_a_library_makes_snapshots_at_a_fixed_rate(name):
+def test_fixed_rate_load_reports_ordered_percentiles_and_at_least_one_snapshot(name):
     loads = [Load(name, kind, 0, keys=100, rate=200) for kind in PERCENTILES]
     p50, p99, p999 = measure(as_imported_here(name), loads, 0.2, lambda _: None).values()
     assert 0 < p50.figure <= p99.figure <= p999.figure
@@ -275,7 +277,7 @@ def test_a_library_makes_snapshots_at_a_fixed_rate(name):
 
 @pytest.mark.long
 @needs_nodes
-def test_a_latency_without_a_snapshot_does_not_count():
+def test_latency_measurement_fails_if_no_snapshot_was_made():
     side = replace(as_imported_here("host"), make_snapshot=None)
     with pytest.raises(ClusterError, match="made no snapshot"):
         measure(side, [Load("host", "p99", 0, keys=10, rate=100)], 0.05, lambda _: None)
@@ -283,7 +285,7 @@ def test_a_latency_without_a_snapshot_does_not_count():
 
 @pytest.mark.long
 @needs_nodes
-def test_nodes_with_default_snapshots_are_asked_for_none():
+def test_load_with_default_snapshots_forces_no_snapshot():
     asked = []
     side = replace(
         as_imported_here("raftexample"),
@@ -298,7 +300,7 @@ def test_nodes_with_default_snapshots_are_asked_for_none():
 
 @pytest.mark.long
 @needs_nodes
-def test_the_keys_come_first_percentiles_share_a_job_and_the_client_is_told_whom_to_kill():
+def test_measure_fills_keys_then_runs_one_latency_job_then_a_failover_of_the_leader():
     store, jobs = as_imported_here("raftexample"), []
 
     def client(place, job):
@@ -321,7 +323,7 @@ def test_the_keys_come_first_percentiles_share_a_job_and_the_client_is_told_whom
 
 @pytest.mark.slow
 @pytest.mark.checkout
-def test_a_compiled_build_has_the_page_that_raftexample_reads_at_its_start():
+def test_compiled_benchmark_build_includes_the_dashboard_files():
     page = {path for path in (ROOT / "pyraft" / "admin" / "page").iterdir() if path.is_file()}
     assert page
     assert page <= builds._interpreted()

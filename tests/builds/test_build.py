@@ -42,7 +42,7 @@ def test_constants_of_compiled_modules_are_final() -> None:
 
 @pytest.mark.slow
 @pytest.mark.checkout
-def test_compiled_coroutines_name_each_kind_of_exception_differently() -> None:
+def test_compiled_coroutines_bind_each_exception_type_to_its_own_variable() -> None:
     """In a coroutine or a generator, mypyc 2.4.1 gives a name the type of its first `except`, and another one raises
     TypeError.
     """
@@ -114,12 +114,12 @@ def has_text(thing):
     return bool((inspect.getdoc(thing) or "").strip())
 
 
-def test_every_public_name_has_a_text_of_its_own() -> None:
+def test_every_public_class_and_function_has_its_own_docstring() -> None:
     assert [name for name, thing in PUBLIC.items() if not has_text(thing)] == []
     assert [name for name, thing in PUBLIC.items() if inspect.isclass(thing) and "__doc__" not in vars(thing)] == []
 
 
-def test_so_have_its_methods() -> None:
+def test_every_public_method_and_property_has_a_docstring() -> None:
     members = {
         f"{path}.{name}": getattr(cls, name)
         for path, cls in PUBLIC.items()
@@ -146,7 +146,7 @@ def callables(thing: object, tree: ast.Module | ast.ClassDef) -> Iterator[tuple[
 
 
 @pytest.mark.slow
-def test_help_tells_how_to_call() -> None:
+def test_runtime_signatures_match_the_source() -> None:
     """Signatures are compared by the names and order of their parameters, and by which have a default."""
     trees = {name: ast.parse(path.read_text(encoding="utf-8")) for name, path in sources()}
     wrong = []
@@ -168,14 +168,14 @@ def test_help_tells_how_to_call() -> None:
 
 
 @pytest.mark.skipif(not pyraft.COMPILED, reason="only what is compiled has texts for its attributes")
-def test_help_tells_of_attributes() -> None:
+def test_compiled_attribute_has_its_docstring() -> None:
     applied = vars(pyraft.BasicStatus)["applied"]
     assert inspect.getdoc(applied) == "Highest index that the application has acknowledged as applied."
 
 
 @pytest.mark.slow
 @pytest.mark.checkout
-def test_compiled_modules_set_the_causes_of_their_errors_themselves():
+def test_compiled_modules_chain_exceptions_through_with_cause():
     """If an exception loses its `__cause__`, a full disk is mistaken for a damaged directory."""
     lacking = [
         f"{module}:{node.lineno}"

@@ -51,6 +51,6 @@ def test_a_port_that_is_in_use_is_skipped():
         assert free_ports(1) != [port + 1]
 
 
-def test_more_ports_than_there_are_are_refused():
+def test_asking_for_too_many_ports_raises_os_error():
     with pytest.raises(OSError, match="found no 30000 free ports"):
         free_ports(30_000)

@@ -82,15 +82,15 @@ def output(folder: Path, program: str, arguments: str = "") -> str:
     ],
     ids=["raftexample", "shardkv", "pyraft"],
 )
-def test_a_command_tunes_it(tmp_path: Path, arguments: str) -> None:
+def test_serve_command_tunes_the_garbage_collector(tmp_path: Path, arguments: str) -> None:
     assert "frozen: True" in output(tmp_path, COMMAND, arguments)
 
 
 @pytest.mark.long
-def test_the_library_does_not(tmp_path: Path) -> None:
+def test_service_started_as_a_library_leaves_the_garbage_collector_unchanged(tmp_path: Path) -> None:
     assert "the same: True" in output(tmp_path, LIBRARY)
 
 
 @pytest.mark.slow
-def test_a_higher_threshold_stays_and_so_does_none(tmp_path: Path) -> None:
+def test_tuning_raises_a_low_threshold_and_keeps_a_higher_or_zero_one(tmp_path: Path) -> None:
     assert output(tmp_path, THRESHOLDS).splitlines() == ["50000 7", "90000 7", "0 7"]

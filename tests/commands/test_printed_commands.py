@@ -15,30 +15,32 @@ def windows(monkeypatch):
 
 
 @pytest.mark.parametrize("text", ['a"b', "a\u201db", "%OS%", "!OS!", "$x", "$(x)", "a`n", "a b\\", "a\nb"])
-def test_what_a_shell_of_windows_would_change_is_left_out(windows, text):
+def test_word_that_a_windows_shell_would_alter_is_replaced_by_a_placeholder(windows, text):
     assert shell_word_or(text, "NAME") == "NAME"
 
 
 @pytest.mark.parametrize("text", ["a & b", "5%", "now!", r"\\server\d$\logs", "C:\\", "ключ"])
-def test_ordinary_words_can_be_pasted(windows, text):
+def test_ordinary_words_count_as_safe_to_paste_on_windows(windows, text):
     assert can_be_pasted(text)
 
 
-def test_a_variable_of_cmd_may_span_two_words(windows):
+def test_cmd_variable_that_spans_two_words_counts_as_unsafe_to_paste(windows):
     assert not can_be_pasted("%OS:", "b%")
 
 
-def test_a_value_cannot_end_its_quotes(windows):
+def test_environment_value_cannot_break_out_of_its_quotes_on_windows(windows):
     assert "other" not in "".join(shell_lines({"A": '"&other'}))
     assert shell_lines({"A": "a\u2019b"})[-1].endswith("'a\u2019\u2019b'")
 
 
-def test_pip_gets_quotes_that_cmd_knows(windows):
+def test_pip_install_hint_uses_double_quotes_on_windows(windows):
     assert what_is_missing(ModuleNotFoundError(name="grpc")).endswith('"pyraft-core[grpc]"')
 
 
 @pytest.mark.parametrize(("group", "is_printed"), [("a b", True), ("a\tb", False)])
-def test_recover_is_printed_only_with_the_exact_name(group, is_printed, tmp_path, monkeypatch, capsys):
+def test_recover_command_is_suggested_only_if_the_group_name_prints_unchanged(
+    group, is_printed, tmp_path, monkeypatch, capsys
+):
     monkeypatch.setattr(offline, "has_drawn_id", lambda _: False)
     offline._advise(Choice(group, tmp_path, 1, 9, 2, (1, 2, 3), False, False))
     assert ("pyraft recover" in capsys.readouterr().out) == is_printed

@@ -10,7 +10,7 @@ import pyraft
 from pyraft.__main__ import main
 
 
-def test_says_version_build_and_place(capsys: pytest.CaptureFixture[str]) -> None:
+def test_main_prints_the_version_the_build_and_the_install_path(capsys: pytest.CaptureFixture[str]) -> None:
     assert main() == 0
     line = capsys.readouterr().out
     assert line.startswith(f"pyraft {pyraft.__version__}, ")
@@ -20,6 +20,6 @@ def test_says_version_build_and_place(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.slow
-def test_is_a_command() -> None:
+def test_python_m_pyraft_prints_the_version() -> None:
     done = subprocess.run([sys.executable, "-m", "pyraft"], capture_output=True, text=True, check=True)
     assert pyraft.__version__ in done.stdout

@@ -124,7 +124,7 @@ def test_only_a_line_that_cannot_be_encoded_is_escaped(monkeypatch):
     assert file.getvalue().splitlines()[:2] == [b"1 | \xe9", rb"1 | \ufffd"]
 
 
-def test_a_closed_output_ends_no_node(monkeypatch):
+def test_node_runs_to_completion_when_the_supervisors_stdout_is_closed(monkeypatch):
     monkeypatch.setattr(sys, "stdout", io.StringIO())
     sys.stdout.close()
     assert exit_code_of_a_talkative_node() == 0

@@ -16,7 +16,7 @@ from pyraft.user_input import escape_record
 ODD = "a\nERROR b\x1b[31m"
 
 
-def test_a_traceback_keeps_its_lines_and_gains_none():
+def test_log_record_escapes_control_characters_but_keeps_the_traceback_lines():
     try:
         raise ValueError(ODD) from KeyError(ODD)
     except ValueError:
@@ -27,7 +27,7 @@ def test_a_traceback_keeps_its_lines_and_gains_none():
     assert "Traceback (most recent call last):" in lines
 
 
-def test_values_are_escaped_for_a_terminal_alone(capsysbinary, monkeypatch):
+def test_values_are_escaped_on_a_terminal_but_not_in_redirected_output(capsysbinary, monkeypatch):
     Output(is_json=False).value(None, ODD.encode())
     assert capsysbinary.readouterr().out == f"{ODD}\n".encode()
     assert table(["key"], [[ODD]]) == "key\n" + r"a\nERROR b\x1b[31m"
@@ -38,7 +38,7 @@ def test_values_are_escaped_for_a_terminal_alone(capsysbinary, monkeypatch):
         assert shown.readline() == b"\\x1b[2J\t\\xff\r\n"
 
 
-def test_lists_of_the_counter_and_the_lock():
+def test_cluster_flag_tolerates_spaces_and_refuses_missing_or_duplicate_ids():
     parser = ArgumentParser()
     add_server_options(parser)
     add_client_options(parser)

@@ -35,19 +35,19 @@ def test_a_file_reads_the_same_however_it_was_saved(tmp_path, encoding, mark, en
     assert list(read_lines(str(file))) == ["# grün 🙂", "", "key = 1\u2028"]
 
 
-def test_only_marks_and_crs_at_the_ends_of_lines_go():
+def test_decode_text_strips_boms_and_carriage_returns_only_at_line_boundaries():
     assert decode_text("\ufeffa\r\n\ufeffb\ufeff\rc\r".encode()) == "a\nb\ufeff\rc\n"
     assert decode_text(b"") == ""
 
 
 @pytest.mark.parametrize("short", range(1, 8))
-def test_characters_and_line_ends_may_span_blocks(tmp_path, short):
+def test_read_lines_handles_characters_and_line_ends_split_across_read_blocks(tmp_path, short):
     first = "x" * (2**20 - short)
     (tmp_path / "file").write_bytes(f"{first}ü\r\n\ufeffsecond\r\nlast".encode())
     assert list(read_lines(tmp_path / "file")) == [f"{first}ü", "second", "last"]
 
 
-def test_a_refusal_names_file_line_and_cause(tmp_path):
+def test_error_for_an_unreadable_file_names_the_file_line_and_cause(tmp_path):
     file = tmp_path / "file"
     with pytest.raises(InputError, match="file: No such file"):
         read_text(file)
@@ -79,7 +79,7 @@ def test_deep_nesting_is_refused(parse, make, depth):
         parse(make(depth), "file")
 
 
-def test_what_is_not_json_or_toml_is_refused_with_its_line():
+def test_invalid_json_or_toml_is_refused_with_its_line_number():
     assert parse_json('{"a": "ü"}'.encode("utf-16")) == {"a": "ü"}
     with pytest.raises(InputError, match="file, line 7: not JSON"):
         parse_json("{", "file", 7)
@@ -90,11 +90,11 @@ def test_what_is_not_json_or_toml_is_refused_with_its_line():
 
 
 @pytest.mark.parametrize("text", ["a,b", " a , b\r", "a,b,", '"a, b"', '"a", "b"', "a\r\nb\r\n", "\ufeffa,\u00a0b"])
-def test_lists(text):
+def test_typed_list_ignores_spaces_quotes_boms_and_trailing_separators(text):
     assert typed_list(text) == ["a", "b"]
 
 
-def test_choices():
+def test_typed_choice_ignores_case_and_spaces_and_refuses_unknown_values():
     assert typed_choice(" SQLite\r", ["sqlite", "segments"]) == "sqlite"
     assert typed_choice("A", ["a", "A"]) == "A"
     with pytest.raises(argparse.ArgumentTypeError, match="expected one of a, b, got 'c'"):
@@ -109,7 +109,7 @@ def home(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("text", ["~/raft", "~/raft ", "~/raft\r", '"~/raft"'])
-def test_a_path_is_the_one_meant_unless_the_literal_one_holds_data(home, caplog, text):
+def test_typed_path_is_cleaned_and_expanded_unless_the_literal_path_holds_data(home, caplog, text):
     Path(text).mkdir(parents=True)
     assert typed_path(text) == home / "raft"
     assert not caplog.records
@@ -120,7 +120,7 @@ def test_a_path_is_the_one_meant_unless_the_literal_one_holds_data(home, caplog,
     assert warning.isprintable()
 
 
-def test_paths_of_library_calls(home):
+def test_as_path_expands_a_tilde_only_in_strings_and_refuses_invalid_paths(home):
     assert as_path("~/a b") == home / "a b"
     assert as_path(Path("~/a ")) == Path("~/a ")
     with pytest.raises(TypeError, match="data_dir is 7"):
@@ -130,7 +130,7 @@ def test_paths_of_library_calls(home):
             as_path(text, "data_dir")
 
 
-def test_text_stays_text():
+def test_printable_and_quoted_escape_control_characters_and_truncate_long_text():
     assert printable("grün 日本\n\x1b[31m\x9b\u202e\udcff") == r"grün 日本\n\x1b[31m\x9b\u202e\udcff"
     assert printable(b"a\xff\r") == r"a\xff\r"
     assert [printable("a" * count, 5) for count in (5, 6)] == ["aaaaa", "aa..."]

@@ -74,7 +74,7 @@ def test_a_reordered_apply_response_releases_only_its_own_apply_quota() -> None:
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0), (1, 0, 0), (0, 0, 1, 1)], ids=str)
-def test_apply_answers_in_any_order_release_the_quota_of_their_own_entries(order: tuple[int, ...]) -> None:
+def test_apply_responses_in_any_order_release_the_quota_of_their_own_entries(order: tuple[int, ...]) -> None:
     """Bytes that no apply response releases would count as uncommitted for ever."""
     node = leader(voters=(1, 2, 3), async_storage_writes=True)
     follow(node, 2, 3)

@@ -65,7 +65,7 @@ def commit(node: Host, *ids: int) -> list[Message]:
 # What may be proposed
 
 
-def test_a_change_takes_effect_when_it_is_applied() -> None:
+def test_a_conf_change_takes_effect_when_it_is_applied() -> None:
     node = ready_leader()
     node.raw.propose_conf_change(change("v4"))
     node.settle()

@@ -385,7 +385,7 @@ def test_a_duplicate_storage_response_changes_nothing() -> None:
 # The work of the apply thread
 
 
-def test_an_apply_answer_that_comes_twice_releases_no_more_quota() -> None:
+def test_a_duplicate_apply_response_does_not_reduce_the_uncommitted_size_again() -> None:
     node = leader(voters=(1, 2, 3), async_storage_writes=True)
     follow(node, 2, 3)
     node.raw.propose(b"x" * 10)

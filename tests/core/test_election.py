@@ -170,7 +170,7 @@ def test_a_heartbeat_or_append_resets_the_election_timer(m: Message) -> None:
     assert node.role is FOLLOWER
 
 
-def test_a_candidate_whose_time_is_up_tries_again_in_the_next_term() -> None:
+def test_a_candidate_campaigns_in_the_next_term_after_an_election_timeout() -> None:
     node = host(pre_vote=False)
     node.raw.campaign()
     node.settle()
@@ -385,7 +385,7 @@ def test_a_vote_is_granted_unless_the_term_has_another_vote_or_leader(
         pytest.param((0, 0), False, id="empty"),
     ],
 )
-def test_a_less_complete_log_gets_no_vote(last: tuple[int, int], complete: bool, pre: bool) -> None:
+def test_a_candidate_with_a_less_up_to_date_log_gets_no_vote(last: tuple[int, int], complete: bool, pre: bool) -> None:
     node = _voter()
     answer = only(node.step(vote_for(4, last, pre=pre)))
     assert answer.reject is not complete

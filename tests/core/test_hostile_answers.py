@@ -249,7 +249,7 @@ def test_an_old_snapshot_is_answered_with_the_commit_index(index: int) -> None:
         pytest.param(append(TERM, (1, 2), log_of([4, 4], 3), 4), "term 4 at index 3", id="brings more besides"),
     ],
 )
-def test_an_append_that_contradicts_what_is_committed_is_not_acknowledged(m: Message, named: str) -> None:
+def test_an_append_that_contradicts_committed_entries_is_not_acknowledged(m: Message, named: str) -> None:
     """An ack would make the leader count the follower for entries that the follower does not have."""
     node = in_role(FOLLOWER)
     assert node.step(m) == []
@@ -276,7 +276,7 @@ def test_an_old_append_matching_the_committed_log_is_acknowledged(m: Message) ->
 
 
 @pytest.mark.parametrize("position", [(2, 2), (1, 3), (1, 9), (3, 3)])
-def test_a_snapshot_that_contradicts_what_is_committed_is_refused(position: tuple[int, int]) -> None:
+def test_a_snapshot_that_contradicts_committed_entries_is_refused(position: tuple[int, int]) -> None:
     """`position` is the (term, index) of a snapshot that would replace the log with a different history."""
     node = in_role(FOLLOWER)
     term, index = position

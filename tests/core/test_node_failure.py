@@ -335,7 +335,7 @@ def test_committed_entry_missing_from_storage_stops_the_node() -> None:
     check_dead(made.raw, raised.value)
 
 
-def test_a_snapshot_that_does_not_cover_what_is_compacted_stops_the_node() -> None:
+def test_a_snapshot_that_does_not_cover_the_compacted_entries_stops_the_node() -> None:
     made = settled()
     elect(made)
     follow(made, 3)

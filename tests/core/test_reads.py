@@ -74,7 +74,7 @@ def test_a_read_is_answered_when_a_quorum_has_confirmed_the_leadership() -> None
     assert node.raw.basic_status().pending_reads == 0
 
 
-def test_a_read_is_no_earlier_than_the_commit_index_when_it_was_asked() -> None:
+def test_read_index_is_the_commit_index_at_the_time_of_the_request() -> None:
     node = ready_leader()
     node.raw.read_index(b"r")
     node.raw.propose(b"x")
@@ -477,7 +477,7 @@ def test_removing_a_voter_does_not_release_an_unconfirmed_read() -> None:
 # Scenarios
 
 
-def test_a_leader_that_was_replaced_unawares_serves_no_read() -> None:
+def test_a_deposed_leader_that_is_still_partitioned_serves_no_read() -> None:
     cluster = Cluster(check_quorum=False, pre_vote=False)
     cluster.elect(1)
     cluster.propose(1, b"old")

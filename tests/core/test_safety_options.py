@@ -151,7 +151,7 @@ def test_restarted_node_may_campaign_at_once_when_lease_reads_are_off() -> None:
 
 
 @ON_OFF
-def test_a_follower_that_restarts_does_not_end_the_leader_s_lease(on: bool) -> None:
+def test_follower_restart_does_not_break_the_leaders_lease_if_leases_survive_restarts(on: bool) -> None:
     """If restarted followers voted at once, two leaders would answer reads, one of them with a stale index."""
     cluster = Cluster(read_only_option=LEASE_BASED, lease_survives_restart=on, pre_vote=False)
     for each in cluster.hosts.values():

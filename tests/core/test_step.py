@@ -103,7 +103,7 @@ def test_message_of_a_higher_term_makes_the_node_a_follower(
 
 @ROLES
 @pytest.mark.parametrize("granted", [False, True], ids=["asked", "granted"])
-def test_a_pre_vote_raises_nobody_s_term(granted: bool, role: Role) -> None:
+def test_pre_vote_request_or_grant_does_not_raise_the_receivers_term(granted: bool, role: Role) -> None:
     node = in_role(role)
     before = (node.role, node.vote, node.leader)
     if granted:

@@ -26,14 +26,14 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
 
 
 @pytest.mark.slow
-def test_the_commands_of_the_guide(servers: Servers) -> None:
+def test_add_and_get_commands_print_the_counter_value(servers: Servers) -> None:
     outputs = [servers.client("client", *words).communicate()[0] for words in (("add", "5"), ("add",), ("get",))]
     before = int(outputs[0]) - 5
     assert [int(output) - before for output in outputs] == [5, 6, 6]
 
 
 @pytest.mark.slow
-def test_only_the_leader_serves_and_the_others_name_it(servers: Servers) -> None:
+def test_leader_serves_reads_and_followers_reply_with_its_address(servers: Servers) -> None:
     async def scenario() -> None:
         leader = await servers.leader()
         answers = {id: await servers.ask(id, "read") for id in servers.clients}
@@ -64,7 +64,7 @@ def test_a_client_that_knows_one_follower_finds_the_leader(servers: Servers) -> 
         pytest.param("x" * 100_000, "", id="a line without end"),
     ],
 )
-def test_nonsense_is_refused(servers: Servers, line: str, answer: str) -> None:
+def test_malformed_request_is_refused_and_the_server_keeps_serving(servers: Servers, line: str, answer: str) -> None:
     async def scenario() -> None:
         leader = await servers.leader()
         assert (await servers.ask(leader, line)).startswith(answer)
@@ -114,7 +114,7 @@ def test_increments_count_once_while_leaders_are_killed(tmp_path: Path) -> None:
         pytest.param(SessionExpiredError("too old"), b"error too old\n", id="never"),
     ],
 )
-def test_an_error_says_whom_to_ask_and_whether_to_ask_again(error: Exception, answer: bytes) -> None:
+def test_group_errors_map_to_redirect_retry_or_error_replies(error: Exception, answer: bytes) -> None:
     class Refusing:
         async def read(self, *, forward: bool) -> None:
             raise error
@@ -132,7 +132,7 @@ def test_an_error_says_whom_to_ask_and_whether_to_ask_again(error: Exception, an
     asyncio.run(scenario())
 
 
-def test_a_client_that_nobody_answers_says_so() -> None:
+def test_client_raises_timeout_error_when_no_server_answers() -> None:
     async def scenario() -> None:
         client = Client([f"127.0.0.1:{free_ports(1)[0]}"], seconds=0.2)
         with pytest.raises(TimeoutError, match=r"no answer within 0\.2 s"):
@@ -141,7 +141,7 @@ def test_a_client_that_nobody_answers_says_so() -> None:
     asyncio.run(scenario())
 
 
-def test_a_request_that_was_given_up_does_not_disturb_the_next() -> None:
+def test_late_reply_to_a_cancelled_request_is_not_returned_for_the_next_request() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while line := await reader.readline():
@@ -165,7 +165,7 @@ def test_a_request_that_was_given_up_does_not_disturb_the_next() -> None:
     asyncio.run(scenario())
 
 
-def test_the_value_survives_a_snapshot_and_nonsense_changes_nothing() -> None:
+def test_counter_refuses_invalid_numbers_and_its_value_survives_a_snapshot() -> None:
     counter, copy = Counter(), Counter()
     requests = [Request(index, 1, data) for index, data in enumerate((b"5", b"-7", b"1" * 19, b"one", b""), 1)]
     no = b"expected a number of at most 18 digits"
@@ -176,7 +176,7 @@ def test_the_value_survives_a_snapshot_and_nonsense_changes_nothing() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("module", ["examples.counter", "examples.lock"])
-def test_a_node_that_cannot_start_says_why_in_a_line(module: str) -> None:
+def test_node_outside_the_initial_members_exits_1_with_one_error_line(module: str) -> None:
     command = [sys.executable, "-m", module, "server", "--id", "9"]
     done = subprocess.run(command, check=False, capture_output=True, text=True)
     name = module.partition(".")[2]

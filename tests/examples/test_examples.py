@@ -19,12 +19,12 @@ ROOT = Path(__file__).parents[2]
 LOOP = ROOT / "examples" / "single_node.py"
 
 
-def test_a_single_node_applies_what_it_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_single_node_example_applies_its_proposal(capsys: pytest.CaptureFixture[str]) -> None:
     runpy.run_module("examples.single_node", run_name="__main__")
     assert capsys.readouterr().out == "applied: the log is the truth\n"
 
 
-def test_a_ready_loop_goes_on_from_its_file(
+def test_durable_loop_example_resumes_from_its_file_after_a_torn_write(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "words.log"
@@ -46,20 +46,22 @@ def test_three_nodes_survive_the_loss_of_their_leader(capsys: pytest.CaptureFixt
     assert last.endswith("{1: ['one', 'two'], 2: ['one', 'two'], 3: ['one', 'two']}")
 
 
-def test_the_loop_of_the_go_documentation_commits_what_it_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_etcd_node_example_applies_its_proposals_on_all_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     run(etcd_node.main())
     assert capsys.readouterr().out == "".join(f"node {id} applied: one two three\n" for id in (1, 2, 3))
 
 
 @pytest.mark.long
-def test_a_large_state_is_kept_while_it_goes_on(capsys: pytest.CaptureFixture[str]) -> None:
+def test_large_state_example_keeps_a_write_concurrent_with_a_snapshot_across_a_restart(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     asyncio.run(large_state.main())
     lines = [f"{life} 50002 words; w1 came 2 times\n" for life in ("first life: ", "second life:")]
     assert capsys.readouterr().out == "".join(lines)
 
 
 @pytest.mark.long
-def test_a_durable_state_goes_on_where_it_was(capsys: pytest.CaptureFixture[str]) -> None:
+def test_durable_state_example_restarts_without_replaying_requests(capsys: pytest.CaptureFixture[str]) -> None:
     asyncio.run(durable_state.main())
     lines = capsys.readouterr().out.splitlines()
     assert lines == [
@@ -69,7 +71,7 @@ def test_a_durable_state_goes_on_where_it_was(capsys: pytest.CaptureFixture[str]
 
 
 @pytest.mark.long
-def test_a_state_in_rocksdb_goes_on_where_it_was(capsys: pytest.CaptureFixture[str]) -> None:
+def test_rocksdb_example_restarts_without_replaying_requests(capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     runpy.run_module("examples.durable_rocksdb", run_name="__main__")
     assert capsys.readouterr().out.splitlines() == [
@@ -78,12 +80,12 @@ def test_a_state_in_rocksdb_goes_on_where_it_was(capsys: pytest.CaptureFixture[s
     ]
 
 
-def test_a_log_on_disk_survives_the_process(capsys: pytest.CaptureFixture[str]) -> None:
+def test_sqlite_storage_example_keeps_its_log_across_a_restart(capsys: pytest.CaptureFixture[str]) -> None:
     sqlite_storage.main()
     assert capsys.readouterr().out == "first life:  the log\nsecond life: the log survives\n"
 
 
-def test_a_storage_on_disk_keeps_what_readies_say(tmp_path: Path) -> None:
+def test_sqlite_storage_example_matches_memory_storage_after_appends_and_snapshots(tmp_path: Path) -> None:
     kept, expected = SqliteStorage(tmp_path / "log.db"), MemoryStorage()
 
     def save(entries: list[Entry], snapshot: Snapshot | None = None, state: HardState | None = None) -> None:
@@ -128,7 +130,7 @@ def test_a_storage_on_disk_keeps_what_readies_say(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_messages_travel_over_tcp(capsys: pytest.CaptureFixture[str]) -> None:
+def test_tcp_transport_example_replicates_a_proposal_to_all_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     tcp_transport.main()
     assert capsys.readouterr().out == "".join(f"node {id} applied: hello, over TCP\n" for id in (1, 2, 3))
 
@@ -151,11 +153,11 @@ def test_the_tcp_transport_logs_a_frame_that_it_refuses(caplog, frame, reason):
     assert [(record.levelname, reason in record.message) for record in caplog.records] == [("ERROR", True)]
 
 
-def test_the_smallest_loop_is_small() -> None:
+def test_minimal_ready_loop_example_has_at_most_80_lines() -> None:
     assert len(LOOP.read_text().splitlines()) <= 80
 
 
-def test_the_guide_shows_the_calls_of_the_smallest_loop_in_their_order() -> None:
+def test_ready_guide_shows_the_calls_of_the_minimal_loop_example_in_order() -> None:
     calls = re.compile(r"(has_ready|ready|apply_snapshot|append|set_hard_state|send|apply|advance)\(")
     loop = code_of("docs/ready.md", "The Ready loop")
     shown = calls.findall(loop[loop.index("while node.has_ready") :])

@@ -16,7 +16,7 @@ def give_data(directory, count):
 
 
 @pytest.mark.parametrize(("before", "most"), [(1, 2), (2, 4), (3, 6)])
-def test_only_a_majority_without_data_is_refused(tmp_path, before, most):
+def test_restart_with_more_nodes_is_refused_only_if_those_without_data_form_a_majority(tmp_path, before, most):
     check_one_cluster(tmp_path, most + 1)
     give_data(tmp_path, before)
     for count in range(1, most + 1):
@@ -26,7 +26,7 @@ def test_only_a_majority_without_data_is_refused(tmp_path, before, most):
 
 
 @pytest.mark.parametrize(("local", "flag"), [(raftexample, "-n"), (shardkv, "--hosts")])
-def test_the_refusal_names_the_way_to_grow(tmp_path, capsys, local, flag):
+def test_refused_restart_with_more_nodes_explains_how_to_grow_the_cluster(tmp_path, capsys, local, flag):
     give_data(tmp_path, 1)
     with pytest.raises(SystemExit, match="2"):
         local([flag, "3", "--data-dir", str(tmp_path)])
@@ -35,7 +35,7 @@ def test_the_refusal_names_the_way_to_grow(tmp_path, capsys, local, flag):
 
 
 @pytest.mark.parametrize(("local", "flag"), [(raftexample, "-n"), (shardkv, "--hosts")])
-def test_the_refusal_escapes_the_name_of_the_directory(tmp_path, capsys, local, flag):
+def test_refused_restart_escapes_control_characters_in_the_directory_name(tmp_path, capsys, local, flag):
     directory = tmp_path / "\x1b[2J"
     directory.mkdir()
     give_data(directory, 1)

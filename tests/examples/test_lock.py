@@ -52,7 +52,7 @@ def now() -> float:
 
 
 @pytest.mark.slow
-def test_a_lease_ends_with_its_steps_and_not_before() -> None:
+def test_lock_passes_to_the_next_owner_only_after_its_lease_expires() -> None:
     async def scenario() -> None:
         cluster = await LockCluster.open()
         begin = now()
@@ -69,7 +69,7 @@ def test_a_lease_ends_with_its_steps_and_not_before() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 0.95, 2.5, 4.9])
-def test_a_lease_outlasts_its_leader(seconds: float) -> None:
+def test_lock_lease_runs_its_full_time_across_a_leader_crash(seconds: float) -> None:
     """A lock's lease does not run down without a leader, so a leader crash can lengthen it but never shorten it."""
 
     async def scenario() -> None:
@@ -90,7 +90,7 @@ def test_a_lease_outlasts_its_leader(seconds: float) -> None:
     simulate(scenario())
 
 
-def test_a_leader_that_was_replaced_counts_no_more() -> None:
+def test_deposed_leader_cannot_shorten_a_lock_lease() -> None:
     """The partitioned leader keeps proposing countdown steps for the lease, and none may take effect later."""
 
     async def scenario() -> None:
@@ -113,7 +113,7 @@ def test_a_leader_that_was_replaced_counts_no_more() -> None:
 @pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", range(8))
-def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
+def test_lock_leases_never_overlap_under_random_partitions_and_crashes(seed: int) -> None:
     """Three owners take the lock in turn and never release it, while nodes are partitioned and crash at random.
 
     An owner relies on its lease from the reply until 3 seconds after its request.
@@ -156,7 +156,7 @@ def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_while_nothing_is_locked_no_time_is_written_down() -> None:
+def test_log_does_not_grow_while_no_lock_is_held() -> None:
     async def scenario() -> None:
         cluster = await LockCluster.open()
         leader = await cluster.leader()
@@ -197,7 +197,7 @@ def test_a_snapshot_keeps_locks_and_tokens() -> None:
     "request_",
     [b"", b"lock a one", b"lock a one 0", b"lock a one 1e9", b"lock a one 86401", b"lock \xff one 1", b"step"],
 )
-def test_nonsense_has_an_answer_and_no_effect(request_: bytes) -> None:
+def test_malformed_request_gets_a_usage_reply_and_takes_no_lock(request_: bytes) -> None:
     locks = Locks()
     (reply,) = play(locks, request_)
     assert reply.startswith(b"expected lock NAME OWNER STEPS")
@@ -205,7 +205,7 @@ def test_nonsense_has_an_answer_and_no_effect(request_: bytes) -> None:
 
 
 @pytest.mark.long
-def test_processes_take_turns_and_a_dead_one_loses_its_lock(tmp_path: Path) -> None:
+def test_lock_is_renewed_while_its_holder_lives_and_passes_on_when_the_holder_is_killed(tmp_path: Path) -> None:
     """The lock holder is killed together with the Raft leader, so the next client must wait for the lease to expire."""
 
     async def hold_long(servers: Servers) -> int:

@@ -19,13 +19,13 @@ def windows(monkeypatch):
     monkeypatch.setattr(sys, "platform", "win32")
 
 
-def test_a_posix_shell_gets_exports(monkeypatch):
+def test_shell_lines_use_a_quoted_export_on_posix(monkeypatch):
     monkeypatch.setattr(sys, "platform", "linux")
     export, command = shell_lines({"CA": "/it's a/ca.pem"}, ["ctl status"])
     assert (shlex.split(export), command) == (["export", "CA=/it's a/ca.pem"], "ctl status")
 
 
-def test_cmd_and_powershell_each_get_their_own_lines(windows):
+def test_shell_lines_show_both_cmd_and_powershell_syntax_on_windows(windows):
     assert shell_lines({"CA": r"C:\it's a\ca.pem"}, [r'"C:\my env\ctl" status']) == [
         "In cmd:",
         '''    set "CA=C:\\it's a\\ca.pem"''',
@@ -37,7 +37,7 @@ def test_cmd_and_powershell_each_get_their_own_lines(windows):
 
 
 @pytest.mark.parametrize(("text", "word"), [(r"C:\a\b.pem", r"C:\a\b.pem"), ("a b", '"a b"'), ("a&b", '"a&b"')])
-def test_a_word_gets_double_quotes_if_it_needs_them(windows, text, word):
+def test_shell_word_adds_double_quotes_only_where_needed(windows, text, word):
     assert shell_word(text) == word
 
 
@@ -50,19 +50,19 @@ def test_the_command_line_names_the_program_that_runs(windows, monkeypatch, scri
     assert command_line("examples.shardkv") == line
 
 
-def test_the_paths_of_certificates_are_quoted_whole(windows, monkeypatch, capsys):
+def test_certs_command_quotes_paths_with_spaces_in_the_command_it_suggests(windows, monkeypatch, capsys):
     monkeypatch.setattr(authority, "make", lambda *_: None)
     assert certs(Namespace(directory=Path("my certs"), nodes=1, hosts="", days=1)) == 0
     assert '--ca-file "my certs/ca.pem" --token-file "my certs/operator.token" status' in capsys.readouterr().out
 
 
-def test_redirected_output_takes_letters_beyond_the_code_page(windows, monkeypatch):
+def test_redirected_output_is_utf_8_regardless_of_the_code_page(windows, monkeypatch):
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(file := io.BytesIO(), encoding="cp1252"))
     monkeypatch.setattr(sys, "stderr", io.StringIO())
     run_command("ctl", lambda _: print("ключ", end="", flush=True))
     assert file.getvalue() == "ключ".encode()
 
 
-def test_the_example_of_rocksdb_is_refused_in_one_sentence(windows):
+def test_rocksdb_example_exits_with_a_message_that_it_needs_posix(windows):
     with pytest.raises(SystemExit, match="RocksDB needs a POSIX system"):
         runpy.run_module("examples.durable_rocksdb")

@@ -11,7 +11,7 @@ PROGRAMS = sorted(path.stem for path in (ROOT / "examples" / "other_libraries").
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_a_program_prints_what_the_page_shows(name):
+def test_each_example_program_prints_its_documented_output(name):
     module = f"examples.other_libraries.{name}"
     output = subprocess.check_output([sys.executable, "-m", module], cwd=ROOT, text=True, timeout=120)
     shown = [block.code for block in blocks_of("docs/other-libraries.md", "console")]

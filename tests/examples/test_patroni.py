@@ -60,7 +60,7 @@ def test_patronictl_reads_every_key_and_removes_only_its_cluster(start):
     assert other.get_cluster().initialize is None
 
 
-def test_an_outdated_version_changes_nothing(start):
+def test_write_or_delete_with_an_outdated_version_is_refused(start):
     a = start()
     for key, write in {"config": a.set_config_value, "failover": a.set_failover_value}.items():
         assert write("{}")
@@ -104,7 +104,7 @@ def test_a_renewal_creates_an_expired_leader_key_again(start):
     assert a.get_cluster().leader.name == "a"
 
 
-def test_only_a_changed_ttl_ends_the_next_watch(start):
+def test_config_reload_wakes_the_next_watch_only_if_the_ttl_changed(start):
     a = start(ttl=20)
     for ttl, is_woken in (20, False), (60, True), (60, False):
         a.reload_config({"ttl": ttl, "loop_wait": 10, "retry_timeout": 5})
@@ -154,7 +154,7 @@ def test_each_call_ends_within_a_changed_retry_timeout(start):
             future.result()
 
 
-def test_a_retry_does_not_conflict_with_its_first_attempt(start, monkeypatch):
+def test_initialize_succeeds_when_retried_after_a_lost_reply(start, monkeypatch):
     async def lose_answer(node, function):
         monkeypatch.undo()
         await node.transact(function)
@@ -179,7 +179,7 @@ def test_after_a_timeout_writes_are_skipped_until_the_next_cycle(start, monkeypa
     assert a.touch_member({})
 
 
-def test_a_failed_node_ends_patroni(start):
+def test_failed_raft_node_raises_patroni_fatal_exception(start):
     async def fail(node):
         node.host.fail(OSError("the disk is full"))
 

@@ -103,7 +103,7 @@ class WithHelpers(Notebook):
         (Notebook(), Listener, "is the class Listener; expected an instance"),
     ],
 )
-def test_what_cannot_work_is_refused_before_anything_is_stored(machine, listener, text):
+def test_open_group_refuses_an_invalid_state_machine_or_listener_and_stores_nothing(machine, listener, text):
     async def scenario(hosts):
         host = await hosts.start(1)
         with pytest.raises(TypeError, match=text):
@@ -117,7 +117,7 @@ def test_what_cannot_work_is_refused_before_anything_is_stored(machine, listener
 @pytest.mark.parametrize(
     "machine", [like_notebook(), Proxy(), WithHelpers(), like_notebook(install=wrapping(awaited, len))]
 )
-def test_any_object_with_the_methods_is_taken(machine):
+def test_open_group_accepts_any_object_with_the_state_machine_methods(machine):
     async def scenario(hosts):
         host = await hosts.start(1)
         await hosts.on(1, host.open_group("main", machine))
@@ -140,7 +140,7 @@ def test_an_install_that_returns_a_coroutine_does_not_serve_an_empty_state():
 
 
 @pytest.mark.parametrize("name", ["query", "check"])
-def test_a_callback_of_a_client_port_that_would_never_run_is_refused(name):
+def test_client_server_refuses_an_async_query_or_check_callback(name):
     with pytest.raises(TypeError, match=f"{name} is `async def`"):
         ClientServer(ClientLimits()).add(SimpleNamespace(name="g"), **{name: awaited})
 
@@ -172,7 +172,7 @@ def raising(kind):
         ({"capture": lambda: raising(StopIteration)}, "StopIteration was raised"),
     ],
 )
-def test_a_mistake_in_a_state_machine_is_named(tmp_path, changes, text):
+def test_host_failure_describes_the_state_machines_wrong_result_or_exception(tmp_path, changes, text):
     async def use(group):
         await group.propose(b"x")
         await group.snapshot()
@@ -189,7 +189,7 @@ def test_a_mistake_in_a_state_machine_is_named(tmp_path, changes, text):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [StopIteration, asyncio.CancelledError])
-def test_an_install_that_raises_what_no_future_carries_fails_the_opening(tmp_path, kind):
+def test_open_group_fails_if_install_raises_stop_iteration_or_cancelled_error(tmp_path, kind):
     async def scenario():
         async with await Host.open(options_of_a_host(tmp_path)) as host:
             group = await host.open_group("g", like_notebook(), options=GroupOptions(request_seconds=60))
@@ -227,7 +227,7 @@ class Picky(Notebook):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("isolate", [False, True])
-def test_an_error_of_apply_leads_to_its_cause(isolate, caplog):
+def test_apply_error_is_the_cause_of_failed_calls_and_stops_the_host_unless_isolated(isolate, caplog):
     async def scenario():
         async with await Host.open(options_of_a_host()) as host:
             options = GroupOptions(isolate_apply_errors=isolate)
@@ -262,7 +262,7 @@ def test_an_error_of_apply_leads_to_its_cause(isolate, caplog):
     run(scenario())
 
 
-def test_the_other_members_go_on_without_a_group_that_has_failed_alone():
+def test_other_members_and_groups_keep_serving_after_an_isolated_apply_error():
     async def scenario(hosts):
         await hosts.start_all("main", "other", options=GroupOptions(isolate_apply_errors=True))
         await hosts.lead(1)

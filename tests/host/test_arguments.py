@@ -31,12 +31,12 @@ from rafttest.training import Total, _free_address
 @pytest.mark.parametrize("field", ["session", "number", "low"])
 class TestANumberOfAClient:
     @pytest.mark.parametrize("number", [-1, 2**64])
-    def test_has_its_range(self, field: str, number: int) -> None:
+    def test_client_number_refuses_a_field_outside_the_uint64_range(self, field: str, number: int) -> None:
         with pytest.raises(ValueError, match=f"expected {field} as a number from 0 to"):
             ClientNumber(**{"session": 1, "number": 1, field: number})
 
     @pytest.mark.parametrize("number", [cast(Any, "1"), cast(Any, 1.0)], ids=repr)
-    def test_is_an_int(self, field: str, number: int) -> None:
+    def test_client_number_refuses_a_field_that_is_not_an_int(self, field: str, number: int) -> None:
         with pytest.raises(TypeError, match="int"):
             ClientNumber(**{"session": 1, "number": 1, field: number})
 
@@ -50,7 +50,9 @@ class TestANumberOfAClient:
         pytest.param(b"x", 2**64, ValueError, id="a term out of range"),
     ],
 )
-def test_what_cannot_be_encoded_is_refused(data: Any, term: int, error: type[Exception]) -> None:
+def test_propose_refuses_non_bytes_data_or_an_out_of_range_term_and_applies_nothing(
+    data: Any, term: int, error: type[Exception]
+) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
@@ -64,7 +66,7 @@ def test_what_cannot_be_encoded_is_refused(data: Any, term: int, error: type[Exc
     simulate(scenario())
 
 
-def test_a_term_that_never_comes_is_refused_for_good() -> None:
+def test_propose_with_an_unreachable_term_raises_term_changed_error() -> None:
     """The compiled core cannot represent terms from 2^63 on, and must refuse such a proposal with the same error."""
 
     async def scenario() -> None:
@@ -78,7 +80,7 @@ def test_a_term_that_never_comes_is_refused_for_good() -> None:
     simulate(scenario())
 
 
-def test_a_client_is_named_by_a_client_number() -> None:
+def test_propose_refuses_a_client_argument_that_is_not_a_client_number() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
@@ -111,7 +113,7 @@ def test_a_client_is_named_by_a_client_number() -> None:
     ],
     ids=str,
 )
-def test_an_argument_of_a_wrong_type_is_named_and_nothing_happens(call, given):
+def test_group_call_names_a_wrongly_typed_argument_and_has_no_effect(call, given):
     async def scenario():
         cluster = await Cluster.open()
         group = (await cluster.leader()).group
@@ -168,7 +170,7 @@ def test_a_timeout_of_nan_is_refused(call):
 
 
 @pytest.mark.parametrize("addresses", [[], ["nowhere"], ["http://127.0.0.1:80"]], ids=["none", "no port", "a URL"])
-def test_an_address_that_is_none_is_refused(addresses: list[str]) -> None:
+def test_client_refuses_an_empty_address_list_or_a_malformed_address(addresses: list[str]) -> None:
     with pytest.raises(ValueError, match="expected"):
         Client(addresses)
 
@@ -176,7 +178,7 @@ def test_an_address_that_is_none_is_refused(addresses: list[str]) -> None:
 # -- what is unusual, and works in every build
 
 
-def test_the_methods_of_a_log_may_return_anything():
+def test_host_ignores_the_return_values_of_a_log_stores_commit_and_maintain():
     class Talkative(MemoryLog):
         def commit(self, records):
             super().commit(records)
@@ -198,7 +200,7 @@ ODD = "a\nERROR b\x1b[31m"
 
 
 @pytest.mark.long
-def test_a_group_with_an_odd_name_opens_again_and_stays_text_in_the_log(tmp_path, monkeypatch, caplog):
+def test_group_with_control_characters_in_its_name_reopens_and_is_logged_escaped(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("HOME", str(tmp_path))
     caplog.set_level(logging.DEBUG)
     options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir="~/raft\r", log="SQLite")
@@ -216,7 +218,7 @@ def test_a_group_with_an_odd_name_opens_again_and_stays_text_in_the_log(tmp_path
 
 
 @pytest.mark.parametrize("open_log", [open_sqlite, open_segments])
-def test_a_log_opens_at_a_str(tmp_path, open_log):
+def test_log_stores_accept_a_directory_given_as_str(tmp_path, open_log):
     open_log(str(tmp_path / "data"), cluster="c", cluster_id="", node=1).close()
     assert any((tmp_path / "data").iterdir())
     assert DiskFiles(str(tmp_path)).names("") == ["data"]

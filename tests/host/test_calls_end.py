@@ -109,7 +109,7 @@ async def cancel_after(count, work):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_client_is_closed_at_every_step_of_connecting(run, tls, is_cancelled):
+def test_closing_a_client_at_any_step_of_connecting_leaks_no_task_or_socket(run, tls, is_cancelled):
     async def scenario():
         certificates = tls("client")
         async with served() as group, await serve_clients(group, "127.0.0.1:0", tls=tls("node-1")) as server:
@@ -126,7 +126,7 @@ def test_a_client_is_closed_at_every_step_of_connecting(run, tls, is_cancelled):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_server_is_closed_at_every_step_of_accepting(run, tls, is_cancelled):
+def test_closing_a_server_at_any_step_of_accepting_leaks_no_task_or_socket(run, tls, is_cancelled):
     async def scenario():
         own, certificates = tls("node-1"), tls("client")
         async with served() as group:
@@ -142,7 +142,7 @@ def test_a_server_is_closed_at_every_step_of_accepting(run, tls, is_cancelled):
     run(scenario())
 
 
-def test_a_host_is_closed_at_every_step_of_connecting_to_another(run, tls):
+def test_closing_a_host_at_any_step_of_connecting_to_a_peer_leaks_no_task_or_socket(run, tls):
     async def scenario():
         founders = dict(enumerate(free_addresses(2), 1))
         first, second = (HostOptions(cluster="c", node=id, founders=founders, tls=tls(f"node-{id}")) for id in (1, 2))
@@ -172,7 +172,7 @@ def test_a_port_that_is_closed_while_it_is_opened_stays_closed(run):
 
 
 @pytest.mark.slow
-def test_every_connection_sends_without_delay(run, tls):
+def test_peer_and_client_connections_set_tcp_nodelay(run, tls):
     async def scenario():
         before = inodes()
         founders = dict(enumerate(free_addresses(2), 1))
@@ -206,7 +206,7 @@ def address():
         host.call(server.close()).result()
 
 
-def test_a_client_serves_one_loop_after_the_other(run, address):
+def test_client_can_be_reused_in_successive_event_loops(run, address):
     client = Client([address])
 
     async def write():
@@ -272,7 +272,7 @@ def in_listener(call):
         (lambda host, _: host.close(), None),
     ],
 )
-def test_a_listener_may_call_what_need_not_wait(call, expected):
+def test_listener_can_make_non_waiting_calls_on_a_blocking_host(call, expected):
     outcome, host, _ = in_listener(call)
     with host:
         assert outcome.result() == expected
@@ -314,7 +314,7 @@ def test_a_cancelled_call_of_a_blocking_host_ends_its_coroutine():
         assert not wait([call], 30).not_done
 
 
-def test_a_blocking_host_whose_start_is_interrupted_leaves_nothing(tmp_path, monkeypatch):
+def test_interrupted_blocking_host_start_releases_its_thread_port_and_directory(tmp_path, monkeypatch):
     options = HostOptions(cluster="c", node=1, founders={1: free_addresses(1)[0]}, data_dir=tmp_path)
     threads, open_host = set(threading.enumerate()), Host.open
 

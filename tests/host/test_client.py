@@ -86,7 +86,9 @@ def test_a_client_that_asks_a_follower_finds_the_leader(tmp_path: Path) -> None:
         pytest.param(b"x" * QUICK.max_request_bytes, "", id="as long as can be"),
     ],
 )
-def test_the_length_of_a_request(tmp_path: Path, data: bytes, text: str) -> None:
+def test_client_accepts_a_request_of_max_request_bytes_and_refuses_a_longer_one(
+    tmp_path: Path, data: bytes, text: str
+) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as addresses, Client(addresses) as client:
             if text:
@@ -113,7 +115,7 @@ def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: 
 
 
 @pytest.mark.long
-def test_additions_count_once_while_nodes_are_killed(tmp_path: Path) -> None:
+def test_concurrent_proposals_are_applied_exactly_once_while_nodes_are_killed(tmp_path: Path) -> None:
     """Two clients keep 200 proposals in flight. Every node is killed in turn, which includes the leader."""
 
     async def add(client: Client, count: int) -> int:
@@ -200,7 +202,7 @@ def done(_: int, request: Numbered) -> Numbered:
     return Numbered(request.number, Code.DONE, (9).to_bytes(8) if request.kind == Ask.REGISTER else request.data)
 
 
-def test_a_client_keeps_to_the_window(tmp_path: Path) -> None:
+def test_client_stays_within_the_servers_request_and_byte_limits(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with node(done, Welcome(1, 5, 100, 2**20)) as strict, Client([strict.address]) as client:
             await asyncio.gather(*(client.read(b"x") for _ in range(50)))
@@ -239,7 +241,9 @@ def test_a_request_whose_answer_was_lost_is_sent_again_with_its_number() -> None
         pytest.param(Code.NOT_LEADER, False, id="nobody leads"),
     ],
 )
-def test_a_client_that_gives_up_says_what_is_known(code: Code | None, may_still_happen: bool) -> None:
+def test_timeout_sets_may_still_happen_only_for_a_proposal_with_an_unknown_outcome(
+    code: Code | None, may_still_happen: bool
+) -> None:
     def refuse(connection: int, request: Numbered) -> Numbered | None:
         if request.kind == Ask.REGISTER:
             return done(connection, request)
@@ -261,7 +265,9 @@ def test_a_client_that_gives_up_says_what_is_known(code: Code | None, may_still_
 
 @pytest.mark.parametrize("first", [None, Code.UNKNOWN], ids=["lost", "unknown"])
 @pytest.mark.parametrize("longest", [2**20, 1], ids=["refused by check", "too long for the next node"])
-def test_a_refused_retry_is_called_invalid_only_if_no_attempt_had_an_effect(first: Code | None, longest: int) -> None:
+def test_refused_retry_raises_value_error_only_if_no_earlier_attempt_can_have_applied(
+    first: Code | None, longest: int
+) -> None:
     def fail(connection: int, request: Numbered) -> Numbered | None:
         if request.kind == Ask.REGISTER:
             return done(connection, request)
@@ -288,7 +294,7 @@ def test_a_refused_retry_is_called_invalid_only_if_no_attempt_had_an_effect(firs
     run(scenario())
 
 
-def test_a_request_whose_reply_is_too_long_is_not_called_invalid() -> None:
+def test_applied_request_with_an_oversized_reply_fails_with_may_still_happen() -> None:
     def answer(connection: int, request: Numbered) -> Numbered:
         if request.kind == Ask.REGISTER:
             return done(connection, request)
@@ -303,7 +309,7 @@ def test_a_request_whose_reply_is_too_long_is_not_called_invalid() -> None:
     run(scenario())
 
 
-def test_a_closed_client_leaves_nobody_waiting() -> None:
+def test_closing_a_client_fails_its_pending_and_later_requests() -> None:
     async def scenario() -> None:
         client = Client([f"127.0.0.1:{free_ports(1)[0]}"])
         waiting = client.propose(b"x")
@@ -318,7 +324,7 @@ def test_a_closed_client_leaves_nobody_waiting() -> None:
     run(scenario())
 
 
-def test_a_request_that_nobody_waits_for_does_not_hold_up_others() -> None:
+def test_cancelled_request_does_not_block_later_requests() -> None:
     def ignore(connection: int, request: Numbered) -> Numbered | None:
         return None if request.data == b"slow" else done(connection, request)
 
@@ -331,7 +337,7 @@ def test_a_request_that_nobody_waits_for_does_not_hold_up_others() -> None:
     run(scenario())
 
 
-def test_a_node_that_goes_on_refusing_is_left_for_another() -> None:
+def test_client_switches_to_another_node_when_one_keeps_refusing() -> None:
     """A node keeps refusing requests if its group is closed while its client port stays open."""
 
     def refuse(_: int, request: Numbered) -> Numbered:
@@ -357,7 +363,7 @@ def test_a_node_that_names_a_dead_leader_does_not_keep_the_client_from_others() 
     run(scenario(), seconds=10)
 
 
-def test_a_leader_that_has_moved_is_found_again() -> None:
+def test_client_follows_a_redirect_to_the_leaders_new_address() -> None:
     moved_to: list[str] = []
 
     def once(connection: int, request: Numbered) -> Numbered | None:
@@ -378,7 +384,7 @@ def test_a_leader_that_has_moved_is_found_again() -> None:
 
 
 @pytest.mark.slow
-def test_an_answer_that_takes_long_arrives() -> None:
+def test_client_keeps_waiting_for_a_reply_that_arrives_slowly() -> None:
     """A piece of the reply arrives every 0.9 s, for longer than the client would wait for a silent node."""
     answer = encode_answers([Numbered(1, Code.DONE, bytes(2**20))])
 
@@ -400,7 +406,7 @@ def test_an_answer_that_takes_long_arrives() -> None:
 
 
 @pytest.mark.slow
-def test_certificates_are_shown_by_both(tmp_path: Path) -> None:
+def test_client_and_server_each_require_a_trusted_tls_certificate(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
         ours, theirs = files(tmp_path, "node-1", authority), files(tmp_path, "theirs", trustme.CA(), trusted=authority)
@@ -436,7 +442,7 @@ def test_a_client_for_another_group_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_says_where_it_listens(tmp_path: Path) -> None:
+def test_server_on_port_zero_is_reachable_at_its_reported_address(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", size=1) as nodes:
             server: ClientServer = await serve_clients(nodes.group(1), "127.0.0.1:0")
@@ -470,7 +476,7 @@ def test_one_port_serves_several_groups(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_client_has_to_name_one_of_several_groups(tmp_path: Path) -> None:
+def test_client_without_a_group_name_is_refused_by_a_server_of_several_groups(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with (
             cluster(tmp_path, "main", "other", size=1) as nodes,

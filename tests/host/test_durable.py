@@ -41,7 +41,7 @@ def kind(request: pytest.FixtureRequest) -> Kind:
     return KINDS[request.param]
 
 
-def test_what_was_saved_is_synced_while_somebody_reads_an_older_state(
+def test_sync_flushes_the_sqlite_wal_while_a_capture_reads_an_older_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sums = Sums(tmp_path)
@@ -60,7 +60,7 @@ def test_what_was_saved_is_synced_while_somebody_reads_an_older_state(
 
 
 @pytest.mark.parametrize("is_there", [False, True], ids=["new", "left by a process that was killed"])
-def test_the_name_of_its_directory_is_durable(
+def test_opening_a_durable_state_syncs_its_parent_directory(
     tmp_path: Path, kind: Kind, is_there: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the state's directory entry is not synced, a power failure can lose the whole state after the log is
@@ -76,7 +76,7 @@ def test_the_name_of_its_directory_is_durable(
 
 
 @pytest.mark.parametrize(("few_pages", "most_pages"), [(1024, 60), (-1, 140)], ids=["few pages are left", "many are"])
-def test_the_write_ahead_log_begins_anew_although_requests_come_without_a_pause(
+def test_sqlite_wal_stays_bounded_under_continuous_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, few_pages: int, most_pages: int
 ) -> None:
     """The write-ahead log is reset later if many pages are left to copy, because the event loop waits for the
@@ -98,7 +98,7 @@ def test_the_write_ahead_log_begins_anew_although_requests_come_without_a_pause(
     sums.close()
 
 
-def test_other_processes_see_that_the_state_is_in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sqlite_shared_memory_lock_is_still_held_after_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without SQLite's lock, another process that opens the database truncates the index of the write-ahead log. If
     that log is long, the node crashes.
     """
@@ -115,7 +115,7 @@ def test_other_processes_see_that_the_state_is_in_use(tmp_path: Path, monkeypatc
     sums.close()
 
 
-def test_files_of_others_in_the_directory_stay(tmp_path: Path) -> None:
+def test_opening_a_state_removes_its_leftovers_and_keeps_unrelated_files(tmp_path: Path) -> None:
     for name in ("raft.db", "notes", "state-0.db", "state-12.db", "arriving.db-wal", "snapshot-3.db"):
         (tmp_path / name).touch()
     Sums(tmp_path).close()
@@ -150,7 +150,7 @@ def options(directory: Path, id: int, addresses: dict[int, str]) -> HostOptions:
 
 
 @pytest.mark.slow
-def test_a_durable_state_goes_on_where_it_was(tmp_path: Path, kind: Kind) -> None:
+def test_durable_state_resumes_after_a_restart_without_reapplying_entries(tmp_path: Path, kind: Kind) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(1), 1))
         for life in range(1, 4):
@@ -167,7 +167,7 @@ def test_a_durable_state_goes_on_where_it_was(tmp_path: Path, kind: Kind) -> Non
 
 
 @pytest.mark.slow
-def test_what_was_not_saved_is_applied_again_and_once(tmp_path: Path, kind: Kind) -> None:
+def test_unsaved_requests_are_reapplied_exactly_once_after_a_restart(tmp_path: Path, kind: Kind) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(1), 1))
         sums = kind(tmp_path / "sums")
@@ -192,7 +192,9 @@ def test_what_was_not_saved_is_applied_again_and_once(tmp_path: Path, kind: Kind
 
 
 @pytest.mark.slow
-def test_a_follower_of_durable_states_gets_all_of_it_in_files(tmp_path: Path, kind: Kind) -> None:
+def test_lagging_follower_gets_the_durable_state_by_snapshot_and_keeps_it_on_restart(
+    tmp_path: Path, kind: Kind
+) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(3), 1))
         sums = {id: kind(tmp_path / f"sums-{id}") for id in addresses}
@@ -229,7 +231,7 @@ def test_a_follower_of_durable_states_gets_all_of_it_in_files(tmp_path: Path, ki
     ("kind", "left"),
     [(Sums, "nothing"), *((kind, "an old copy") for kind in KINDS.values())],
 )
-def test_a_state_that_was_lost_comes_from_another_member(tmp_path: Path, kind: Kind, left: str) -> None:
+def test_lost_or_outdated_durable_state_is_fetched_from_another_member(tmp_path: Path, kind: Kind, left: str) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(3), 1))
         sums = {id: kind(tmp_path / f"sums-{id}") for id in addresses}
@@ -262,7 +264,7 @@ def test_a_state_that_was_lost_comes_from_another_member(tmp_path: Path, kind: K
 
 
 @pytest.mark.slow
-def test_a_state_that_is_lost_for_good_is_no_empty_one(tmp_path: Path) -> None:
+def test_open_group_fails_if_the_only_member_has_lost_its_durable_state(tmp_path: Path) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(1), 1))
         sums = Sums(tmp_path / "sums")
@@ -299,7 +301,7 @@ def test_a_state_that_is_ahead_of_the_log_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_backup_counts_although_the_state_of_the_old_cluster_is_still_there(tmp_path: Path, kind: Kind) -> None:
+def test_restored_backup_overrides_a_leftover_state_of_the_old_cluster(tmp_path: Path, kind: Kind) -> None:
     """Nothing is written after the backup, so the leftover state is as recent as the backup, but lists the old
     members.
     """
@@ -358,7 +360,7 @@ def test_a_capture_sees_what_was_saved_while_writes_go_on(tmp_path: Path, kind: 
         one.close()
 
 
-def test_a_replaced_state_can_be_read_until_the_event_loop_goes_on(tmp_path: Path, kind: Kind) -> None:
+def test_state_replaced_by_a_snapshot_stays_readable_until_the_next_save_and_sync(tmp_path: Path, kind: Kind) -> None:
     """One thread may sync the state for a snapshot while another thread installs the next state."""
     sums = kind(tmp_path / "sums")
     state = ReplicaState(sums)
@@ -401,7 +403,7 @@ def test_replaced_states_do_not_fill_the_disk_when_snapshots_arrive_without_a_pa
     sums.close()
 
 
-def test_a_state_machine_that_was_given_up_replaces_no_state(tmp_path: Path, kind: Kind) -> None:
+def test_closed_state_machine_cannot_install_a_snapshot_over_its_successors_state(tmp_path: Path, kind: Kind) -> None:
     """After `open_group` times out, a thread may still install a snapshot, though a new state machine owns the
     directory.
     """
@@ -426,7 +428,9 @@ def test_a_state_machine_that_was_given_up_replaces_no_state(tmp_path: Path, kin
     last.close()
 
 
-def test_what_another_state_machine_has_removed_replaces_no_state(tmp_path: Path, kind: Kind) -> None:
+def test_install_fails_and_keeps_the_state_if_a_second_machine_removes_the_new_files(
+    tmp_path: Path, kind: Kind
+) -> None:
     """A second state machine is opened and closed while the first installs a snapshot, and removes the copied file.
     SQLite would create an empty database in its place.
     """
@@ -471,7 +475,9 @@ STEPS = st.lists(
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(STEPS)
-def test_a_large_dict_is_a_dict_and_its_captures_stand_still(steps: list[tuple[str, int, int | None]]) -> None:
+def test_large_dict_matches_a_dict_and_its_captures_ignore_later_changes(
+    steps: list[tuple[str, int, int | None]],
+) -> None:
     large: LargeDict[int, int | None] = LargeDict()
     model: dict[int, int | None] = {}
     captures = []

@@ -46,7 +46,7 @@ def rows(connection):
     return connection.execute(QUERY).fetchall()
 
 
-def test_the_reader_of_the_manual_follows_a_snapshot_at_once(sums):
+def test_manuals_example_reader_sees_an_installed_snapshot_at_once(sums):
     manual = {}
     exec(code_of("docs/state-machines.md", "report.py"), manual)
     assert manual["read_sums"](sums) == OLD
@@ -54,7 +54,7 @@ def test_the_reader_of_the_manual_follows_a_snapshot_at_once(sums):
     assert manual["read_sums"](sums) == NEW
 
 
-def test_the_path_is_absolute_and_a_subclass_may_use_its_name(tmp_path, monkeypatch):
+def test_database_path_is_absolute_and_may_be_shadowed_by_an_attribute(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with closing(Sums("state")) as sums:
         assert sums.database_path().parent == tmp_path / "state"
@@ -65,7 +65,7 @@ def test_the_path_is_absolute_and_a_subclass_may_use_its_name(tmp_path, monkeypa
 
 @pytest.mark.parametrize("mode", ["ro", "rw"])
 @pytest.mark.parametrize("then", [Sums.reclaim_space, Sums.close, lambda sums: [install(sums), install(sums)]])
-def test_an_old_connection_fails(sums, mode, then):
+def test_connection_to_a_database_replaced_by_a_snapshot_fails_every_query(sums, mode, then):
     with connect(sums.database_path(), mode) as old:
         assert rows(old) == OLD
         install(sums)
@@ -76,14 +76,14 @@ def test_an_old_connection_fails(sums, mode, then):
 
 
 @pytest.mark.parametrize("mode", ["ro", "rw"])
-def test_an_old_connection_fails_at_its_first_query(sums, mode):
+def test_unused_connection_to_a_replaced_database_fails_at_its_first_query(sums, mode):
     with connect(sums.database_path(), mode) as old:
         replace(sums)
         with pytest.raises(sqlite3.DatabaseError):
             rows(old)
 
 
-def test_an_old_connection_of_another_process_fails(sums):
+def test_connection_of_another_process_to_a_replaced_database_fails(sums):
     program = f"import sqlite3,sys\nc = sqlite3.connect(sys.argv[1])\nfor _ in sys.stdin: print(*c.execute({QUERY!r}))"
     pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
     with subprocess.Popen([sys.executable, "-uc", program, sums.database_path()], text=True, **pipes) as reader:
@@ -131,7 +131,7 @@ def test_hard_links_to_the_replaced_state_stay_whole(sums, tmp_path, suffixes, h
         assert rows(connection) == OLD
 
 
-def test_a_hard_link_stays_whole_behind_a_long_write_ahead_log(sums, tmp_path):
+def test_hard_link_to_a_replaced_database_keeps_its_rows_despite_a_long_wal(sums, tmp_path):
     """SQLite runs a checkpoint after a commit once the write-ahead log has 1,000 pages."""
     link = tmp_path / "link.db"
     sums.sync()
@@ -144,7 +144,7 @@ def test_a_hard_link_stays_whole_behind_a_long_write_ahead_log(sums, tmp_path):
         assert rows(connection) == OLD
 
 
-def test_a_lock_on_the_replaced_state_holds_nothing_up(sums, caplog):
+def test_lock_on_a_replaced_database_does_not_delay_its_removal(sums, caplog):
     with connect(sums.database_path(), "rw") as old:
         install(sums)
         old.execute("BEGIN IMMEDIATE")

@@ -38,7 +38,7 @@ def written(texts: Texts, capture: object, index: int) -> tuple[SnapshotStore, S
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_pairs_are_a_dict_and_captures_stand_still(tmp_path: Path, seed: int) -> None:
+def test_pairs_match_a_dict_and_captures_ignore_later_changes(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     texts = Texts(tmp_path / "texts")
     model: dict[bytes, bytes] = {}
@@ -80,7 +80,7 @@ def test_pairs_are_a_dict_and_captures_stand_still(tmp_path: Path, seed: int) ->
     again.close()
 
 
-def test_what_is_saved_while_a_checkpoint_waits_is_durable_after_a_sync(tmp_path: Path) -> None:
+def test_save_during_a_pending_capture_is_written_by_sync_and_stays_out_of_the_snapshot(tmp_path: Path) -> None:
     texts = Texts(tmp_path / "texts")
     texts.save(b"1")
     capture = texts.capture()
@@ -97,7 +97,7 @@ def test_what_is_saved_while_a_checkpoint_waits_is_durable_after_a_sync(tmp_path
         one.close()
 
 
-def test_a_capture_that_nobody_writes_holds_up_nothing(tmp_path: Path) -> None:
+def test_capture_closed_unwritten_delays_no_save_and_leaves_no_files(tmp_path: Path) -> None:
     texts = Texts(tmp_path / "texts")
     texts.capture().close()
     texts.apply([Request(1, 1, b"a=1")])
@@ -107,7 +107,7 @@ def test_a_capture_that_nobody_writes_holds_up_nothing(tmp_path: Path) -> None:
     texts.close()
 
 
-def test_a_checkpoint_that_cannot_be_made_is_no_snapshot_this_time(tmp_path: Path) -> None:
+def test_failed_checkpoint_fails_the_snapshot_and_leaves_the_state_writable(tmp_path: Path) -> None:
     texts = Texts(tmp_path / "texts")
     capture = texts.capture()
     (tmp_path / "texts" / "snapshot-1").mkdir()  # which the database refuses
@@ -119,7 +119,7 @@ def test_a_checkpoint_that_cannot_be_made_is_no_snapshot_this_time(tmp_path: Pat
     texts.close()
 
 
-def test_files_that_are_no_state_are_refused_and_the_old_one_stays(tmp_path: Path) -> None:
+def test_install_refuses_a_non_rocksdb_snapshot_and_keeps_the_old_state(tmp_path: Path) -> None:
     texts = Texts(tmp_path / "texts")
     texts.apply([Request(1, 1, b"a=1")])
     texts.save(b"1")

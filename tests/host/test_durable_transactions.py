@@ -99,7 +99,7 @@ OWN_ENDS: dict[str, tuple[Work, str]] = {
 
 
 @pytest.mark.parametrize(("end", "names"), OWN_ENDS.values(), ids=OWN_ENDS)
-def test_an_application_ends_only_the_transaction_of_its_request(tmp_path: Path, end: Work, names: str) -> None:
+def test_commit_or_rollback_inside_a_request_affects_only_that_request(tmp_path: Path, end: Work, names: str) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
         rows.work = around(end)
         rows.run("saved")
@@ -117,7 +117,9 @@ def test_an_application_ends_only_the_transaction_of_its_request(tmp_path: Path,
     [sql("COMMIT"), sql("ROLLBACK"), lambda one: one.rollback(), lambda one: one.executescript("SELECT 1")],
     ids=["COMMIT", "ROLLBACK", "rollback()", "a script"],
 )
-def test_a_reader_ends_no_transaction(tmp_path: Path, end: Work) -> None:
+def test_commit_or_rollback_outside_a_request_neither_saves_nor_undoes_applied_requests(
+    tmp_path: Path, end: Work
+) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
         rows.run("applied")
         with rows.connection:
@@ -126,7 +128,7 @@ def test_a_reader_ends_no_transaction(tmp_path: Path, end: Work) -> None:
         assert after_a_kill(tmp_path / "rows") == (b"", "")
 
 
-def test_before_the_first_request_transactions_are_the_applications_own(tmp_path: Path) -> None:
+def test_application_controls_transactions_before_the_first_request(tmp_path: Path) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
         rows.connection.executescript("BEGIN; INSERT INTO rows VALUES ('migrated')")
         assert after_a_kill(tmp_path / "rows") == (b"", "")
@@ -153,7 +155,7 @@ def caught(statement: str) -> Work:
 
 
 @pytest.mark.parametrize(("statement", "problem"), FAILURES.values(), ids=FAILURES)
-def test_nothing_is_saved_after_an_error_that_the_application_has_caught(
+def test_nothing_is_saved_after_a_request_catches_a_rollback_or_disk_full_error(
     tmp_path: Path, statement: str, problem: str
 ) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
@@ -166,7 +168,7 @@ def test_nothing_is_saved_after_an_error_that_the_application_has_caught(
     assert after_a_kill(tmp_path / "rows") == (b"1", "saved")
 
 
-def test_an_error_that_all_nodes_have_may_be_a_reply(tmp_path: Path) -> None:
+def test_request_may_catch_a_deterministic_constraint_error_and_is_saved(tmp_path: Path) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
         rows.work = caught("INSERT OR ABORT INTO once VALUES (1), (1)")
         rows.run("before", "work")
@@ -174,7 +176,7 @@ def test_an_error_that_all_nodes_have_may_be_a_reply(tmp_path: Path) -> None:
     assert after_a_kill(tmp_path / "rows") == (b"2", "before noted the error")
 
 
-def test_a_commit_past_the_connection_is_noticed_and_nothing_is_applied_twice(tmp_path: Path) -> None:
+def test_commit_that_bypasses_the_wrapper_fails_apply_and_the_state_refuses_to_reopen(tmp_path: Path) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
         rows.work = sqlite3.Connection.commit
         with pytest.raises(RuntimeError, match="ended early"):

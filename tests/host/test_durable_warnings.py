@@ -45,7 +45,7 @@ def orders(tmp_path):
         ("date('2020-01-01')", 0),
     ],
 )
-def test_a_default_from_the_clock_or_from_chance_is_named(tmp_path, caplog, default, count):
+def test_time_dependent_or_random_column_default_logs_a_warning(tmp_path, caplog, default, count):
     with closing(Orders(tmp_path)) as orders:
         orders.run(f"CREATE TABLE [it's] (a DEFAULT ({default}), b DEFAULT ({default}))")
         orders.save(b"1")
@@ -55,7 +55,7 @@ def test_a_default_from_the_clock_or_from_chance_is_named(tmp_path, caplog, defa
 
 
 @pytest.mark.parametrize("call", ["RANDOM ()", "randomblob(8)"])
-def test_a_request_that_draws_is_reported_once(orders, caplog, call):
+def test_request_that_calls_random_logs_one_warning(orders, caplog, call):
     for _ in range(2):
         orders.run(f"SELECT {call}")
         orders.install()
@@ -81,7 +81,7 @@ def test_rows_that_change_outside_a_request_are_reported_once(orders, caplog, be
     assert "'orders' were changed outside apply_request" in message
 
 
-def test_a_right_program_gets_no_warning(tmp_path, caplog):
+def test_deterministic_state_machine_gets_no_warning(tmp_path, caplog):
     with closing(Orders(tmp_path)) as orders:
         orders.run("CREATE TABLE random (a); INSERT INTO random (a) VALUES ('random()') -- random()")
         orders.connection.execute("INSERT INTO report SELECT item FROM orders ORDER BY random()")
@@ -93,7 +93,7 @@ def test_a_right_program_gets_no_warning(tmp_path, caplog):
     assert caplog.messages == []
 
 
-def test_a_subclass_may_write_in_its_own_apply(tmp_path, caplog):
+def test_writes_in_an_overridden_apply_log_no_warning(tmp_path, caplog):
     class Audited(Orders):
         def apply(self, requests):
             replies = super().apply(requests)

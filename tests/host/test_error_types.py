@@ -25,18 +25,18 @@ from pyraft.host.net.refusals import decode_refused, encode_refused, is_unknown_
 
 @pytest.mark.parametrize("code", get_args(RefusalCode))
 @pytest.mark.parametrize("text", [b"", b"in other words", b"version: 2", b"it was applied, but no"])
-def test_the_code_decides_and_not_the_text(code: RefusalCode, text: bytes) -> None:
+def test_refusal_is_decoded_by_its_code_whatever_its_text(code: RefusalCode, text: bytes) -> None:
     error = decode_refused(encode_refused(RequestRefusedError(code, "why"))[0], text, is_proposal=True)
     assert isinstance(error, RequestRefusedError)
     assert pickle.loads(pickle.dumps(error)).code == code
 
 
-def test_an_unserved_request_keeps_its_fields_through_pickle() -> None:
+def test_not_served_error_keeps_may_still_happen_through_pickle() -> None:
     error = pickle.loads(pickle.dumps(NotServedError("no leader", may_still_happen=True)))
     assert (type(error), error.may_still_happen) == (NotServedError, True)
 
 
-def test_applied_and_unknown_group_in_other_words() -> None:
+def test_applied_and_unknown_group_refusals_are_recognized_by_code_not_text() -> None:
     error = decode_refused(Code.APPLIED, b"in other words", is_proposal=True)
     assert isinstance(error, NotServedError)
     assert error.may_still_happen
@@ -44,14 +44,14 @@ def test_applied_and_unknown_group_in_other_words() -> None:
     assert not is_unknown_group(PeerRefusedError(Refusal.MALFORMED, "expected a client, got HTTP"))
 
 
-def test_unknown_codes() -> None:
+def test_unknown_refusal_code_decodes_to_value_error_and_cannot_be_constructed() -> None:
     assert type(decode_refused(200, b"version: 2", is_proposal=True)) is ValueError
     with pytest.raises(TypeError, match="as the code"):
         RequestRefusedError("full", "why")  # type: ignore[arg-type]
 
 
 @pytest.mark.slow
-def test_errors_within_a_process(tmp_path: Path) -> None:
+def test_locked_directory_changed_members_and_destroyed_group_raise_their_own_types(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = Cluster(tmp_path, size=1)
         try:

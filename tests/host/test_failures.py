@@ -33,7 +33,7 @@ ALONE = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127
 
 
 @pytest.mark.slow
-def test_after_a_failure_calls_end() -> None:
+def test_host_failure_fails_pending_and_later_calls() -> None:
     """A failed host must end pending calls without `close`, because a blocked caller cannot close the host."""
 
     class Explosive(Notebook):
@@ -63,7 +63,7 @@ def test_after_a_failure_calls_end() -> None:
 
 
 @pytest.mark.slow
-def test_an_exception_nobody_expected_is_the_end_of_all_groups(tmp_path: Path) -> None:
+def test_unexpected_apply_exception_stops_all_groups_of_the_host(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "red", "blue") as nodes:
             failed = nodes.hosts[1]
@@ -121,7 +121,7 @@ class Failing(MemoryLog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [GroupRecord, Admission], ids=["when a group is opened", "when it is let in"])
-def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
+def test_host_fails_when_a_log_write_fails(kind: type[Record]) -> None:
     async def scenario() -> None:
         places = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
         first = {1: places[1]}
@@ -151,7 +151,7 @@ def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
 
 
 @pytest.mark.slow
-def test_a_host_ends_with_an_error_after_a_write(caplog: pytest.LogCaptureFixture) -> None:
+def test_host_fails_when_the_callback_of_a_log_write_raises(caplog: pytest.LogCaptureFixture) -> None:
     """If a write's callback fails, Raft never learns that the write is durable, and the group would wait forever."""
 
     async def scenario() -> None:
@@ -174,7 +174,7 @@ def test_a_host_ends_with_an_error_after_a_write(caplog: pytest.LogCaptureFixtur
 
 
 @pytest.mark.slow
-def test_a_disk_that_fails_at_the_end_is_reported_after_everybody_was_told() -> None:
+def test_disk_error_during_close_is_raised_after_callers_and_listeners_are_notified() -> None:
     class Log(MemoryLog):
         is_broken = False
 
@@ -235,7 +235,7 @@ def options(directory):
 
 
 @pytest.mark.slow
-def test_a_server_that_is_cancelled_closes_in_good_order(tmp_path):
+def test_cancelled_wait_for_host_failure_closes_the_host_and_stores_the_commit_index(tmp_path):
     async def serve():
         async with await Host.open(options(tmp_path)) as host:
             await (await host.open_group("words", Words())).propose(b"word")
@@ -273,7 +273,7 @@ def test_a_failure_after_a_wait_with_a_timeout_stops_the_host(tmp_path):
         (KeyError("a bug"), True),
     ],
 )
-def test_only_a_bug_has_a_traceback(error, has_traceback, caplog):
+def test_host_failure_is_logged_with_a_traceback_only_for_unexpected_errors(error, has_traceback, caplog):
     async def scenario():
         options = HostOptions(cluster="c", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"})
         async with await Host.open(options) as host:
@@ -293,7 +293,7 @@ def test_only_a_bug_has_a_traceback(error, has_traceback, caplog):
         Exception("IO error: While appending to file: 000004.log: No space left on device"),
     ],
 )
-def test_a_state_that_is_gone_or_full_is_not_blamed_on_apply(error, caplog):
+def test_deleted_state_or_full_disk_is_not_logged_as_a_bug_in_apply(error, caplog):
     class Deleted(Notebook):
         def apply(self, requests):
             raise error

@@ -28,7 +28,7 @@ def requests_in(message: Message) -> bool:
 # -- requests
 
 
-def test_every_node_takes_requests_and_all_end_equal() -> None:
+def test_every_node_accepts_proposals_and_all_replicas_converge() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         await cluster.leader()
@@ -119,7 +119,7 @@ def test_requests_proposed_together_are_applied_in_their_order_whatever_is_lost(
     simulate(scenario())
 
 
-def test_a_request_nobody_waits_for_is_applied_all_the_same() -> None:
+def test_submitted_request_is_applied_despite_a_leader_crash() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -133,7 +133,7 @@ def test_a_request_nobody_waits_for_is_applied_all_the_same() -> None:
     simulate(scenario())
 
 
-def test_a_request_whose_copy_is_late_is_carried_out_once() -> None:
+def test_redelivered_proposal_is_applied_once() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -158,7 +158,7 @@ def test_a_request_whose_copy_is_late_is_carried_out_once() -> None:
     simulate(scenario())
 
 
-def test_requests_outlive_the_leader_that_they_were_sent_to() -> None:
+def test_forwarded_requests_are_applied_once_after_the_leader_crashes() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -225,7 +225,7 @@ def test_without_a_leader_an_unsent_request_never_happens() -> None:
     simulate(scenario())
 
 
-def test_what_does_not_fit_is_refused_at_once() -> None:
+def test_requests_and_reads_beyond_the_groups_limits_are_refused_at_once() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(
             options=GroupOptions(max_requests=2, max_reads=2, max_request_bytes=100, max_waiting_bytes=150)
@@ -263,7 +263,7 @@ def test_what_does_not_fit_is_refused_at_once() -> None:
     simulate(scenario())
 
 
-def test_entries_that_no_host_wrote_change_nothing() -> None:
+def test_undecodable_entries_are_counted_and_not_applied() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -277,7 +277,7 @@ def test_entries_that_no_host_wrote_change_nothing() -> None:
     simulate(scenario())
 
 
-def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
+def test_partly_applied_propose_all_fails_with_may_still_happen() -> None:
     """The test imitates two requests that went into separate entries, with a change of leader between them."""
 
     async def scenario() -> None:
@@ -298,7 +298,7 @@ def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
 
 
 @pytest.mark.parametrize(("founders", "reason"), [([1, 2, 3], "a majority of the voters"), ([2], "not a member")])
-def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
+def test_request_without_a_leader_reports_the_missing_quorum_or_membership(founders, reason):
     async def scenario(hosts):
         await hosts.start(1)
         await hosts.open_group(1, "main", founders)
@@ -312,7 +312,7 @@ def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
 
 
 @pytest.mark.slow
-def test_ticks_do_not_wait_for_the_disk() -> None:
+def test_leader_with_a_stuck_disk_keeps_ticking_and_steps_down() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         old = await cluster.leader()
@@ -354,7 +354,7 @@ def test_after_a_disk_error_nothing_is_sent_or_answered() -> None:
     simulate(scenario())
 
 
-def test_a_commit_index_alone_is_written_later() -> None:
+def test_commit_index_without_new_entries_is_persisted_after_a_delay() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -371,7 +371,7 @@ def test_a_commit_index_alone_is_written_later() -> None:
     simulate(scenario())
 
 
-def test_a_restart_goes_on_from_the_disk_alone() -> None:
+def test_restarted_node_recovers_its_state_and_peers_from_its_disk() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -397,7 +397,7 @@ FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=
 
 
 @pytest.mark.slow
-def test_endless_writes_keep_the_log_short() -> None:
+def test_log_stays_bounded_under_continuous_writes() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader = await cluster.leader()
@@ -417,7 +417,7 @@ def test_endless_writes_keep_the_log_short() -> None:
     simulate(scenario())
 
 
-def test_a_snapshot_is_of_what_is_applied_and_not_of_what_is_committed() -> None:
+def test_snapshot_is_taken_at_the_applied_index_and_not_the_commit_index() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(1)
         for number in range(50):
@@ -475,7 +475,7 @@ def test_a_follower_that_was_away_catches_up_by_snapshot() -> None:
 
 
 @pytest.mark.slow
-def test_an_own_snapshot_does_not_follow_a_newer_one_to_the_disk() -> None:
+def test_slow_local_snapshot_is_not_stored_after_a_newer_one_from_the_leader() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         cluster = await Cluster.open(options=FEW)
@@ -505,7 +505,7 @@ def test_an_own_snapshot_does_not_follow_a_newer_one_to_the_disk() -> None:
 
 
 @pytest.mark.slow
-def test_a_reply_that_comes_in_a_snapshot_is_given() -> None:
+def test_proposal_gets_its_reply_when_its_entry_arrives_in_a_snapshot() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -538,7 +538,7 @@ WITHOUT_FILES = Reference(bytes(16), 5, has_machine=False).encode()
         pytest.param(WITHOUT_FILES, id="without the state machine's files"),
     ],
 )
-def test_what_refers_to_no_snapshot_is_not_taken(data: bytes) -> None:
+def test_snapshot_message_with_an_invalid_reference_is_refused(data: bytes) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -577,7 +577,7 @@ def test_leadership_is_transferred_from_any_member() -> None:
     simulate(scenario())
 
 
-def test_while_a_transfer_goes_nowhere_requests_wait() -> None:
+def test_requests_during_a_stalled_leader_transfer_succeed_afterwards() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -598,7 +598,7 @@ def test_while_a_transfer_goes_nowhere_requests_wait() -> None:
     simulate(scenario())
 
 
-def test_the_term_is_known_also_while_the_same_node_leads() -> None:
+def test_group_reports_a_new_term_even_if_the_leader_is_unchanged() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -611,7 +611,7 @@ def test_the_term_is_known_also_while_the_same_node_leads() -> None:
     simulate(scenario())
 
 
-def test_a_transfer_to_the_dead_ends() -> None:
+def test_leader_transfer_to_a_crashed_node_times_out() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -650,7 +650,7 @@ def test_a_snapshot_is_made_on_demand() -> None:
     simulate(scenario())
 
 
-def test_closing_answers_everybody_and_writes_the_commit_index() -> None:
+def test_close_fails_all_pending_calls_and_persists_the_commit_index() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()

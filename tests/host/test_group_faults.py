@@ -257,7 +257,9 @@ class Scenario:
 @pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", SEEDS)
-def test_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_apply_once_reads_are_fresh_and_replicas_converge_under_random_faults(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(digests, "EVERY", 8)
 
     async def scenario() -> None:

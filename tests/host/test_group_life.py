@@ -51,7 +51,7 @@ class SlowNotebook(Notebook):
 
 
 @pytest.mark.slow
-def test_a_group_that_is_opened_again_is_another_asker(tmp_path: Path) -> None:
+def test_requests_of_a_reopened_group_are_not_mistaken_for_duplicates(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
@@ -82,7 +82,7 @@ def test_a_founder_that_is_named_twice_is_one_member() -> None:
 
 
 @pytest.mark.slow
-def test_a_group_is_closed_while_its_snapshot_is_made() -> None:
+def test_closing_a_group_during_a_snapshot_fails_the_snapshot_and_allows_reopening() -> None:
     async def scenario() -> None:
         async with await Host.open(ALONE) as host:
             notebook = SlowNotebook()
@@ -102,7 +102,7 @@ def test_a_group_is_closed_while_its_snapshot_is_made() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), list(product(["open", "close", "destroy"], repeat=2)))
-def test_who_comes_at_the_same_time_is_refused_or_served(first: str, second: str) -> None:
+def test_concurrent_open_close_and_destroy_of_a_group_never_fail_the_host(first: str, second: str) -> None:
     """Opening a group's log twice, or deleting the log while it is read, would stop the host."""
 
     async def scenario() -> None:
@@ -196,7 +196,7 @@ def test_a_group_stays_busy_while_a_thread_still_loads_its_state() -> None:
 
 
 @pytest.mark.parametrize("turns", range(8))
-def test_a_host_is_closed_while_a_group_is_opened(turns: int) -> None:
+def test_closing_a_host_during_open_group_succeeds_and_later_calls_are_refused(turns: int) -> None:
     async def scenario() -> None:
         host = await Host.open(ALONE)
         opening = asyncio.create_task(host.open_group("main", Notebook()))
@@ -215,7 +215,7 @@ def test_a_host_is_closed_while_a_group_is_opened(turns: int) -> None:
     run(scenario())
 
 
-def test_who_closes_a_host_that_is_closing_waits_until_it_is_closed() -> None:
+def test_second_host_close_waits_for_the_first_to_finish() -> None:
     """If `close` returned early, its caller could find the data directory still in use, or stop the event loop."""
 
     class SlowLog(MemoryLog):
@@ -255,7 +255,7 @@ def test_a_group_that_fails_while_it_is_opened_says_why() -> None:
 
 
 @pytest.mark.slow
-def test_a_joiner_destroys_a_group_of_which_it_hears_just_then(tmp_path: Path) -> None:
+def test_joiner_can_destroy_a_group_while_it_records_its_first_contact_with_the_group(tmp_path: Path) -> None:
     class SlowLog(MemoryLog):
         """Takes its time to write down which group it is."""
 
@@ -287,7 +287,7 @@ def test_a_joiner_destroys_a_group_of_which_it_hears_just_then(tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_snapshots_of_a_destroyed_group_that_could_not_be_removed_go_later(tmp_path: Path) -> None:
+def test_leftover_snapshots_of_a_destroyed_group_are_removed_at_the_next_start(tmp_path: Path) -> None:
     async def scenario() -> None:
         alone = replace(ALONE, data_dir=tmp_path)
         async with await Host.open(alone) as host:

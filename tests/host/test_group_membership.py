@@ -37,7 +37,7 @@ def others(cluster: Cluster, *nodes: Node) -> list[Node]:
 
 
 @pytest.mark.slow
-def test_a_new_member_learns_first_and_then_votes() -> None:
+def test_new_member_is_a_learner_until_it_has_caught_up_and_then_a_voter() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -108,7 +108,7 @@ def test_under_constant_writes_a_learner_becomes_a_voter() -> None:
 
 
 @pytest.mark.slow
-def test_a_learner_stays_one_until_it_is_made_a_voter_and_a_voter_can_become_one() -> None:
+def test_learner_is_promoted_only_on_request_and_a_voter_can_be_demoted() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -130,7 +130,7 @@ def test_a_learner_stays_one_until_it_is_made_a_voter_and_a_voter_can_become_one
 
 
 @pytest.mark.parametrize("seconds", [0.0, 3.0], ids=["as long as it takes", "3 s"])
-def test_a_learner_that_never_starts(seconds: float) -> None:
+def test_adding_an_absent_voter_stays_pending_unless_catch_up_seconds_expire(seconds: float) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -153,7 +153,7 @@ def test_a_learner_that_never_starts(seconds: float) -> None:
     simulate(scenario())
 
 
-def test_a_stalled_replacement_harms_nobody_else() -> None:
+def test_stalled_replacement_allows_other_changes_and_keeps_the_old_voter_if_cancelled() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         group = hosts.group(1)
@@ -193,7 +193,7 @@ def test_a_learner_reports_a_leader_only_while_it_hears_one(options: GroupOption
 
 
 @pytest.mark.slow
-def test_who_joins_after_the_snapshot_gets_one_that_lists_it() -> None:
+def test_node_added_after_log_compaction_catches_up_by_snapshot() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader = await cluster.leader()
@@ -263,7 +263,7 @@ def test_a_removed_member_serves_nothing_ever_again() -> None:
     simulate(scenario())
 
 
-def test_who_waits_at_a_member_that_is_removed_is_told() -> None:
+def test_pending_calls_fail_when_their_node_is_removed() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         gone = await cluster.follower()
@@ -326,7 +326,7 @@ def test_the_last_voter_cannot_be_removed() -> None:
 
 
 @pytest.mark.slow
-def test_everybody_is_replaced_at_once() -> None:
+def test_all_voters_can_be_replaced_in_one_change() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         old = list(cluster.nodes.values())
@@ -352,7 +352,9 @@ def test_everybody_is_replaced_at_once() -> None:
         pytest.param(1, 2, False, id="a living one leaves, and one of two is left"),
     ],
 )
-def test_nobody_leaves_who_is_needed(away: int, remove: int, allowed: bool) -> None:
+def test_removal_that_leaves_no_reachable_quorum_is_refused_unless_forced(
+    away: int, remove: int, allowed: bool
+) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -379,7 +381,7 @@ def test_nobody_leaves_who_is_needed(away: int, remove: int, allowed: bool) -> N
 # -- several at a time
 
 
-def test_changes_from_several_nodes_at_a_time_add_up() -> None:
+def test_concurrent_changes_from_several_nodes_all_take_effect() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         await cluster.leader()
@@ -394,7 +396,7 @@ def test_changes_from_several_nodes_at_a_time_add_up() -> None:
     simulate(scenario())
 
 
-def test_a_change_that_takes_back_another_is_told_to_both() -> None:
+def test_removing_a_node_that_is_being_added_fails_the_pending_add() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -408,7 +410,7 @@ def test_a_change_that_takes_back_another_is_told_to_both() -> None:
     simulate(scenario())
 
 
-def test_who_waits_for_a_change_that_is_part_of_a_later_one_is_told_its_end() -> None:
+def test_both_callers_get_the_error_when_their_merged_change_fails() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -424,7 +426,7 @@ def test_who_waits_for_a_change_that_is_part_of_a_later_one_is_told_its_end() ->
 
 
 @pytest.mark.slow
-def test_a_change_that_is_done_ends_no_other() -> None:
+def test_completing_one_change_does_not_complete_another_pending_change() -> None:
     """If a pending replacement were reported as done, its caller would switch off a node that is still a voter."""
 
     async def scenario() -> None:
@@ -443,7 +445,7 @@ def test_a_change_that_is_done_ends_no_other() -> None:
     simulate(scenario())
 
 
-def test_a_change_that_held_for_a_while_is_done() -> None:
+def test_change_succeeds_even_if_it_was_undone_while_its_caller_was_partitioned() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -460,7 +462,7 @@ def test_a_change_that_held_for_a_while_is_done() -> None:
     simulate(scenario())
 
 
-def test_a_change_names_the_version_that_it_follows() -> None:
+def test_change_with_an_outdated_members_version_is_refused() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -497,7 +499,9 @@ def test_a_change_names_the_version_that_it_follows() -> None:
         pytest.param({"add": {2: ""}, "remove": [2]}, "2 cannot be", id="in and out"),
     ],
 )
-def test_what_makes_no_sense_is_refused_at_once(change: dict[str, dict[int, str]], reason: str) -> None:
+def test_change_with_an_invalid_address_or_member_is_refused_at_once(
+    change: dict[str, dict[int, str]], reason: str
+) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -510,7 +514,7 @@ def test_what_makes_no_sense_is_refused_at_once(change: dict[str, dict[int, str]
     simulate(scenario())
 
 
-def test_a_new_id_at_the_address_of_the_one_it_replaces() -> None:
+def test_new_member_can_take_the_address_of_the_member_it_replaces() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
@@ -529,7 +533,7 @@ def test_a_new_id_at_the_address_of_the_one_it_replaces() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dies", ["who asked", "who leads", "all"])
-def test_a_change_survives(dies: str) -> None:
+def test_change_completes_after_its_caller_the_leader_or_all_nodes_crash(dies: str) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -575,7 +579,7 @@ def test_a_member_that_was_away_learns_of_all_changes_later() -> None:
     simulate(scenario())
 
 
-def test_who_was_removed_is_not_needed_any_more() -> None:
+def test_removed_node_is_not_needed_for_an_election_once_the_change_returns() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(4)
         leader = await cluster.leader()
@@ -616,7 +620,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
 
 
 @pytest.mark.slow
-def test_a_change_whose_end_was_not_seen_is_not_called_refused() -> None:
+def test_change_whose_outcome_was_missed_fails_with_may_still_happen() -> None:
     """While the calling node is partitioned, its change is made and undone, and many other changes follow."""
 
     async def scenario(hosts: Hosts) -> None:
@@ -655,7 +659,9 @@ def test_a_change_whose_end_was_not_seen_is_not_called_refused() -> None:
         pytest.param(ConfChangeV2((ConfChangeSingle(ADD, 9),), context=Context(9).encode()), id="one that was removed"),
     ],
 )
-def test_steps_that_do_not_follow_are_not_done(change: ConfChange | ConfChangeV2) -> None:
+def test_foreign_or_out_of_sequence_conf_change_entries_leave_the_members_unchanged(
+    change: ConfChange | ConfChangeV2,
+) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()

@@ -41,7 +41,7 @@ from pyraft.host.net.limits import Limits
 
 
 @pytest.mark.slow
-def test_groups_share_a_host_and_nothing_else(tmp_path: Path) -> None:
+def test_groups_on_one_host_keep_separate_states(tmp_path: Path) -> None:
     names = ("red", "green", "blue")
 
     async def scenario() -> None:
@@ -77,7 +77,7 @@ def test_a_node_removed_from_one_group_stays_in_the_others(tmp_path: Path) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("founders", [[3], [1, 3]], ids=["joins", "founds"])
-def test_a_node_removed_from_one_group_lets_others_into_the_next(
+def test_node_removed_from_its_only_group_can_share_a_new_group_with_a_former_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, founders: list[int]
 ) -> None:
     monkeypatch.setattr(peers, "_FAREWELL_SECONDS", 0.0)
@@ -95,7 +95,7 @@ def test_a_node_removed_from_one_group_lets_others_into_the_next(
 
 
 @pytest.mark.slow
-def test_who_was_away_when_it_was_removed_learns_of_it(tmp_path: Path) -> None:
+def test_node_removed_while_down_learns_of_its_removal_after_a_restart(tmp_path: Path) -> None:
     """A removed node gets no more entries, so it learns of its removal from a member that it asks for a vote."""
 
     async def scenario() -> None:
@@ -111,7 +111,7 @@ def test_who_was_away_when_it_was_removed_learns_of_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_snapshots_go_through_log_and_network(tmp_path: Path) -> None:
+def test_lagging_follower_catches_up_by_snapshot_over_real_connections(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             await nodes.group(1).read()
@@ -127,7 +127,7 @@ def test_snapshots_go_through_log_and_network(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
+def test_node_in_no_group_can_found_a_group_only_after_add_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, spare=1, limits=Limits(refused_retry_seconds=TICK)) as nodes:
             await nodes.start(4)
@@ -149,7 +149,7 @@ def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True], ids=["cut off", "down"])
-def test_a_node_that_left_one_group_is_heard_in_another_that_it_joined_unseen(restarts: bool) -> None:
+def test_node_removed_from_one_group_is_accepted_by_a_peer_that_missed_it_joining_another(restarts: bool) -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("first")
         for id in hosts.founders:
@@ -190,7 +190,7 @@ def test_a_node_that_left_all_groups_is_refused() -> None:
 
 class TestGroupsComeAndGo:
     @pytest.mark.slow
-    def test_a_group_is_opened_on_a_running_cluster(self, tmp_path: Path) -> None:
+    def test_group_opened_on_a_running_cluster_serves_requests(self, tmp_path: Path) -> None:
 
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
@@ -205,7 +205,7 @@ class TestGroupsComeAndGo:
         run(scenario())
 
     @pytest.mark.slow
-    def test_closed_and_opened_again_it_goes_on(self, tmp_path: Path) -> None:
+    def test_reopened_group_catches_up_with_the_writes_it_missed(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
                 await nodes.group(1).propose(b"before")
@@ -221,7 +221,7 @@ class TestGroupsComeAndGo:
         run(scenario())
 
     @pytest.mark.slow
-    def test_destroyed_it_is_gone_for_ever(self, tmp_path: Path) -> None:
+    def test_destroyed_group_cannot_be_reopened_even_after_a_restart(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
                 await nodes.group(1).change(remove=[3])
@@ -238,7 +238,7 @@ class TestGroupsComeAndGo:
         run(scenario())
 
     @pytest.mark.slow
-    def test_what_it_used_is_given_back(self, tmp_path: Path) -> None:
+    def test_destroyed_groups_leak_no_tasks_file_descriptors_or_futures(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
 
@@ -280,7 +280,7 @@ def test_a_directory_has_one_host_at_a_time(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_who_does_not_wait_for_a_start_leaves_the_directory_free(tmp_path: Path) -> None:
+def test_cancelled_host_open_releases_the_data_directory(tmp_path: Path) -> None:
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, data_dir=tmp_path, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0")
         with pytest.raises(TimeoutError):
@@ -296,7 +296,7 @@ def test_who_does_not_wait_for_a_start_leaves_the_directory_free(tmp_path: Path)
     run(scenario())
 
 
-def test_what_cannot_start_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_host_open_that_fails_to_bind_releases_the_data_directory(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path / "a", size=1) as nodes:
             with pytest.raises(OSError, match="already in use"):
@@ -312,7 +312,7 @@ def test_what_cannot_start_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_host_in_memory_goes_on_from_the_same_log() -> None:
+def test_reopened_host_recovers_its_state_from_the_same_memory_log() -> None:
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK)
         store = MemoryLog(cluster="c", cluster_id="one", node=1)
@@ -328,7 +328,7 @@ def test_a_host_in_memory_goes_on_from_the_same_log() -> None:
     run(scenario())
 
 
-def test_a_log_of_ones_own_needs_a_place_for_snapshots() -> None:
+def test_custom_log_store_without_a_snapshot_store_is_refused() -> None:
     """A log on disk drops the entries that a snapshot covers, so snapshots kept only in memory would lose data."""
 
     class OnDisk:
@@ -373,7 +373,7 @@ def test_a_founder_that_ended_before_its_first_entry_founds_the_group_again() ->
 
 
 @pytest.mark.slow
-def test_threads_share_a_host(tmp_path: Path) -> None:
+def test_blocking_host_serves_calls_from_several_threads(tmp_path: Path) -> None:
     options = HostOptions(
         cluster="c", node=1, data_dir=tmp_path, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK
     )
@@ -442,7 +442,7 @@ def test_calls_from_other_threads_end_while_the_host_is_closed() -> None:
 
 
 @pytest.mark.long
-def test_a_loop_that_was_held_up_takes_messages_before_it_concludes_anything(tmp_path: Path) -> None:
+def test_event_loop_stall_longer_than_the_election_timeout_causes_no_election(tmp_path: Path) -> None:
     """With this many groups and such short timeouts, some follower would campaign if a stalled host handled its overdue
     ticks before its messages.
     """

@@ -28,7 +28,7 @@ from pyraft.host.log.offline import describe
         ("http://[0:0:0:0:0:0:0:1]:9021", "[::1]:9021"),
     ],
 )
-def test_an_address_has_one_spelling(said: str, meant: str) -> None:
+def test_equivalent_addresses_normalize_to_one_spelling(said: str, meant: str) -> None:
     assert normalize_address(said) == meant
 
 
@@ -46,12 +46,12 @@ def test_an_address_has_one_spelling(said: str, meant: str) -> None:
         ("h" * 400 + ":1", "expected an address host:port"),
     ],
 )
-def test_what_nobody_could_reach_is_no_address(said: str, reason: str) -> None:
+def test_normalize_address_refuses_wildcard_and_malformed_addresses(said: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         normalize_address(said)
 
 
-def test_lists_that_mean_the_same_found_the_same_cluster() -> None:
+def test_cluster_id_is_equal_only_for_the_same_name_and_equivalent_founders() -> None:
     founders = {1: "127.0.0.1:1", 2: "127.0.0.1:2", 3: "127.0.0.1:3"}
     same = {3: "http://LOCALHOST:3/", 1: "localhost:1", 2: "127.0.0.1:2"}
     others: list[tuple[str, dict[int, str]]] = [
@@ -98,7 +98,7 @@ def _other_name(nodes: Cluster, _: list[str]) -> dict[str, Any]:
         pytest.param(_other_name, "correct the name of the cluster", id="another name"),
     ],
 )
-def test_a_founder_with_another_list(
+def test_founder_with_another_member_list_or_cluster_name_is_refused(
     prepare: Prepare, reason: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
 
@@ -122,7 +122,7 @@ def test_a_founder_with_another_list(
 
 
 @pytest.mark.slow
-def test_spelling_makes_no_difference(tmp_path: Path) -> None:
+def test_founders_with_differently_spelled_addresses_form_one_cluster(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = Cluster(tmp_path)
         try:
@@ -140,7 +140,9 @@ def test_spelling_makes_no_difference(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_joiner_that_was_started_as_a_founder(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_joiner_started_as_a_founder_is_refused_until_it_is_wiped_and_joins(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", spare=1) as nodes:
             wrong = {**nodes.founders, 4: nodes.addresses[4]}
@@ -172,7 +174,9 @@ def test_a_joiner_that_nobody_has_added_waits_and_says_so(tmp_path: Path, caplog
 
 
 @pytest.mark.slow
-def test_an_emptied_directory_under_a_used_id(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_node_with_an_emptied_directory_is_refused_and_told_to_use_a_new_id(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             assert await nodes.group(3).propose(b"x") == b"1"
@@ -187,7 +191,7 @@ def test_an_emptied_directory_under_a_used_id(tmp_path: Path, caplog: pytest.Log
 
 
 @pytest.mark.slow
-def test_founders_that_are_restarted_with_join_found_nothing_when_they_are_emptied(tmp_path: Path) -> None:
+def test_emptied_founders_restarted_with_join_bootstrap_no_new_cluster(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
 
@@ -213,7 +217,9 @@ def test_founders_that_are_restarted_with_join_found_nothing_when_they_are_empti
 
 
 @pytest.mark.slow
-def test_an_old_copy_of_a_directory(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_old_copy_of_a_data_directory_is_reported_while_the_cluster_keeps_serving(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             await nodes.group(3).propose(b"x")
@@ -234,7 +240,7 @@ def test_an_old_copy_of_a_directory(tmp_path: Path, caplog: pytest.LogCaptureFix
 
 
 @pytest.mark.slow
-def test_a_cluster_founded_again_beside_a_directory_of_the_first(
+def test_emptied_majority_refuses_to_serve_beside_a_node_with_the_original_data(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Both clusters have the same name, node ids and addresses, so only the data directories tell them apart."""

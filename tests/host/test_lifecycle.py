@@ -91,7 +91,7 @@ async def cancel_after(hosts, call, steps):
 
 @pytest.mark.parametrize("cancel", [cancel_at_await, cancel_after])
 @pytest.mark.parametrize("name", ["open_group", "close_group", "destroy_group", "close"])
-def test_a_call_may_be_cancelled_at_any_point(name, cancel):
+def test_open_close_and_destroy_can_be_cancelled_at_any_point(name, cancel):
     outcomes = []
 
     async def scenario(hosts):
@@ -130,7 +130,7 @@ def test_a_call_may_be_cancelled_at_any_point(name, cancel):
 
 
 @pytest.mark.parametrize("end", ["fail", "close", "close_group"])
-def test_a_leader_stops_as_soon_as_its_group_does(end):
+def test_leader_stopped_is_reported_as_soon_as_the_group_closes_or_the_host_fails(end):
     async def scenario():
         async with await Host.open(ALONE) as host:
             group = await host.open_group("main", Notebook(), listener=(events := Events()))
@@ -150,7 +150,7 @@ def test_a_leader_stops_as_soon_as_its_group_does(end):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["close", "close after a failure", "close_group", "destroy_group"])
-def test_closing_waits_for_a_thread_and_says_so_if_that_hangs(end, tmp_path):
+def test_close_waits_for_a_hanging_save_and_names_it_in_the_timeout_error(end, tmp_path):
     async def scenario():
         host = await Host.open(replace(ALONE, data_dir=tmp_path / "data", close_seconds=0.1))
         sums = Hanging(tmp_path / "sums")
@@ -183,7 +183,7 @@ def is_free(address):
     return False
 
 
-def test_a_job_that_has_not_started_is_not_waited_for():
+def test_cancelled_scope_does_not_wait_for_a_thread_job_that_has_not_started():
     """The worker threads may be busy with another group's snapshot for hours."""
 
     async def scenario():
@@ -215,7 +215,7 @@ def test_the_address_has_the_port_that_the_system_chose():
 
 
 @pytest.mark.slow
-def test_closing_does_not_raise_what_answers_another_call():
+def test_close_does_not_raise_the_error_of_a_concurrent_destroy_group():
     async def scenario():
         host = await Host.open(ALONE)
         destroying, closing = await asyncio.gather(host.destroy_group("none"), host.close(), return_exceptions=True)
@@ -224,7 +224,7 @@ def test_closing_does_not_raise_what_answers_another_call():
     run(scenario())
 
 
-def test_a_directory_is_opened_right_after_an_opening_was_cancelled(tmp_path):
+def test_data_directory_can_be_opened_right_after_a_cancelled_host_open(tmp_path):
     async def scenario():
         given = replace(ALONE, founders={1: free_addresses(1)[0]}, data_dir=tmp_path)
         for milliseconds in range(1, 6):
@@ -240,7 +240,7 @@ def test_a_directory_is_opened_right_after_an_opening_was_cancelled(tmp_path):
 
 
 @pytest.mark.slow
-def test_closing_does_not_wait_for_the_rate_of_a_snapshot(tmp_path):
+def test_close_does_not_wait_for_a_rate_limited_snapshot(tmp_path):
     async def scenario():
         began, loop = asyncio.Event(), asyncio.get_running_loop()
         slow = Notebook()
@@ -296,7 +296,7 @@ class Gate:
 
 
 @pytest.mark.slow
-def test_backups_whose_pieces_are_being_read_or_wait_for_a_thread(tmp_path, monkeypatch):
+def test_close_waits_for_running_backup_reads_and_ends_all_backups(tmp_path, monkeypatch):
     async def scenario():
         host = await Host.open(replace(ALONE, data_dir=tmp_path))
         group = await host.open_group("main", Notebook())
@@ -321,7 +321,7 @@ def test_backups_whose_pieces_are_being_read_or_wait_for_a_thread(tmp_path, monk
 
 
 @pytest.mark.slow
-def test_a_snapshot_that_is_arriving(tmp_path, monkeypatch):
+def test_close_waits_for_the_write_of_an_incoming_snapshot(tmp_path, monkeypatch):
     async def scenario():
         first, second = free_addresses(2)
         options = GroupOptions(catch_up_entries=0)
@@ -341,7 +341,7 @@ def test_a_snapshot_that_is_arriving(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_blocking_call_that_outlasts_its_host(tmp_path, monkeypatch):
+def test_blocking_backup_raises_not_served_error_when_host_close_times_out(tmp_path, monkeypatch):
     host = BlockingHost(replace(ALONE, data_dir=tmp_path, close_seconds=0.01))
     group = host.open_group("main", Notebook())
     group.propose(b"x").result(60)

@@ -64,14 +64,14 @@ def deny(monkeypatch, part):
 
 
 @pytest.mark.parametrize("file", ["raft.lock", "raft.mark", "raft.kind"])
-def test_a_denied_log_names_chown(tmp_path, monkeypatch, file):
+def test_permission_error_on_a_log_file_suggests_chown(tmp_path, monkeypatch, file):
     asyncio.run(write_and_snapshot(tmp_path))
     deny(monkeypatch, file)
     with pytest.raises(DataDirectoryError, match="`chown -R`"):
         asyncio.run(write_and_snapshot(tmp_path))
 
 
-def test_a_denied_snapshot_names_chown(tmp_path, monkeypatch, caplog):
+def test_permission_error_on_a_snapshot_suggests_chown(tmp_path, monkeypatch, caplog):
     asyncio.run(write_and_snapshot(tmp_path))
     deny(monkeypatch, "machine")
     with pytest.raises(GroupError, match="`chown -R`") as caught:
@@ -79,7 +79,7 @@ def test_a_denied_snapshot_names_chown(tmp_path, monkeypatch, caplog):
     assert "backup" not in f"{caught.value} {caplog.text}"
 
 
-def test_a_refused_original_hears_of_its_copy(tmp_path, caplog):
+def test_old_copy_refusal_mentions_that_a_copy_may_have_been_started_elsewhere(tmp_path, caplog):
     founders = dict(enumerate(free_addresses(2), 1))
 
     def start(node, name):
@@ -104,7 +104,7 @@ def test_a_refused_original_hears_of_its_copy(tmp_path, caplog):
     assert {"started elsewhere" in line for line in caplog.messages if "old copy" in line} == {True}
 
 
-def test_a_caller_that_hangs_up_is_not_said_to_expect_tls(caplog):
+def test_peer_that_disconnects_before_the_handshake_is_not_logged_as_a_tls_mismatch(caplog):
     async def scenario():
         async with await alone() as host:
             _, writer = await asyncio.open_connection(*host.address.split(":"))
@@ -115,7 +115,7 @@ def test_a_caller_that_hangs_up_is_not_said_to_expect_tls(caplog):
     assert "TLS" not in caplog.text
 
 
-def test_a_client_that_is_turned_away_names_open_files():
+def test_client_that_is_disconnected_at_once_mentions_the_open_files_limit():
     async def scenario():
         async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -126,7 +126,7 @@ def test_a_client_that_is_turned_away_names_open_files():
         asyncio.run(scenario())
 
 
-def test_a_second_start_hears_of_this_process(tmp_path):
+def test_second_start_on_a_directory_says_that_this_process_holds_the_lock(tmp_path):
     async def scenario():
         settings = Settings(cluster="shop", node=1, founders={1: free_addresses(1)[0]}, data_dir=tmp_path)
         async with Service(settings=settings):
@@ -144,7 +144,7 @@ def test_a_host_logs_decimal_ids(caplog):
 
 
 @pytest.mark.parametrize("method", ["apply", "capture"])
-def test_notes_escape_the_name_of_a_group(method):
+def test_exception_notes_escape_a_newline_in_the_group_name(method):
     machine, error = Empty(), ZeroDivisionError()
 
     def fail(*_):

@@ -22,7 +22,7 @@ def heard(events: Events) -> list[tuple[object, ...]]:
     return [("members", sorted(one[-1].ids)) if isinstance(one[-1], Members) else one for one in told]
 
 
-def test_elections_and_transfers_are_told_on_every_node() -> None:
+def test_elections_and_transfers_are_reported_to_the_listener_of_every_node() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -54,7 +54,7 @@ def test_elections_and_transfers_are_told_on_every_node() -> None:
     simulate(scenario())
 
 
-def test_a_leader_has_started_once_it_has_applied_what_was_committed_before() -> None:
+def test_leader_started_fires_after_all_earlier_commits_are_applied() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         old = await cluster.leader()
@@ -71,7 +71,7 @@ def test_a_leader_has_started_once_it_has_applied_what_was_committed_before() ->
     simulate(scenario())
 
 
-def test_members_and_removal_are_told() -> None:
+def test_removed_node_gets_members_changed_for_its_own_removal() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
@@ -86,7 +86,7 @@ def test_members_and_removal_are_told() -> None:
 
 
 @pytest.mark.slow
-def test_snapshots_and_the_end_are_told() -> None:
+def test_listener_is_told_of_made_and_installed_snapshots_and_once_of_closing() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -150,7 +150,7 @@ def test_an_exception_of_a_listener_is_logged_and_changes_nothing(caplog: pytest
     assert "4 are too many" in caplog.text
 
 
-def test_a_listener_may_leave_out_what_it_does_not_need() -> None:
+def test_base_listener_has_a_default_for_every_event() -> None:
     listener = Listener()
     listener.leader_started(1)
     listener.leader_stopped(1)

@@ -39,7 +39,7 @@ def voters(*ids: int, learners: tuple[int, ...] = (), **more: str) -> Goal:
         pytest.param(THREE, Goal(frozenset({1}), version=4), "expected version 5 of the members, got 4", id="too late"),
     ],
 )
-def test_a_goal_that_cannot_be_is_refused(members: Members, goal: Goal, reason: str) -> None:
+def test_invalid_target_membership_is_refused_with_the_reason(members: Members, goal: Goal, reason: str) -> None:
     with pytest.raises(ChangeRefusedError) as told:
         members.with_goal(goal)
     assert reason in str(told.value)
@@ -59,14 +59,14 @@ def test_a_goal_that_cannot_be_is_refused(members: Members, goal: Goal, reason: 
         ),
     ],
 )
-def test_a_wish_leads_to_a_goal(wish: Wish, goal: Goal) -> None:
+def test_requested_change_yields_the_target_voters_learners_and_addresses(wish: Wish, goal: Goal) -> None:
     made = wish.goal_after(THREE)
     assert (made.voters, made.learners, made.addresses, made.version) == (goal.voters, goal.learners, goal.addresses, 5)
     assert wish.is_in(made)
     assert not wish.is_reached(THREE)
 
 
-def test_a_wish_is_added_to_the_goal_under_way() -> None:
+def test_requested_change_is_merged_into_the_pending_target_membership() -> None:
     first = Wish({4: "d:1"}, {}, frozenset({3})).goal_after(THREE)
     second = Wish({}, {5: "e:1"}, frozenset({2})).goal_after(THREE.with_goal(first))
     assert second.voters == {1, 4}
@@ -89,7 +89,7 @@ def test_a_replaced_voter_leaves_only_if_it_is_named_or_has_another_successor(wi
     assert wish.goal_after(replacing).voters == voters
 
 
-def test_a_wish_during_a_joint_configuration_leaves_out_those_who_leave() -> None:
+def test_change_requested_in_a_joint_configuration_omits_the_outgoing_voters() -> None:
     """The joint configuration has no target membership here, because an earlier leader may have abandoned it."""
     goal = Wish({5: "e:1"}, {}, frozenset()).goal_after(LEAVING)
     assert goal.voters == {1, 4, 5}
@@ -106,12 +106,12 @@ def test_a_wish_during_a_joint_configuration_leaves_out_those_who_leave() -> Non
         pytest.param(Wish({}, {3: ""}, frozenset({3})), "3 cannot be", id="learns and leaves"),
     ],
 )
-def test_a_wish_that_makes_no_sense_is_refused(wish: Wish, reason: str) -> None:
+def test_contradictory_change_or_removal_of_a_non_member_is_refused(wish: Wish, reason: str) -> None:
     with pytest.raises(ChangeRefusedError, match=reason):
         wish.goal_after(THREE)
 
 
-def test_a_change_of_members_goes_through_goal_and_configurations() -> None:
+def test_members_track_a_replacement_through_learner_joint_and_final_configurations() -> None:
     goal = voters(1, 2, 4, n4="d:1")
     started = THREE.with_goal(goal)
     assert (started.goal, started.goal_number, started.version) == (goal, 6, 6)
@@ -135,12 +135,12 @@ def test_a_change_of_members_goes_through_goal_and_configurations() -> None:
         assert Members.decode(members.encode(), members.conf_state) == members
 
 
-def test_a_goal_that_holds_already_is_reached_at_once() -> None:
+def test_target_equal_to_the_current_membership_is_reached_at_once() -> None:
     now = THREE.with_goal(voters(1, 2, 3))
     assert (now.goal, now.end_of(6)) == (None, "")
 
 
-def test_a_goal_ends_replaced_or_given_up_and_the_end_is_told() -> None:
+def test_members_record_why_recent_changes_were_replaced_or_abandoned() -> None:
     first = THREE.with_goal(voters(1, 2, 3, 4, n4="d:1"))
     second = first.with_goal(voters(1, 2, 3, 5, n5="e:1"))
     assert first.without_goal(5, "some other goal") is first
@@ -160,7 +160,7 @@ def test_founders_write_the_same_entries_in_whatever_order_they_are_named() -> N
 
 
 @given(st.binary(max_size=60) | st.text(max_size=60).map(str.encode) | st.just(b"[" * 100_000))
-def test_other_bytes_are_read_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_as_context_or_goal_or_are_refused(data: bytes) -> None:
     for kind in (Context, Goal):
         try:
             value = kind.decode(data)
@@ -170,7 +170,7 @@ def test_other_bytes_are_read_or_refused(data: bytes) -> None:
 
 
 @given(st.integers(0, 2**62))
-def test_a_context_survives_the_log(after: int) -> None:
+def test_conf_change_context_round_trips_through_its_encoding(after: int) -> None:
     assert Context.decode(Context(after).encode()) == Context(after)
 
 
@@ -182,7 +182,7 @@ def test_a_context_survives_the_log(after: int) -> None:
     st.none() | st.integers(0, 2**62),
     st.integers(0, 2**40),
 )
-def test_a_goal_survives_the_log(
+def test_target_membership_round_trips_through_its_encoding(
     voters: frozenset[int], learners: frozenset[int], addresses: dict[int, str], version: int | None, patience: int
 ) -> None:
     goal = Goal(voters, learners, addresses, version, patience)

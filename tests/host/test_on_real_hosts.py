@@ -44,7 +44,9 @@ def founded(loop="asyncio", size=3, log="sqlite", machine="plain", has_tls=False
     ],
 )
 @pytest.mark.extended
-def test_each_part_and_each_operation(loop, log, machine, has_tls, blocking_share, operations):
+def test_invariants_hold_across_log_stores_state_machines_and_offline_operations(
+    loop, log, machine, has_tls, blocking_share, operations
+):
     with founded(loop, 3, log, machine, has_tls, blocking_share) as steps:
         steps.call_many(1)
         for seed, operation in enumerate(operations):
@@ -54,14 +56,14 @@ def test_each_part_and_each_operation(loop, log, machine, has_tls, blocking_shar
 
 
 @pytest.mark.long
-def test_drawn_steps():
+def test_invariants_hold_in_a_random_sequence_of_steps():
     run_state_machine_as_test(
         Steps, settings=settings(SETTINGS, derandomize=True, max_examples=1, stateful_step_count=4)
     )
 
 
 @pytest.mark.slow
-def test_the_last_node_may_end_in_the_middle_of_adding_a_node():
+def test_harness_reports_no_violation_if_the_last_node_stops_during_add_node():
     async def add_node():
         await steps.cluster.settle()
         (site,) = steps.cluster.sites()
@@ -122,7 +124,7 @@ def lose_a_write(steps, undo):
         (lose_a_write, "H[13]: "),
     ],
 )
-def test_a_fault_is_noticed(fault, law, monkeypatch):
+def test_harness_detects_planted_leaks_use_after_close_and_lost_writes(fault, law, monkeypatch):
     if "socket" in law or "file" in law:
         if not cluster.open_files():
             pytest.skip("this system does not list open files")

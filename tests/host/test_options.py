@@ -31,7 +31,7 @@ THREE = {1: "a:1", 2: "b:1", 3: "c:1"}
         pytest.param({"join": ["a:1"], "listen": "0.0.0.0:9", "advertise": "http://D:9/"}, "d:9", id="as it says"),
     ],
 )
-def test_where_others_reach_a_node(options: dict[str, Any], address: str) -> None:
+def test_own_address_comes_from_advertise_founders_or_listen(options: dict[str, Any], address: str) -> None:
     assert HostOptions(cluster="x", node=1, **options).own_address() == address
 
 
@@ -95,13 +95,13 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("make", "options", "reason"), REFUSED)
-def test_a_value_that_cannot_work_is_refused(make, options, reason):
+def test_invalid_option_value_is_refused_with_the_reason(make, options, reason):
     with pytest.raises(ValueError, match=reason):
         make(**options)
 
 
 @pytest.mark.parametrize("option", ["max_request_bytes", "batch_bytes"])
-def test_an_entry_fits_into_a_message(option: str) -> None:
+def test_request_or_batch_limit_too_large_for_a_message_is_refused(option: str) -> None:
     """An entry that fits into no message would never be replicated, nor would any entry after it."""
 
     def check(size: int) -> None:
@@ -114,7 +114,7 @@ def test_an_entry_fits_into_a_message(option: str) -> None:
 
 
 @pytest.mark.parametrize("name", [field.name for field in fields(GroupOptions) if field.type in ("int", "float")])
-def test_a_number_that_is_given_as_text_is_named(name):
+def test_numeric_option_given_as_str_raises_a_type_error_that_names_it(name):
     with pytest.raises(TypeError, match=f"^{name} is '1'; expected"):
         GroupOptions(**{name: "1"})
 
@@ -131,7 +131,7 @@ def test_numbers_and_flags_of_options_get_their_declared_types():
     assert Limits(queued_messages=0.5).queued_messages == 1
 
 
-def test_two_hosts_serve_with_such_options():
+def test_hosts_serve_with_options_given_as_other_numeric_types():
     async def test():
         limits = Limits(queued_messages=1e4, queued_bytes=math.inf, message_bytes=9e6, write_seconds=10)
         options = GroupOptions(promise_lease=1, lease_reads=0, catch_up_entries=1e3, request_seconds=30)
@@ -148,7 +148,7 @@ def test_two_hosts_serve_with_such_options():
 
 
 @pytest.mark.slow
-def test_data_dir_is_annotated_as_it_is_taken():
+def test_data_dir_is_annotated_to_accept_a_str_and_becomes_a_path():
     assert isinstance("data", get_type_hints(HostOptions)["data_dir"].__args__[0])
     assert HostOptions(cluster="c", node=1, listen="a:1", data_dir="data").data_dir == Path("data")
 
@@ -193,7 +193,7 @@ def ends():
 
 @pytest.mark.long
 @pytest.mark.parametrize("given", list(ends()))
-def test_the_ends_of_each_range_work(given):
+def test_cluster_serves_with_the_smallest_and_largest_value_of_each_option(given):
     chosen = BASES | {type(given): given}
     options, limits, client_limits = chosen[GroupOptions], chosen[Limits], chosen[ClientLimits]
     if type(given) is Limits:
@@ -235,7 +235,7 @@ def test_the_ends_of_each_range_work(given):
     play(scenario, size=2)
 
 
-def test_a_small_limit_for_requests_leaves_room_for_those_of_the_host():
+def test_max_request_bytes_does_not_limit_registrations_or_membership_changes():
     async def scenario(hosts):
         await hosts.start_all("main", options=GroupOptions(max_request_bytes=1))
         group = hosts.group(1)

@@ -44,7 +44,7 @@ def append(directory: Path, type: EntryType, data: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_one_node_moves_by_itself(tmp_path: Path) -> None:
+def test_peers_learn_the_new_address_of_one_restarted_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
         try:
@@ -62,7 +62,9 @@ def test_one_node_moves_by_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_all_nodes_moved_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_move_lets_a_cluster_restart_with_all_addresses_changed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
 
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
@@ -81,7 +83,9 @@ def test_all_nodes_moved_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[s
 
 
 @pytest.mark.long
-def test_a_lost_quorum(tmp_path: Path, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture) -> None:
+def test_recover_makes_a_survivor_the_only_voter_and_old_members_are_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
         directory = str(tmp_path / "2")
@@ -106,7 +110,7 @@ def test_a_lost_quorum(tmp_path: Path, capsys: pytest.CaptureFixture[str], caplo
 
 
 @pytest.mark.slow
-def test_recovering_in_the_middle_of_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recover_abandons_a_pending_membership_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The page size is one byte, so that `recover` reads the log in several parts."""
     monkeypatch.setattr(recovery, "_PAGE_BYTES", 1)
 
@@ -128,7 +132,7 @@ def test_recovering_in_the_middle_of_a_change(tmp_path: Path, monkeypatch: pytes
 
 
 @pytest.mark.slow
-def test_who_was_about_to_leave_cannot_decide_alone(tmp_path: Path) -> None:
+def test_recover_refuses_a_node_that_is_about_to_leave_the_group(tmp_path: Path) -> None:
     """A recovered node that then left its group could not be added again, and the last copy of the log would be
     useless.
     """
@@ -149,7 +153,7 @@ def test_who_was_about_to_leave_cannot_decide_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_who_stays_while_another_is_replaced_can_decide_alone(tmp_path: Path) -> None:
+def test_recover_succeeds_on_a_node_that_stays_in_a_joint_configuration(tmp_path: Path) -> None:
     """Node 2 leaves with the joint configuration, so `recover` must not remove it a second time."""
 
     async def scenario() -> None:
@@ -173,7 +177,7 @@ def test_who_stays_while_another_is_replaced_can_decide_alone(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_who_is_alone_already_needs_no_recovery(tmp_path: Path) -> None:
+def test_recover_skips_a_group_whose_only_voter_is_this_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         await stopped(tmp_path, size=1)
         done: list[Recovered] = recover(tmp_path / "1")
@@ -183,7 +187,7 @@ def test_who_is_alone_already_needs_no_recovery(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_show_says_what_is_there(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_prints_the_node_its_peers_and_its_groups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
         await stopped(tmp_path)
 
@@ -206,7 +210,7 @@ def test_show_says_what_is_there(tmp_path: Path, capsys: pytest.CaptureFixture[s
     ],
     ids=["no directory", "a stranger", "an address that is none", "an id that is none"],
 )
-def test_mistakes_change_nothing(
+def test_show_and_move_with_invalid_arguments_fail_and_change_nothing(
     arguments: list[str], reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def scenario() -> None:
@@ -220,7 +224,7 @@ def test_mistakes_change_nothing(
     assert not (tmp_path / "nowhere").exists()
 
 
-def test_a_node_that_runs_is_left_alone(tmp_path: Path) -> None:
+def test_show_and_move_refuse_the_directory_of_a_running_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = Cluster(tmp_path, 1)
         try:

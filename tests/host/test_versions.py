@@ -53,7 +53,7 @@ async def start(hosts, id, newest):
     return await hosts.on(id, host.open_group("main", Counter(newest)))
 
 
-def test_a_version_is_in_force_once_all_know_it_and_until_then_a_node_can_go_back():
+def test_upgrade_needs_all_members_to_support_the_version_and_allows_downgrades_before():
     async def scenario(hosts):
         group, _, _ = [await start(hosts, id, newest) for id, newest in ((1, 2), (2, 2), (3, 1))]
         await hosts.propose(1, b"5")
@@ -74,7 +74,7 @@ def test_a_version_is_in_force_once_all_know_it_and_until_then_a_node_can_go_bac
 
 
 @pytest.mark.parametrize("what", ["an upgrade to", "a snapshot of"])
-def test_an_older_program_stops_and_says_why(what, caplog):
+def test_older_program_refuses_an_upgraded_log_or_snapshot_and_names_the_version(what, caplog):
     async def scenario(hosts):
         group = await start(hosts, 1, 2)
         await hosts.on(1, group.upgrade())
@@ -92,7 +92,7 @@ def test_an_older_program_stops_and_says_why(what, caplog):
 
 @pytest.mark.parametrize("idle_ticks", [20, 0])
 @pytest.mark.parametrize("value", [0, 1])
-def test_a_quiet_group_compares_digests(idle_ticks, value):
+def test_idle_group_detects_a_diverged_replica_by_its_digest(idle_ticks, value):
     async def scenario(hosts):
         machines = {id: Counter(1) for id in (1, 2, 3)}
         machines[3].value = value
@@ -125,13 +125,13 @@ def test_a_client_cannot_raise_the_version():
 
 
 @pytest.mark.parametrize("tail", [b"", b"\0", b"\0\2", b"\1" * 9])
-def test_what_only_begins_like_an_upgrade_is_none(tail):
+def test_upgrade_prefix_with_a_malformed_version_is_not_an_upgrade_request(tail):
     versions = Versions(300)
     assert versions.requested(versions.prefix + tail) is None
     assert versions.requested(versions.request(300)) == 300
 
 
-def test_a_member_hears_of_a_joiner_until_it_is_added():
+def test_watch_joiners_reports_a_joiner_until_it_is_added():
     async def scenario(hosts):
         asked = []
         (await hosts.start(1, "main")).watch_joiners(lambda *joiner: asked.append(joiner))

@@ -59,7 +59,7 @@ async def has_both_writes(directory):
 
 @pytest.mark.parametrize("log", ["segments", "sqlite", "rocksdb"])
 @pytest.mark.parametrize("leaves_during_the_start", [False, True])
-def test_a_host_keeps_its_log_and_snapshots_in_the_first_directory(home, log, leaves_during_the_start):
+def test_host_keeps_its_log_and_snapshots_in_the_original_directory_after_chdir(home, log, leaves_during_the_start):
     if log == "rocksdb":
         pytest.importorskip("rocksdict")
 
@@ -77,7 +77,7 @@ def test_a_host_keeps_its_log_and_snapshots_in_the_first_directory(home, log, le
     assert os.listdir(home) == ["data"]
 
 
-def test_leading_dots_outlive_the_first_directory_and_later_ones_follow_a_link(home, tmp_path):
+def test_data_dir_with_dot_dot_follows_symlinks_and_survives_removal_of_the_old_cwd(home, tmp_path):
     (tmp_path / "volume/inner").mkdir(parents=True)
     (tmp_path / "link").symlink_to("volume/inner")
 
@@ -104,7 +104,7 @@ def test_rocksdb_opens_below_a_name_that_is_not_utf_8(home):
 
 
 @pytest.mark.parametrize("kind", KINDS.values())
-def test_durable_machines_capture_and_install_in_the_first_directory(home, kind):
+def test_durable_machines_capture_and_install_in_the_original_directory_after_chdir(home, kind):
     async def scenario(original, restored):
         async with await open_host("data") as host:
             group = await host.open_group("sums", original)
@@ -119,7 +119,7 @@ def test_durable_machines_capture_and_install_in_the_first_directory(home, kind)
         run(scenario(original, restored))
 
 
-def test_a_backup_set_and_its_restore_end_where_they_began(home):
+def test_save_all_and_restore_all_keep_their_relative_paths_across_chdir(home):
     async def scenario():
         async with await open_host("data") as host:
             await write_around_a_snapshot(host)
@@ -133,7 +133,7 @@ def test_a_backup_set_and_its_restore_end_where_they_began(home):
 
 
 @pytest.mark.parametrize("move", [leave, rename])
-def test_an_admin_port_rereads_its_token_and_certificates(home, tmp_path, move):
+def test_admin_port_rereads_its_token_and_certificates_after_chdir_or_rename(home, tmp_path, move):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     tls = files(Path(), "node-1", trustme.CA())
     Path("token").write_text("old" * 12)
@@ -157,7 +157,7 @@ def test_an_admin_port_rereads_its_token_and_certificates(home, tmp_path, move):
 
 
 @pytest.mark.parametrize("move", [leave, rename])
-def test_a_recording_makes_and_deletes_its_segments_in_one_place(home, move):
+def test_recording_rotates_its_segments_in_one_directory_after_chdir_or_rename(home, move):
     def record():
         for _ in range(2000):
             node.tick()
@@ -176,7 +176,7 @@ def test_a_recording_makes_and_deletes_its_segments_in_one_place(home, move):
 
 
 @pytest.mark.parametrize(("method", "verify"), [("backup", backup.verify), ("backup_all", backup.verify_all)])
-def test_an_admin_clients_backup_ends_where_it_began(home, method, verify):
+def test_admin_client_backup_keeps_its_relative_path_across_chdir(home, method, verify):
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
     async def scenario():

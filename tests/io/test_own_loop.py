@@ -107,7 +107,7 @@ def with_aio():
 
 @pytest.mark.long
 @pytest.mark.parametrize("program", [with_raw_node, with_aio], ids=["RawNode", "aio"])
-def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(program, tmp_path):
+def test_acknowledged_writes_survive_killing_all_nodes_under_load(program, tmp_path):
     base = free_ports(20)[0]
     (tmp_path / "node.py").write_text(at(program(), base).replace("tick_seconds=0.1", "tick_seconds=0.04"))
     ports, nodes, acknowledged, stop = [base + 11, base + 12, base + 13], [], [], Event()

@@ -45,7 +45,7 @@ async def status(url, **headers):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ALL)
-def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, name):
+def test_unauthenticated_connections_are_capped_and_evict_no_authenticated_one(tmp_path, name):
     """The unauthenticated connections send nothing, begin a TLS handshake, or stay open after a refused request."""
     refused = b"GET /-/status HTTP/1.1\r\nHost: other.example\r\n\r\n"
     sayings = [b"", b"\x16\x03\x01"] if name in WITH_TLS else [b"", refused]
@@ -69,7 +69,7 @@ def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, nam
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["admin, TLS", "raftexample, TLS"])
-def test_neither_a_handshake_nor_a_health_check_makes_a_caller_known(tmp_path, name):
+def test_connections_that_only_did_a_health_check_are_capped_as_unauthenticated(tmp_path, name):
     """Half of the clients make the server close the connection, and then never finish the TLS shutdown."""
 
     async def scenario():
@@ -93,7 +93,7 @@ def test_neither_a_handshake_nor_a_health_check_makes_a_caller_known(tmp_path, n
 
 
 @pytest.mark.long
-def test_whoever_does_not_finish_a_handshake_is_hung_up_on(tmp_path):
+def test_a_connection_that_does_not_finish_its_tls_handshake_is_closed(tmp_path):
     """All ports are tested concurrently, because each waits for the real TLS handshake timeout."""
 
     async def check(name):
@@ -115,7 +115,7 @@ def test_whoever_does_not_finish_a_handshake_is_hung_up_on(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", HTTP)
-def test_whoever_does_not_finish_a_request_is_hung_up_on(tmp_path, name, monkeypatch):
+def test_a_connection_that_does_not_finish_its_http_request_is_closed(tmp_path, name, monkeypatch):
     add = HttpPort.add
 
     def add_long_ago(self, connection, transport):
@@ -160,7 +160,7 @@ def test_a_forked_child_has_none_of_the_sockets(tmp_path, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", HTTP)
-def test_without_tokens_the_names_of_other_sites_are_refused(tmp_path, name):
+def test_without_tokens_a_foreign_host_or_origin_header_is_refused(tmp_path, name):
     async def scenario():
         async with opened(name, tmp_path, has_tokens=False) as port:
             assert await status(port.url, Host="other.example") == 421
@@ -172,7 +172,7 @@ def test_without_tokens_the_names_of_other_sites_are_refused(tmp_path, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["admin", "raftexample"])
-def test_a_token_that_has_left_its_file_counts_no_more(tmp_path, name):
+def test_a_token_removed_from_its_file_is_refused_on_an_open_connection(tmp_path, name):
     async def scenario():
         async with opened(name, tmp_path) as port:
             (tmp_path / "tokens").write_text(f"me admin new-{TOKEN}")

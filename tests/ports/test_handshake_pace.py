@@ -63,7 +63,7 @@ async def until_closed(end):
             pass
 
 
-def test_a_burst_is_answered_four_at_a_time(run):
+def test_at_most_four_tls_handshakes_begin_per_event_loop_iteration(run):
     async def scenario():
         async with connected(50) as (_, ends, begun):
             for end in ends[:5]:  # These are reset, and the next five stay silent.
@@ -89,7 +89,7 @@ def test_a_silent_connection_is_closed(run, caplog):
 
 
 @pytest.mark.parametrize("iterations", range(6))
-def test_closing_ends_the_connections_that_wait(run, iterations):
+def test_closing_the_server_closes_connections_that_wait_for_their_handshake(run, iterations):
     async def scenario():
         async with connected(30) as (server, ends, _):
             greet(ends[5:])

@@ -136,7 +136,7 @@ async def connect_without_token(stack, port):
         pytest.param(1024, 512, 100, HANDSHAKES, id="few free slots"),
     ],
 )
-def test_silent_connections_get_the_free_slots_only_under_the_usual_limit(
+def test_pending_handshakes_use_free_connection_slots_only_from_a_file_limit_of_1024(
     tmp_path, monkeypatch, limit, cap, strangers, kept
 ):
     monkeypatch.setattr(http_port, "_MAX_HANDSHAKES", cap)
@@ -155,7 +155,7 @@ def test_silent_connections_get_the_free_slots_only_under_the_usual_limit(
 
 
 @pytest.mark.slow
-def test_further_handshakes_give_way_when_descriptors_run_short(tmp_path):
+def test_the_oldest_pending_handshakes_are_dropped_when_descriptors_run_short(tmp_path):
     async def scenario():
         async with opened("admin, TLS", tmp_path) as port:
             with soft_limit(1024), ExitStack() as stack:
@@ -171,7 +171,7 @@ def test_further_handshakes_give_way_when_descriptors_run_short(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["client", "client, TLS", "raftexample", "raftexample, TLS", "shardkv page"])
-def test_a_client_port_leaves_the_last_descriptors_to_the_log(tmp_path, caplog, name):
+def test_a_client_port_refuses_new_connections_when_few_descriptors_remain(tmp_path, caplog, name):
     async def scenario():
         async with opened(name, tmp_path) as port:
             with ExitStack() as stack:
@@ -189,7 +189,7 @@ def test_a_client_port_leaves_the_last_descriptors_to_the_log(tmp_path, caplog, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["node", "admin"])
-def test_nodes_and_operators_may_use_the_last_descriptors(tmp_path, name):
+def test_node_and_admin_ports_accept_connections_when_few_descriptors_remain(tmp_path, name):
     async def scenario():
         async with opened(name, tmp_path) as port:
             with ExitStack() as stack:
@@ -228,7 +228,7 @@ class Notes(SqliteStateMachine):
         return b""
 
 
-def test_a_database_that_cannot_be_opened_names_the_limit_only_if_that_is_near(tmp_path):
+def test_a_sqlite_open_error_mentions_ulimit_only_when_descriptors_run_short(tmp_path):
     class Attaching(Notes):
         def set_up_connection(self, connection):
             connection.execute("ATTACH ? AS other", [str(tmp_path / "missing" / "other.db")])
@@ -248,7 +248,7 @@ def test_a_database_that_cannot_be_opened_names_the_limit_only_if_that_is_near(t
     assert all("ulimit -n" in text for text in texts)
 
 
-def test_the_limit_is_raised_but_never_lowered():
+def test_raise_open_files_limit_raises_the_soft_limit_and_never_lowers_it():
     with soft_limit(256):
         raise_open_files_limit()
         assert resource.getrlimit(resource.RLIMIT_NOFILE) == (1024, HARD)

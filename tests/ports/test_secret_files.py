@@ -35,7 +35,9 @@ def warnings(caplog):
         pytest.param(0o440, True, "used", id="systemd"),
     ],
 )
-def test_the_rule(tmp_path, monkeypatch, caplog, use, mode, is_read_only, outcome):
+def test_permissions_decide_whether_a_secret_file_is_used_warned_about_or_refused(
+    tmp_path, monkeypatch, caplog, use, mode, is_read_only, outcome
+):
     path = tmp_path / "token"
     write_secret(path, OLD.encode())
     path.chmod(mode)
@@ -49,7 +51,7 @@ def test_the_rule(tmp_path, monkeypatch, caplog, use, mode, is_read_only, outcom
     assert ["chmod 600" in line for line in warnings(caplog)] == [True] * (outcome == "warned")
 
 
-def test_the_chmod_of_a_refusal_can_be_pasted(tmp_path):
+def test_the_chmod_command_in_the_error_is_shell_quoted(tmp_path):
     path = tmp_path / "Ann's token"
     path.touch()
     path.chmod(0o666)
@@ -58,7 +60,7 @@ def test_the_chmod_of_a_refusal_can_be_pasted(tmp_path):
     assert shlex.split(str(caught.value).rpartition(": ")[2]) == ["chmod", "600", str(path)]
 
 
-def test_a_token_follows_the_links_that_kubernetes_swaps(tmp_path):
+def test_a_token_file_is_reread_after_a_kubernetes_symlink_swap(tmp_path):
     def mount(token):
         (tmp_path / token).mkdir()
         (tmp_path / token / "token").write_text(f"{token}\n")
@@ -98,7 +100,7 @@ def test_a_token_follows_the_links_that_kubernetes_swaps(tmp_path):
         pytest.param(lambda path: path.chmod(0o666), id="open to all"),
     ],
 )
-def test_no_token_counts_while_its_file_cannot_be_used(tmp_path, caplog, line, damage):
+def test_no_token_is_accepted_while_the_token_file_is_unusable(tmp_path, caplog, line, damage):
     path = tmp_path / "token"
     write_secret(path, line.format(OLD).encode())
     tokens = TokenFile(path, is_single=line == "{}")
@@ -126,7 +128,7 @@ def test_a_mistake_in_one_line_neither_keeps_a_revoked_token_nor_locks_out_the_o
     assert NEW not in said
 
 
-def test_a_pipe_is_read_once():
+def test_a_token_read_from_a_pipe_stays_valid_after_the_pipe_closes():
     reading, writing = os.pipe()
     os.write(writing, OLD.encode())
     os.close(writing)
@@ -143,7 +145,7 @@ def test_a_huge_file_is_refused(tmp_path, read):
         read(tmp_path / "huge")
 
 
-def test_the_logger_keeps_its_name(tmp_path, caplog):
+def test_permission_warnings_use_the_logger_pyraft_secret_files(tmp_path, caplog):
     write_secret(tmp_path / "token", OLD.encode())
     (tmp_path / "token").chmod(0o644)
     read_secret(tmp_path / "token")

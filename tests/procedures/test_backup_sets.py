@@ -68,7 +68,7 @@ def test_a_damaged_set_is_refused_before_anything_is_written(reason, sets, tmp_p
     assert not (tmp_path / "new").exists()
 
 
-def test_a_set_without_a_list_is_restored_on_request(sets, tmp_path):
+def test_set_without_contents_json_is_restored_with_the_unlisted_flag(sets, tmp_path):
     here = shutil.copytree(sets / "monday", tmp_path / "set")
     (here / "contents.json").unlink()
     assert "groups may be missing: 3 groups" in succeed(["pyraft", "verify", str(here), "--unlisted"])
@@ -78,7 +78,7 @@ def test_a_set_without_a_list_is_restored_on_request(sets, tmp_path):
 
 
 @pytest.mark.slow
-def test_groups_keep_their_voters_on_request(sets, tmp_path):
+def test_restore_with_keep_voters_preserves_the_voters_of_each_group(sets, tmp_path):
     assert "had the voter 2" in run(restoring(sets / "monday", tmp_path / "data-1", "--keep-voters")).text
     steps = []
 
@@ -98,7 +98,7 @@ def test_groups_keep_their_voters_on_request(sets, tmp_path):
     assert steps == [(done, 6) for done in range(1, 7)] * 2
 
 
-def test_founders_of_different_backups_are_of_different_clusters(sets, tmp_path):
+def test_nodes_restored_from_different_backups_get_different_cluster_ids(sets, tmp_path):
     async def scenario(cluster):
         cluster.plan(dict.fromkeys(LAYOUT, (1, 2)))
         for id, day in ((1, "monday"), (2, "tuesday")):
@@ -133,7 +133,7 @@ def test_a_backup_replaces_the_one_before_only_when_it_is_complete(sets, tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("log", [LOGS[0], *(pytest.param(log, marks=pytest.mark.long) for log in LOGS[1:])])
-def test_no_node_starts_on_a_part_of_a_restore(log, sets, tmp_path):
+def test_node_refuses_to_start_on_an_unfinished_restore(log, sets, tmp_path):
     directory, images = tmp_path / "new", {}
 
     def look(count):

@@ -36,7 +36,7 @@ async def backed_up(cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("log", "machine"), list(zip(LOGS, MACHINES, strict=True)))
-def test_a_member_that_lags_catches_up_first(log, machine, tmp_path):
+def test_backup_from_a_lagging_member_has_all_acknowledged_writes(log, machine, tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
         await asyncio.sleep(1)
@@ -68,7 +68,7 @@ def test_a_stale_backup_is_made_only_when_asked_for(tmp_path):
 
 
 @pytest.mark.slow
-def test_nodes_that_are_no_members(tmp_path):
+def test_unjoined_node_refuses_a_backup_and_a_removed_node_gives_only_a_stale_one(tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
         await cluster.start(cluster.add_node(["g"]))
@@ -85,7 +85,7 @@ def test_nodes_that_are_no_members(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_blocking_group(tmp_path):
+def test_blocking_group_streams_a_valid_backup_until_its_host_closes(tmp_path):
     founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
     options = [HostOptions(cluster="c", node=id, founders=founders, tick_seconds=0.02) for id in founders]
     patient = GroupOptions(request_seconds=60)
@@ -129,14 +129,14 @@ def test_a_restore_that_refuses_makes_no_directory(arguments, reason, tmp_path):
 
 
 @pytest.mark.parametrize("log", LOGS)
-def test_a_restore_into_the_directory_of_that_node_counts_as_no_start(log, tmp_path):
+def test_restore_into_a_nodes_used_directory_is_refused_and_changes_no_record(log, tmp_path):
     simulate(backed_up, tmp_path, log=log)
     directory = tmp_path / "data-1"
     words = ["pyraft", "restore", str(tmp_path / "backup"), str(directory), "--log", log, "--name", "shop"]
     refuse([*words, "--node", "1", "1=10.0.0.1:9021"], directory, "holds groups already")
 
 
-def test_each_restore_of_a_template_is_a_cluster_of_its_own(tmp_path):
+def test_each_restore_without_node_ids_gets_a_new_cluster_id(tmp_path):
     simulate(backed_up, tmp_path)
     for name in ("first", "second"):
         restore(tmp_path / "backup", tmp_path / name, cluster="new", node="a:1", founders=["b:1", "a:1"])
@@ -145,7 +145,7 @@ def test_each_restore_of_a_template_is_a_cluster_of_its_own(tmp_path):
     assert list(first.groups[0].members.voters) == [first.identity.node]
 
 
-def test_values_as_people_type_them(tmp_path, monkeypatch):
+def test_restore_accepts_arguments_with_tildes_quotes_spaces_and_mixed_case(tmp_path, monkeypatch):
     simulate(backed_up, tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)
@@ -155,7 +155,7 @@ def test_values_as_people_type_them(tmp_path, monkeypatch):
     assert "voters 1, 2, 3" in text
 
 
-def test_a_migration_leaves_the_operators_files(tmp_path):
+def test_migrate_log_keeps_unrelated_files_in_the_data_directory(tmp_path):
     simulate(backed_up, tmp_path)
     directory = tmp_path / "data-1"
     own = [directory / "raft.db.bak", directory / "raft.segments.tar"]

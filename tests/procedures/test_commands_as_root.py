@@ -34,7 +34,7 @@ def restore_into(directory, volume):
 
 
 @pytest.mark.parametrize("place", [".", "new/node"])
-def test_the_files_go_to_the_owner_of_the_volume(volume, place):
+def test_files_written_by_root_belong_to_the_owner_of_the_volume(volume, place):
     directory = str(volume / place)
     restore_into(directory, volume)
     assert owners(volume) == {USER}
@@ -49,7 +49,7 @@ def test_the_files_go_to_the_owner_of_the_volume(volume, place):
         assert owners(volume) == {USER}, command
 
 
-def test_what_is_linked_from_elsewhere_stays_roots(volume, tmp_path):
+def test_restore_does_not_change_the_owner_of_files_linked_from_outside_the_volume(volume, tmp_path):
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
     for name in ("soft", "hard"):

@@ -57,7 +57,7 @@ def append(directory, *, terms=(0,), change=(), is_committed=False):
 
 @pytest.mark.long
 @pytest.mark.parametrize("log", LOGS)
-def test_the_term_of_the_last_entry_decides(log, tmp_path):
+def test_survivor_with_the_highest_last_term_is_chosen_over_a_longer_log(log, tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3, 4, 5]})
         await lead(cluster, 1, "g")
@@ -102,7 +102,7 @@ def test_a_log_that_lacks_a_committed_entry_is_not_chosen(tmp_path):
 
 
 @pytest.mark.long
-def test_each_group_has_its_own_survivor(tmp_path):
+def test_best_survivor_is_chosen_separately_for_each_group(tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3, 4, 5], "b": [1, 2, 3, 4, 5], "c": [1, 2, 3]})
         for away, name in ((2, "a"), (1, "b")):
@@ -146,7 +146,7 @@ def test_a_group_that_has_its_quorum_is_left_alone(log, machine, tmp_path):
 
 
 @pytest.mark.long
-def test_an_old_member_hears_that_it_is_none_and_keeps_its_other_groups(tmp_path):
+def test_member_dropped_by_a_recovery_gets_removed_error_and_keeps_its_other_groups(tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3, 4], "b": [1, 2]})
         await stop_all(cluster)
@@ -191,7 +191,7 @@ def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(
 @pytest.mark.long
 @pytest.mark.parametrize("groups", [None, ["g"]])
 @pytest.mark.parametrize("remove", [[2, 3], [1, 2, 3]])
-def test_a_goal_that_has_not_begun_is_given_up(groups, remove, tmp_path):
+def test_recovery_cancels_a_membership_change_that_has_not_begun(groups, remove, tmp_path):
     """The target membership names no node that the recovery removes, so only the recovery can cancel the change."""
 
     async def scenario(cluster):
@@ -213,7 +213,7 @@ def test_a_goal_that_has_not_begun_is_given_up(groups, remove, tmp_path):
 
 
 @pytest.mark.parametrize("groups", [None, ["g"]])
-def test_a_removal_that_is_not_known_to_be_committed_is_committed(groups, tmp_path):
+def test_recovery_commits_a_pending_removal_of_the_other_voter(groups, tmp_path):
     """Node 1's last entry removes node 2. Until that entry is committed, node 1 still needs the vote of node 2."""
 
     async def scenario(cluster):
@@ -253,7 +253,7 @@ def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_
 
 
 @pytest.mark.long
-def test_a_survivor_whose_snapshot_is_damaged_fetches_the_state_first(tmp_path):
+def test_survivor_with_a_damaged_snapshot_is_refused_until_it_fetches_one_from_a_peer(tmp_path):
     """After a recovery, no other member would be left to send the survivor an intact snapshot."""
 
     async def scenario(cluster):
@@ -278,7 +278,7 @@ def test_a_survivor_whose_snapshot_is_damaged_fetches_the_state_first(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("log", LOGS)
-def test_looking_changes_no_byte(log, tmp_path):
+def test_show_and_unconfirmed_recover_change_no_file(log, tmp_path):
     async def scenario(cluster):
         await cluster.found({"line\nend \x1b[0m": [1, 2]})
         cluster.kill(1, 2)
@@ -330,7 +330,7 @@ def test_the_old_quorum_that_returns_stops_serving(seconds, tmp_path):
 
 
 @pytest.mark.long
-def test_recovering_a_removed_node_does_not_say_done_and_names_the_new_id_that_works(tmp_path, capsys):
+def test_recovering_a_removed_node_advises_a_new_id_and_succeeds_with_one(tmp_path, capsys):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
         await stop_all(cluster)

@@ -107,7 +107,7 @@ def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
 
 
 @pytest.mark.slow
-def test_moves_and_a_leaving_group_are_settled(tmp_path, capsys):
+def test_backup_taken_while_a_group_leaves_restores_balanced_with_no_pending_moves(tmp_path, capsys):
     file = tmp_path / "store.backup"
 
     async def scenario(cluster):
@@ -145,7 +145,7 @@ async def type_in(words):
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_processes_under_load_while_a_group_joins(tmp_path):
+def test_backup_under_load_while_a_group_joins_restores_all_earlier_writes(tmp_path):
     """Set SHARDKV_TEST_STATE=rocksdb to run the nodes with another state backend than SQLite."""
     backup, verify, restore_line = commands("examples/shardkv/manual.md", "Back up and verify", "Restore node 1")
     file, options = tmp_path / "store.backup", ["--state", os.environ.get("SHARDKV_TEST_STATE", "sqlite")]

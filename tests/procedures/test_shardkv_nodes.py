@@ -81,7 +81,7 @@ async def add(routes):
 
 
 @pytest.mark.long
-def test_all_founders_are_replaced(tmp_path):
+def test_store_keeps_its_data_and_clients_when_all_initial_nodes_are_replaced(tmp_path):
     (replace,) = commands("examples/shardkv/manual.md", "Replace node 1")
 
     async def scenario(cluster):
@@ -148,7 +148,7 @@ def test_a_founder_that_has_lost_its_disk_is_down_and_is_replaced_at_its_address
 
 
 @pytest.mark.long
-def test_leaders_are_spread_and_a_replica_keeps_its_kind(tmp_path, caplog):
+def test_leaders_are_spread_and_a_replica_keeps_its_state_backend_after_a_restart(tmp_path, caplog):
     async def scenario(cluster):
         cluster.kinds[3] = OTHER
         await cluster.found_store(3, "1,2,3", "1,2,3", "1,2,3")
@@ -187,7 +187,7 @@ def test_a_full_disk_refuses_writes_and_loses_nothing(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_balancing_gives_no_group_to_a_node_whose_disk_is_full(tmp_path, monkeypatch):
+def test_leader_balancing_skips_a_node_whose_disk_is_full(tmp_path, monkeypatch):
     async def scenario(cluster):
         await cluster.found_store(3, "1,2,3", "1,2,3", "1,2,3")
         cluster.kill(3)
@@ -207,7 +207,7 @@ def test_balancing_gives_no_group_to_a_node_whose_disk_is_full(tmp_path, monkeyp
 
 
 @pytest.mark.long
-def test_a_change_that_cannot_end_after_a_recovery_says_why_once(tmp_path, caplog):
+def test_membership_change_blocked_by_a_recovery_logs_its_reason_once(tmp_path, caplog):
     async def scenario(cluster):
         await cluster.found_store(4, "1,2,3")
         await asyncio.sleep(1)
@@ -228,7 +228,7 @@ def test_a_change_that_cannot_end_after_a_recovery_says_why_once(tmp_path, caplo
 
 
 @pytest.mark.long
-def test_a_node_is_not_ready_while_it_lacks_a_state(tmp_path):
+def test_node_is_not_ready_while_the_state_of_a_shard_is_missing(tmp_path):
     async def scenario(cluster):
         await cluster.found_store(3, "1")
         assert (await cluster.count(), await cluster.count(), cluster.opened[1].why_not_ready()) == ({2}, {3}, "")

@@ -63,7 +63,7 @@ class Shards(Deployment):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lagging", [4, pytest.param(5, marks=pytest.mark.long)])
-def test_a_shard_group(lagging, tmp_path):
+def test_shard_group_that_lost_its_quorum_is_recovered_with_all_writes(lagging, tmp_path):
     show, recover, members, wait = commands(*RECOVERY)
 
     async def scenario(cluster):
@@ -94,7 +94,7 @@ def test_a_shard_group(lagging, tmp_path):
 
 
 @pytest.mark.long
-def test_the_meta_group(tmp_path):
+def test_store_serves_and_changes_members_after_its_meta_group_is_recovered(tmp_path):
     _, recover, members, wait = commands(*RECOVERY)
 
     async def scenario(cluster):

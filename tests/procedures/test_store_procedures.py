@@ -148,7 +148,7 @@ def back_up_and_restore(terminal, writer):
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STORE_SEEDS", "1"))))
-def test_no_section_loses_a_write(seed, tmp_path):
+def test_no_procedure_of_the_operating_guide_loses_a_write(seed, tmp_path):
     by_heading = groupby(blocks_of(PAGE, "sh"), lambda block: block.heading)
     start, *sections, recovery = ([block.code for block in blocks] for _, blocks in by_heading)
     with closing(Terminal(tmp_path, Random(seed))) as terminal:

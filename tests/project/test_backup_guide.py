@@ -22,7 +22,7 @@ COUNTS = re.compile(r"index \d+, \d+ bytes")
 
 
 @pytest.mark.long
-def test_the_commands_do_what_the_guide_says(tmp_path: Path) -> None:
+def test_backup_commands_print_the_output_shown_in_the_guide(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     (tmp_path / "sums.py").write_text(code_of(GUIDE, "sums.py").replace("127.0.0.1:9021", address))
     blocks = [block for block in blocks_of(GUIDE, "console") if block.heading != RESTORE_HEADING]

@@ -263,7 +263,7 @@ def kill_for(bank, load, seconds):
 
 
 @pytest.mark.long
-def test_the_sum_never_differs_under_kills_and_a_deploy(bank):
+def test_total_balance_is_constant_under_kills_and_a_rolling_deploy(bank):
     bank.start_all()
     for name in ACCOUNTS:
         bank.insist(1, f"/open/{name}/{BALANCE}")

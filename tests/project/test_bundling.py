@@ -56,7 +56,7 @@ def hooks():
     return {path.stem.removeprefix("hook-"): runpy.run_path(str(path)) for path in Path(folder).glob("hook-*.py")}
 
 
-def test_the_modules_and_files_that_the_hooks_name_exist():
+def test_modules_and_files_named_by_the_pyinstaller_hooks_exist():
     found = hooks()
     assert found
     for module, hook in found.items():
@@ -72,7 +72,7 @@ def is_current(name):
     return spec is not None and spec.has_location and spec.name == name
 
 
-def test_the_hook_names_the_library_that_the_build_compiles(monkeypatch):
+def test_pyinstaller_hook_names_the_shared_library_that_mypyc_builds(monkeypatch):
     monkeypatch.setattr("pyraft.COMPILED", True)
     (library,) = hooks()["raftpb"]["hiddenimports"]
     assert f'group_name="{library.removesuffix("__mypyc")}"' in (ROOT / "setup.py").read_text(encoding="utf-8")
@@ -111,16 +111,16 @@ def pure(tmp_path_factory):
 @pytest.mark.extended
 @pytest.mark.posix
 class TestBundles:
-    def test_the_loop_runs_from_the_compiled_wheel(self, tmp_path_factory, tmp_path):
+    def test_bundled_ready_loop_runs_from_the_compiled_wheel(self, tmp_path_factory, tmp_path):
         python = install_with_pyinstaller(tmp_path_factory.mktemp("compiled"), PYRAFT_COMPILE="1")
         said = bundle_and_run(python, tmp_path, code_of(PAGE_OF_THE_LOOP, "loop.py"))
         assert said == "{1: ['hello'], 2: ['hello'], 3: ['hello']}\n"
 
-    def test_a_service_with_a_secret_serves_its_dashboard(self, pure, tmp_path):
+    def test_bundled_service_with_a_secret_serves_its_dashboard(self, pure, tmp_path):
         names = ("PYRAFT_LISTEN", "PYRAFT_CLIENT_LISTEN", "PYRAFT_ADMIN_LISTEN")
         addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(3), strict=True)}
         said = bundle_and_run(pure, tmp_path, SERVICE, PYRAFT_SECRET=Secret.generate(), **addresses)
         assert said == "green 200 True\n"
 
-    def test_traces_and_old_paths_work_without_an_extra(self, pure, tmp_path):
+    def test_bundled_traces_and_old_import_paths_work_without_extras(self, pure, tmp_path):
         assert bundle_and_run(pure, tmp_path, TRACE_AND_OLD_PATHS) == "2 None\n"

@@ -14,7 +14,7 @@ from pyraft.service.config.settings import LOCAL_CLIENTS
 
 
 @pytest.mark.long
-def test_both_workers_reach_the_node_and_its_leader_runs_the_task(tmp_path, monkeypatch):
+def test_sync_and_async_workers_reach_the_node_and_the_leader_task_runs(tmp_path, monkeypatch):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     monkeypatch.setenv("PYRAFT_LISTEN", "127.0.0.1:0")
     monkeypatch.setenv("PYRAFT_CLIENT_LISTEN", address)
@@ -38,7 +38,7 @@ def test_both_workers_reach_the_node_and_its_leader_runs_the_task(tmp_path, monk
 
 
 @pytest.mark.slow
-def test_the_threads_of_the_blocking_program_lose_no_count(tmp_path, monkeypatch):
+def test_threaded_example_loses_no_increment(tmp_path, monkeypatch):
     monkeypatch.setenv("PYRAFT_LISTEN", "127.0.0.1:0")
     monkeypatch.setenv("PYRAFT_CLIENT_LISTEN", "127.0.0.1:0")
     [program] = (block for block in blocks_in((DOCS / "clients.md").read_text()) if block.title == "threaded.py")

@@ -53,7 +53,7 @@ def test_a_snapshot_is_made_when_it_is_due(node, storage):
     assert json.loads(storage.snapshot().data) == {"a": 1}
 
 
-def test_a_snapshot_in_a_thread_has_no_later_writes(node, storage):
+def test_snapshot_made_in_a_thread_excludes_later_writes(node, storage):
     names = run_block("docs/snapshots.md", "snapshotter.py")
     state, written = {"a": "1\n", "b": "2" * 300_000}, Event()
     expected = state.copy()
@@ -68,7 +68,7 @@ def test_a_snapshot_in_a_thread_has_no_later_writes(node, storage):
     assert names["restore"](storage.snapshot()) == expected
 
 
-def test_the_commit_of_a_change_is_found_beyond_the_first_page(node, storage):
+def test_commits_change_detects_a_conf_change_beyond_the_first_batch_of_entries(node, storage):
     names = run_block("docs/ready.md", "commits_change.py", NO_LIMIT=NO_LIMIT, EntryType=EntryType)
     pages = []
 

@@ -50,7 +50,7 @@ def deploy(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_the_manifest_survives_emptied_pods_scaling_a_rotation_and_a_lost_quorum(deploy):
+def test_kubernetes_cluster_survives_lost_volumes_scaling_secret_rotation_and_quorum_loss(deploy):
     pods = deploy(Kubernetes)
     with pods.load():
         pods.wait_for_the_worker()
@@ -166,7 +166,7 @@ def lose_all_and_restore(pods):
 
 @extended
 @pytest.mark.long
-def test_a_restore_after_the_empty_replicas_have_founded_a_cluster_and_backed_it_up(deploy):
+def test_restore_works_after_emptied_replicas_have_founded_and_backed_up_a_new_cluster(deploy):
     pods = deploy(Kubernetes)
     pods.order_at(0)
     good = back_up(pods)
@@ -192,7 +192,7 @@ def test_a_restore_after_the_empty_replicas_have_founded_a_cluster_and_backed_it
 @extended
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Compose, Systemd])
-def test_the_other_files_back_up_and_restore(deploy, kind):
+def test_compose_and_systemd_clusters_keep_their_writes_through_backup_and_restore(deploy, kind):
     replicas = deploy(kind)
     replicas.order_at(0)
     backup = back_up(replicas)
@@ -202,7 +202,7 @@ def test_the_other_files_back_up_and_restore(deploy, kind):
 
 @extended
 @pytest.mark.long
-def test_five_vote_when_the_list_is_longer_and_three_when_it_is_short_again(deploy):
+def test_voters_grow_to_five_with_a_longer_founders_list_and_shrink_back_to_three(deploy):
     pods = deploy(Kubernetes)
     three = pods.environment(0)["PYRAFT_FOUNDERS"]
     with pods.load():
@@ -221,7 +221,7 @@ def test_five_vote_when_the_list_is_longer_and_three_when_it_is_short_again(depl
 
 @extended
 @pytest.mark.long
-def test_the_job_refuses_a_running_pod_and_an_empty_volume_and_no_new_cluster_is_founded_if_forbidden(deploy):
+def test_recover_job_refuses_live_or_empty_volumes_and_new_cluster_no_prevents_bootstrap(deploy):
     pods = deploy(Kubernetes)
     assert pods.run_job(survivor=0).returncode != 0
     pods.set_variable("PYRAFT_NEW_CLUSTER", "no")
@@ -239,7 +239,7 @@ def test_the_job_refuses_a_running_pod_and_an_empty_volume_and_no_new_cluster_is
 @extended
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Compose, Systemd])
-def test_the_other_files_found_a_cluster_and_replace_an_emptied_replica(deploy, kind):
+def test_compose_and_systemd_clusters_bootstrap_and_replace_an_emptied_replica(deploy, kind):
     replicas = deploy(kind)
     with replicas.load():
         before, _ = replicas.members()
@@ -279,7 +279,7 @@ def test_one_service_of_compose_builds_the_image_and_none_pulls_it(folder):
 
 
 @pytest.mark.long
-def test_kubernetes_knows_the_manifests():
+def test_manifests_pass_strict_kubernetes_schema_validation():
     validator = pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
     for file in ("kubernetes.yaml", *JOBS):
         for resource in resources(file).values():
@@ -287,7 +287,7 @@ def test_kubernetes_knows_the_manifests():
 
 
 @pytest.mark.checkout
-def test_the_image_copies_what_there_is_and_does_not_run_as_root():
+def test_dockerfile_copies_only_existing_files_and_does_not_run_as_root():
     text = (DEPLOY / "Dockerfile").read_text()
     of_checkout = " ".join(re.findall(r"^COPY --from=checkout (.+) \S+$", text, re.M)).split()
     assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "c_passes.py", "pyproject.toml"} <= set(of_checkout)
@@ -301,7 +301,7 @@ def test_the_image_copies_what_there_is_and_does_not_run_as_root():
 
 
 @pytest.mark.skipif(shutil.which("docker-compose") is None, reason="there is no docker-compose")
-def test_compose_knows_the_file_and_demands_the_secret():
+def test_compose_file_is_valid_and_requires_the_secret():
     def config(**variables):
         command = ["docker-compose", "--file", DEPLOY / "compose.yaml", "config", "--format", "json"]
         environment = {"PATH": os.environ["PATH"], **variables}
@@ -322,7 +322,7 @@ def test_compose_knows_the_file_and_demands_the_secret():
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
-def test_systemd_knows_the_unit(tmp_path):
+def test_unit_files_pass_systemd_analyze_verify(tmp_path):
     units = ("shop.service", "shop-backup.service", "shop-backup.timer")
     for name in units:
         text = (DEPLOY / name).read_text().replace("/opt/shop/env/bin/uvicorn", "/bin/sh")

@@ -35,12 +35,14 @@ CODE = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", CODE)
-def test_a_block_of_code_runs(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_block_of_the_manual_runs_without_error(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     exec(compile(CODE[name], name, "exec"), {})
 
 
-def test_the_test_that_a_page_names_exists() -> None:
+def test_every_tested_by_marker_names_an_existing_test_file() -> None:
     named = {Path(name).name for page in PAGES for name in TESTED_BY.findall(page.read_text())}
     assert named
     assert named <= {path.name for path in (ROOT / "tests").rglob("test_*.py")}
@@ -144,7 +146,7 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
             machine.db.close()
 
 
-def test_the_table_of_knobs_is_that_of_config() -> None:
+def test_differences_page_lists_the_config_defaults_that_differ_from_etcd() -> None:
     """Options under "Corrections" in docs/reference/options.md need no row in docs/differences.md."""
     table = (DOCS / "differences.md").read_text().partition("| option |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE))
@@ -171,7 +173,7 @@ def commands() -> list[str]:
 
 
 @pytest.mark.parametrize("module", commands())
-def test_a_command_names_a_module_that_can_be_run(module: str) -> None:
+def test_every_python_m_command_in_the_manual_names_a_runnable_module(module: str) -> None:
     spec = importlib.util.find_spec(module)
     assert spec is not None
     if spec.submodule_search_locations is not None:
@@ -182,7 +184,7 @@ def test_a_command_names_a_module_that_can_be_run(module: str) -> None:
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: path.stem)
 @pytest.mark.checkout
-def test_a_file_that_is_named_is_there(path: Path) -> None:
+def test_every_file_path_mentioned_in_a_page_exists(path: Path) -> None:
     """A path in backticks may be relative to the project's root, to a package, or to its page."""
     folders = [
         ROOT,
@@ -202,7 +204,7 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
 
 @pytest.mark.checkout
 @pytest.mark.parametrize("page", STORE_PAGES, ids=lambda page: f"{page.parent.name}-{page.stem}")
-def test_the_links_of_a_stores_page_lead_somewhere_in_the_checkout(page):
+def test_links_in_the_example_stores_pages_resolve_in_the_checkout(page):
     """Links are resolved against the checkout's files here. `make docs` checks them on the built site."""
     for link in re.findall(r"\]\(([^)\s:]+)\)", page.read_text()):
         name, _, anchor = link.partition("#")
@@ -225,7 +227,7 @@ def test_a_link_to_the_api_has_an_anchor_unless_it_names_the_whole_page():
     assert without_anchor == []
 
 
-def test_every_page_is_in_the_navigation_or_points_onward():
+def test_every_page_is_in_the_navigation_unless_kept_for_messages_of_old_releases():
     if not (ROOT / "mkdocs.yml").exists():
         pytest.skip("needs the checkout")
     named_by_released_messages = {

@@ -62,7 +62,7 @@ def described(error):
 
 
 @pytest.mark.parametrize("duplicate", [lambda error: pickle.loads(pickle.dumps(error)), copy.copy, copy.deepcopy])
-def test_every_error_survives(duplicate):
+def test_every_exception_keeps_its_class_message_and_attributes_when_pickled_or_copied(duplicate):
     samples = [sample(kind) for kind in errors()]
     assert len(samples) > 60
     assert [described(duplicate(error)) for error in samples] == [described(error) for error in samples]

@@ -34,7 +34,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_nothing_else_is_installed(folder: Path) -> None:
+def test_wheel_installs_only_pyraft_and_its_required_dependencies(folder: Path) -> None:
     packages = next((folder / "env" / "lib").glob("python*/site-packages"))
     installed = {one.metadata["Name"].replace("-", "_") for one in distributions(path=[str(packages)])}
     assert installed == {"pyraft_core", "protobuf", "sortedcontainers", "mypy_extensions", "librt"}
@@ -88,7 +88,7 @@ def test_a_single_node_keeps_its_count_between_runs(folder: Path) -> None:
             assert expected in output.splitlines(keepends=True)
 
 
-def test_ten_thousand_increments_are_ten_thousand_although_the_leader_is_killed(folder: Path) -> None:
+def test_each_increment_counts_once_when_the_leader_is_killed_under_load(folder: Path) -> None:
     reader = Reader(folder)
     first, servers, (load,) = reader.commands
     assert first == INSTALL

@@ -38,7 +38,7 @@ def test_an_edited_block_is_noticed_and_restored(tmp_path):
         ("<!-- generated: a -->\nthe rest of the page\n", "lacks the line <!-- end: a -->"),
     ],
 )
-def test_wrong_markers_are_refused(text, complaint):
+def test_missing_unknown_repeated_or_unclosed_block_markers_are_refused(text, complaint):
     with pytest.raises(ValueError, match=complaint):
         filled("page.md", text, {"a": lambda: "new"})
 

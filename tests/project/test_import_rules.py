@@ -164,7 +164,7 @@ def found_in(names, find):
     return {module: found for module in names if (found := find(module))}
 
 
-def test_the_core_imports_nothing_with_io_or_that_could_tell_two_runs_apart() -> None:
+def test_core_imports_no_io_or_nondeterministic_module_beyond_the_listed_exceptions() -> None:
     def from_outside(module):
         outside = imports(module) - set(CORE)
         return {imported.split(".")[0] for imported in outside} - DETERMINISTIC
@@ -172,7 +172,7 @@ def test_the_core_imports_nothing_with_io_or_that_could_tell_two_runs_apart() ->
     assert found_in(CORE, from_outside) == EXCEPTIONS
 
 
-def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
+def test_core_calls_no_nondeterministic_or_io_builtin_except_id_in_storage_lock() -> None:
     """Builtins such as `id` and `hash` differ between runs. Only calls count, since `id` also names node ids."""
     forbidden = {"id", "hash", "open", "input", "print", "__import__", "exec", "eval", "globals", "vars"}
 
@@ -183,14 +183,14 @@ def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
     assert found_in(CORE, forbidden_calls) == {"pyraft.core.storage_lock": {"id"}}
 
 
-def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
+def test_importing_the_core_loads_no_higher_layer_and_no_asyncio_or_socket() -> None:
     names = repr((*OUTER, *BESIDE, "asyncio", "socket"))
     text = f"import sys, pyraft, raftpb; print([name for name in {names} if name in sys.modules])"
     done = subprocess.run([sys.executable, "-c", text], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 
 
-def test_what_is_beside_the_core_needs_only_the_standard_library() -> None:
+def test_utility_modules_import_only_each_other_and_the_standard_library() -> None:
     def other_packages(module):
         return {imported.split(".")[0] for imported in imports(module) - {*BESIDE, "pyraft.util.native"}} - STANDARD
 
@@ -202,11 +202,11 @@ def public_names(package: str) -> frozenset[str]:
 
 
 @pytest.mark.slow
-def test_what_stands_above_the_core_sees_of_it_what_users_see() -> None:
+def test_higher_layers_import_only_public_names_of_lower_layers() -> None:
     assert found_in(ABOVE, forbidden_imports) == {}
 
 
-def test_the_listed_parts_of_the_host_are_exactly_those_that_io_imports() -> None:
+def test_pyraft_io_imports_exactly_the_listed_internal_host_modules() -> None:
     imported = {name for module in ABOVE if outer_package(module) == "pyraft.io" for name in imports(module)}
     assert {name for name in imported if name.startswith("pyraft.host.")} - set(OPEN_MODULES) == HOST_PARTS
 
@@ -232,7 +232,7 @@ def forbidden_imports(module):
     return wrong
 
 
-def test_the_words_on_the_wire_know_nothing_of_raft() -> None:
+def test_raftpb_imports_only_deterministic_modules_and_nothing_from_pyraft() -> None:
     allowed = DETERMINISTIC | {"google", "librt", "struct"}
     for module in modules("raftpb"):
         if module != "raftpb.raft_pb2":

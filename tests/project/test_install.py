@@ -45,7 +45,7 @@ def test_the_wheel_has_every_file_of_the_packages_and_three_examples_and_no_othe
     assert found == wanted | {"pyraft/why_interpreted.txt"}
 
 
-def test_the_description_has_the_readmes_text_and_no_link_to_a_file(wheel):
+def test_wheel_description_has_the_readme_text_and_no_relative_links(wheel):
     with zipfile.ZipFile(wheel) as archive:
         (name,) = (name for name in archive.namelist() if name.endswith("/METADATA"))
         text = archive.read(name).decode()
@@ -56,7 +56,7 @@ def test_the_description_has_the_readmes_text_and_no_link_to_a_file(wheel):
     assert [link for link in links if not link.startswith(("https://", "#"))] == []
 
 
-def test_without_a_compiler_it_is_interpreted_and_says_why(folder):
+def test_install_without_a_c_compiler_is_interpreted_and_says_why(folder):
     said = run(folder, "python -m pyraft").stdout
     assert ", pure Python, " in said
     assert "there is no C compiler (no-such-compiler)" in said
@@ -64,7 +64,7 @@ def test_without_a_compiler_it_is_interpreted_and_says_why(folder):
 
 
 @pytest.mark.parametrize("command", ["pyraft show", "rafttest replay", "rafttest sim-host", "shardkv local"])
-def test_a_command_needs_no_extra(folder, command):
+def test_command_prints_its_help_with_no_extras_installed(folder, command):
     done = run(folder, f"{command} --help")
     assert (done.returncode, done.stdout.startswith(f"usage: {command}")) == (0, True), done
 
@@ -90,7 +90,7 @@ def test_a_missing_extra_is_named_in_one_line(folder, command, extra):
     assert [path.name for path in folder.iterdir()] == ["env"]
 
 
-def test_shardkv_runs_without_its_page(folder, tmp_path):
+def test_shardkv_local_serves_without_the_extra_for_its_web_page(folder, tmp_path):
     port = free_ports(2)[0]
     command = f"{folder}/env/bin/shardkv local --hosts 1 --groups 1 --port {port} --peer-port {port + 1}".split()
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as local:
@@ -119,7 +119,7 @@ def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
     assert str(compiler) in said
 
 
-def test_if_mypyc_refuses_the_source_auto_goes_on_and_1_fails(tmp_path):
+def test_mypyc_error_falls_back_to_pure_python_unless_pyraft_compile_is_1(tmp_path):
     source = copy_source(tmp_path / "source")
     (source / "pyraft" / "core" / "quota.py").write_text("def (")
     with pytest.raises(RuntimeError, match=r"quota\.py"):
@@ -131,7 +131,7 @@ def test_if_mypyc_refuses_the_source_auto_goes_on_and_1_fails(tmp_path):
         assert [name for name in archive.namelist() if name.endswith(".so")] == []
 
 
-def test_the_three_uses_run_with_the_commands_of_this_environment(tmp_path):
+def test_install_smoke_script_passes_in_the_development_environment(tmp_path):
     command = [sys.executable, ROOT / "tests/project/three_uses.py", ROOT / "tests/traces"]
     loop = code_of("docs/short-loops.md", "loop.py")
     done = subprocess.run(command, input=loop, cwd=tmp_path, capture_output=True, text=True, check=False)

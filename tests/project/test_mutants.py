@@ -19,12 +19,12 @@ TESTS = HERE.parent
 pytestmark = pytest.mark.checkout
 
 
-def test_no_number_is_missing() -> None:
+def test_mutant_ids_are_unique_and_cover_the_numbers_0_to_128() -> None:
     assert {row.number for row in ROWS} >= set(range(129))
     assert len({row.id for row in ROWS}) == len(ROWS)
 
 
-def test_each_row_is_in_the_file_of_its_nearest_package():
+def test_each_mutant_is_listed_in_the_file_of_its_nearest_package():
     files = {file.stem.replace(".", "/") + "/": file for file in HERE.glob("*.toml")}
     for package, file in files.items():
         for row in rows_of(file):
@@ -38,7 +38,7 @@ def text_of(path):
 
 
 @pytest.mark.slow
-def test_each_row_applies_to_the_source_as_it_is() -> None:
+def test_each_mutant_applies_to_the_current_source_and_compiles() -> None:
     problems = []
     for row in PLANTED:
         for edit in row.edits:
@@ -51,7 +51,7 @@ def test_each_row_applies_to_the_source_as_it_is() -> None:
     assert problems == []
 
 
-def test_each_row_is_planted_or_says_why_not() -> None:
+def test_each_mutant_has_either_edits_or_a_reason_for_having_none() -> None:
     assert [row.id for row in ROWS if bool(row.edits) == bool(row.reason)] == []
     assert [row.id for row in ROWS if row.reason and (row.star or row.tests or row.traces or row.seeds)] == []
 
@@ -64,7 +64,7 @@ def is_defined(test):
 
 
 @pytest.mark.slow
-def test_what_is_to_kill_each_row_is_there() -> None:
+def test_each_mutant_names_existing_tests_or_traces_to_kill_it() -> None:
     assert [row.id for row in PLANTED if not (row.tests or row.traces)] == []
     assert [(row.id, test) for row in PLANTED for test in row.tests if not is_defined(test)] == []
     assert [(row.id, one) for row in PLANTED for one in row.traces if not (TESTS / "traces" / one).is_file()] == []
@@ -74,7 +74,7 @@ def rows_in(file, count):
     return [Row(id=f"{file}{number}", bug="", edits=(Edit(file, "old", "new"),)) for number in range(count)]
 
 
-def test_rows_of_changed_files_are_due_each_week_and_the_others_in_rotation():
+def test_mutants_of_changed_files_run_each_week_and_the_others_in_rotation():
     changed, others = rows_in("changed", 50), rows_in("other", 350)
     unplanted = Row(id="1", bug="", reason="equivalent")
     weeks = [due_rows([*others, unplanted, *changed], {"changed"}, week) for week in range(7, 11)]
@@ -82,21 +82,21 @@ def test_rows_of_changed_files_are_due_each_week_and_the_others_in_rotation():
     assert {row for rows in weeks for row in rows} == {*changed, *others}
 
 
-def test_rows_of_changed_files_rotate_if_they_exceed_the_limit():
+def test_mutants_of_changed_files_rotate_if_they_exceed_the_weekly_limit():
     changed = rows_in("changed", 200)
     weeks = [due_rows([*rows_in("other", 10), *changed], {"changed"}, week) for week in (7, 8)]
     assert [len(set(rows)) for rows in weeks] == [MAX_ROWS, MAX_ROWS]
     assert {*weeks[0], *weeks[1]} == set(changed)
 
 
-def test_the_tests_for_rows_that_survive_their_own_are_there() -> None:
+def test_fallback_test_files_for_surviving_mutants_exist() -> None:
     files = [word for killer in fallback_killers([]) for word in killer.arguments if word.endswith(".py")]
     assert files
     assert [file for file in files if not (ROOT / file).is_file()] == []
 
 
 @pytest.mark.parametrize("text", ["no such text", "e"], ids=["never", "often"])
-def test_a_text_that_is_not_there_once_is_refused(tmp_path: Path, text: str) -> None:
+def test_mutant_whose_text_does_not_match_exactly_once_is_refused(tmp_path: Path, text: str) -> None:
     original = tmp_path / "original"
     original.mkdir()
     (original / "file.py").write_text("here = 'there'\n")
@@ -105,7 +105,7 @@ def test_a_text_that_is_not_there_once_is_refused(tmp_path: Path, text: str) -> 
         plant(original, tmp_path / "copy", row)
 
 
-def test_what_is_no_python_any_more_is_refused(tmp_path: Path) -> None:
+def test_mutant_that_causes_a_syntax_error_is_refused(tmp_path: Path) -> None:
     original = tmp_path / "original"
     original.mkdir()
     (original / "file.py").write_text("here = 1\n")
@@ -123,13 +123,15 @@ def test_what_is_no_python_any_more_is_refused(tmp_path: Path) -> None:
         pytest.param("while True: pass", "killer", True, id="hangs"),
     ],
 )
-def test_what_came_of_a_killer(tmp_path: Path, code: str, failed: str, timed_out: bool) -> None:
+def test_runner_reports_whether_a_test_command_passed_failed_or_timed_out(
+    tmp_path: Path, code: str, failed: str, timed_out: bool
+) -> None:
     shot = shoot(Killer("killer", ("-c", code)), tmp_path, 1.0 if timed_out else 60.0)
     assert (shot.failed, shot.timed_out, shot.code == 0) == (failed, timed_out, not failed)
 
 
 @pytest.mark.slow
-def test_the_command_lists_what_it_would_plant() -> None:
+def test_list_flag_prints_the_selected_mutants() -> None:
     command = [sys.executable, "-m", "tests.mutants", "--list", "--only", "84,12"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
     assert [line.split()[0] for line in done.stdout.splitlines()] == ["12", "84", "84b"]

@@ -34,19 +34,19 @@ def direct_calls(source):
 
 
 @pytest.mark.parametrize("line", ["import fcntl", "os.fsync(fd)", "path.unlink()", "old.replace(new)", "f = os.open"])
-def test_direct_call_is_recognised(line):
+def test_source_scan_recognises_a_direct_platform_specific_call(line):
     assert list(direct_calls(line))
 
 
 @pytest.mark.slow
 @pytest.mark.checkout
-def test_no_other_module_opens_locks_syncs_renames_or_deletes():
+def test_only_the_native_package_opens_locks_syncs_renames_or_deletes_files():
     paths = [path for path in LIBRARY.rglob("*.py") if NATIVE not in path.parents]
     found = [f"{path.name}: {call}" for path in paths for call in direct_calls(path.read_text("utf-8"))]
     assert (len(paths) > 300, found) == (True, [])
 
 
-def test_both_systems_have_the_same_names_and_parameters():
+def test_posix_and_windows_modules_have_the_same_names_and_parameters():
     def public(system):
         body = ast.parse((NATIVE / f"{system}.py").read_text("utf-8")).body
         functions = {node.name: ast.unparse(node.args) for node in body if isinstance(node, ast.FunctionDef)}
@@ -58,6 +58,6 @@ def test_both_systems_have_the_same_names_and_parameters():
 
 
 @pytest.mark.slow
-def test_traces_and_recordings_do_not_import_the_package():
+def test_traces_and_recordings_do_not_import_the_native_package():
     program = "import sys, rafttest.record, rafttest.cli.replay; sys.exit('pyraft.util.native' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

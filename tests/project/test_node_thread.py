@@ -35,7 +35,7 @@ def test_a_start_on_a_port_in_use_raises_and_releases_the_log():
     SqliteStorage("data-1/raft.db", create=False).close()
 
 
-def test_a_shutdown_ends_waiting_and_later_calls(monkeypatch):
+def test_shutdown_makes_pending_and_later_calls_raise(monkeypatch):
     has_arrived = threading.Event()
     put = Node.put
 
@@ -53,7 +53,7 @@ def test_a_shutdown_ends_waiting_and_later_calls(monkeypatch):
         node.get(b"a")
 
 
-def test_a_failure_ends_the_waiting_call_and_is_raised_by_the_block(monkeypatch):
+def test_disk_error_fails_the_pending_call_and_is_raised_by_the_with_block(monkeypatch):
     save_and_send = Transport.save_and_send
 
     async def fail_at_the_write(transport, ready, **options):

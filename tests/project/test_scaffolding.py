@@ -29,12 +29,12 @@ more
 """
 
 
-def test_blocks_have_their_language_title_and_heading():
+def test_parsed_code_blocks_have_their_language_title_and_heading():
     assert blocks_in(PAGE, "sh") == [Block("sh", "", False, "First", "ls\n")]
     assert blocks_in(PAGE)[2:] == [Block("python", "a.py", True, "Second", "more\n")]
 
 
-def test_a_command_must_fail_only_in_the_block_below_its_mark_or_with_the_comment_of_a_release():
+def test_command_is_expected_to_fail_only_below_a_fails_marker_or_with_a_fails_comment():
     marked, later = blocks_in("<!-- fails: false -->\n\n" + "```console\n$ true\n$ false\n```\n" * 2)
     assert (marked.must_fail("true"), marked.must_fail("false"), later.must_fail("false")) == (False, True, False)
     assert later.must_fail("false  # fails")
@@ -66,7 +66,7 @@ def test_waiting_ends_with_a_result_a_failed_check_or_the_timeout(wait):
         wait(lambda: False, seconds=0, explain=lambda: "the reason")
 
 
-def test_an_async_condition_is_awaited_but_not_for_ever():
+def test_until_awaits_an_async_condition_and_times_out_if_it_hangs():
     assert virtual_until(lambda: asyncio.sleep(60, "there")) == "there"
     with pytest.raises(AssertionError):
         virtual_until(asyncio.Event().wait)

@@ -85,7 +85,7 @@ def test_a_restart_installs_the_snapshot_and_writes_later_requests_again(journal
     assert visit(b"c") == [b"a", b"\xff", b"b", b"c"]
 
 
-def test_a_snapshot_that_is_ahead_of_the_replay_is_installed_in_a_database_with_other_pages():
+def test_snapshot_taken_during_replay_installs_into_a_database_with_another_page_size():
     requests = [Request(index, 1, b"%d" % index) for index in (3, 4, 5)]
     with closing(sqlite3.connect("other.db")) as db:
         db.executescript("PRAGMA page_size = 8192; PRAGMA journal_mode = WAL")

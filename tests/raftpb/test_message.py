@@ -212,7 +212,7 @@ def test_rejected_append_leaves_the_shared_empty_entry_list_intact() -> None:
     ],
     ids=["voters", "learners", "outgoing", "next", "auto_leave"],
 )
-def test_a_configuration_with_anything_in_it_is_not_empty(state: ConfState) -> None:
+def test_conf_state_with_any_field_set_is_not_empty(state: ConfState) -> None:
     assert ConfState().is_empty()
     assert not state.is_empty()
     assert not state.equivalent(ConfState())

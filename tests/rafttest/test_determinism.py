@@ -65,7 +65,7 @@ def replay(*names, **options):
 
 @pytest.mark.parametrize("before", ["fine", "fails"])
 @pytest.mark.parametrize("name", ["clock", "dice", "process", "order", "silent_dice"])
-def test_a_request_that_differs_is_found_also_after_one_that_fails(before, name):
+def test_nondeterministic_request_is_detected_even_after_a_request_that_raises(before, name):
     replay("fine", before, "fine")
     with pytest.raises(DeterminismError, match=f"differs first at b'{name}', at index 3"):
         replay("fine", before, name)
@@ -81,7 +81,7 @@ class MakesNoCopy(Machine):
         return self.digest
 
 
-def test_a_capture_without_a_copy_is_found():
+def test_snapshot_capture_that_does_not_copy_the_state_is_detected():
     requests = [Request(index, 1, b"fine") for index in (1, 2)]
     with pytest.raises(DeterminismError, match="`capture` must copy"):
         check_replay(MakesNoCopy, MakesNoCopy, requests, snapshots=True)
@@ -104,21 +104,21 @@ class LocksUntilEncoded(Machine):
         return encode
 
 
-def test_a_capture_may_hold_up_apply_until_it_is_encoded():
+def test_snapshot_capture_may_block_apply_until_it_is_encoded():
     requests = [Request(index, 1, b"fine") for index in (1, 2)]
     check_replay(LocksUntilEncoded, LocksUntilEncoded, requests, snapshots=True)
 
 
-def test_a_clock_is_not_blamed_on_snapshots():
+def test_clock_dependence_is_reported_as_such_and_not_as_a_snapshot_bug():
     with pytest.raises(DeterminismError, match="depends on a clock"):
         replay("fine", "clock", snapshots=True)
 
 
-def test_a_machine_that_applies_nothing_does_not_pass():
+def test_check_replay_raises_if_every_request_fails():
     with pytest.raises(NotImportableError, match="every request fails there, the first with ValueError"):
         replay("fails", "fails")
 
 
-def test_no_requests_get_a_warning():
+def test_check_replay_warns_if_given_no_requests():
     with pytest.warns(UserWarning, match="compared nothing"):
         replay()

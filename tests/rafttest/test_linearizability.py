@@ -58,17 +58,17 @@ ILLEGAL: dict[str, list[Op]] = {
 
 
 @pytest.mark.parametrize("history", LEGAL.values(), ids=LEGAL)
-def test_legal(history: list[Op]) -> None:
+def test_linearizable_history_is_accepted(history: list[Op]) -> None:
     assert judge(history).verdict is Verdict.LEGAL
     assert judge(history)
 
 
 @pytest.mark.parametrize("history", ILLEGAL.values(), ids=ILLEGAL)
-def test_illegal(history: list[Op]) -> None:
+def test_non_linearizable_history_is_rejected(history: list[Op]) -> None:
     assert judge(history).verdict is Verdict.ILLEGAL
 
 
-def test_what_is_told_about_an_illegal_history() -> None:
+def test_rejection_names_the_key_the_linearized_prefix_and_the_stuck_operations() -> None:
     first, second, stale = put(1, 0, 1, "b"), put(2, 2, 3, "b"), get(1, 4, 5, "b")
     finding = judge([put(7, 0, 1, "a"), stale, second, first])
     assert not finding
@@ -77,12 +77,12 @@ def test_what_is_told_about_an_illegal_history() -> None:
     assert finding.stuck == (stale,)
 
 
-def test_an_operation_ends_after_it_begins() -> None:
+def test_operation_that_ends_before_it_begins_raises_value_error() -> None:
     with pytest.raises(ValueError, match="ends at 1, before it begins at 2"):
         put(1, 2, 1)
 
 
-def test_what_costs_too_much_is_undecided() -> None:
+def test_history_that_exceeds_the_search_budget_is_undecided() -> None:
     """Ten writes without answer may come in any order, and no order explains the read."""
     history = [*(put(value, 0) for value in range(10)), get(99, 1, 2)]
     assert judge(history, budget=100).verdict is Verdict.UNDECIDED
@@ -90,13 +90,13 @@ def test_what_costs_too_much_is_undecided() -> None:
 
 
 @pytest.mark.parametrize(("last", "verdict"), [(7, Verdict.LEGAL), (99, Verdict.ILLEGAL)])
-def test_many_unanswered_writes_are_cheap(last: int, verdict: Verdict) -> None:
+def test_history_with_40_unanswered_writes_is_decided_within_a_small_budget(last: int, verdict: Verdict) -> None:
     history = [Operation(Put("a", value), None, value) for value in range(40)]
     history += [Operation(Get("a"), value, 50 + 2 * at, 51 + 2 * at) for at, value in enumerate([30, 3, 20, last])]
     assert check(KeyValue(), history, budget=20_000).verdict is verdict
 
 
-def test_an_illegal_key_is_told_before_an_undecided_one() -> None:
+def test_non_linearizable_key_is_reported_in_preference_to_an_undecided_one() -> None:
     history = [*(put(value, 0, key="a") for value in range(10)), get(99, 1, 2, "a"), get(1, 0, 1, "b")]
     finding = judge(history, budget=100)
     assert (finding.verdict, finding.key) == (Verdict.ILLEGAL, "b")
@@ -128,7 +128,7 @@ def a_run(random: Random, count: int, clients: int, fails: float) -> list[Op]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_two_hundred_operations_on_four_keys_are_cheap(seed: int) -> None:
+def test_history_of_200_operations_is_accepted_within_10000_steps(seed: int) -> None:
     history = a_run(Random(seed), 200, 6, fails=0.15)
     assert judge(history, budget=10_000).verdict is Verdict.LEGAL
 
@@ -178,7 +178,7 @@ def operations(draw: st.DrawFn) -> Op:
 
 
 @given(st.lists(operations(), max_size=5))
-def test_it_agrees_with_trying_every_order(history: list[Op]) -> None:
+def test_checker_agrees_with_brute_force_over_all_orders(history: list[Op]) -> None:
     assert (judge(history).verdict is Verdict.LEGAL) == is_linearizable(history)
 
 

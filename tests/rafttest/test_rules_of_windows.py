@@ -47,7 +47,7 @@ def refuse(monkeypatch, owner, name, is_refused):
 # -- recordings
 
 
-def test_a_segment_is_opened_for_bytes(tmp_path, monkeypatch):
+def test_recording_segment_is_opened_in_binary_mode(tmp_path, monkeypatch):
     binary = getattr(os, "O_BINARY", None) or os.O_NOCTTY
     monkeypatch.setattr(os, "O_BINARY", binary, raising=False)
     refuse(monkeypatch, os, "open", lambda _, flags, *__: not flags & binary)
@@ -102,7 +102,7 @@ def test_wildcards_that_match_nothing_are_an_error(here, capsys, windows):
 
 
 @pytest.mark.posix
-def test_wildcards_are_left_to_the_shells_of_other_systems(here):
+def test_replay_does_not_expand_wildcards_on_posix(here):
     (here / "bad.txt").write_text(BAD)
     assert main(["replay", "--rewrite", "*.txt"]) == 2
     assert (here / "bad.txt").read_text() == BAD
@@ -120,7 +120,7 @@ def test_rewrite_waits_a_moment_for_a_file_that_is_in_use(here, monkeypatch, win
 
 
 @pytest.mark.slow
-def test_traces_and_recordings_load_no_calls_of_the_system():
+def test_importing_record_and_replay_does_not_load_the_native_system_call_module():
     program = "import sys, rafttest.record, rafttest.cli.replay; sys.exit('pyraft.util.native' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
 
@@ -146,7 +146,7 @@ def test_the_progress_bar_is_erased_with_spaces(windows):
     assert terminal.getvalue() == f"\r\r{line}\r{' ' * len(line)}\r"
 
 
-def test_a_command_to_repeat_has_no_syntax_of_posix(windows, monkeypatch):
+def test_reproduction_command_uses_no_posix_shell_syntax_on_windows(windows, monkeypatch):
     assert [shell_word(word) for word in ("zo\xeb:App", "my app:App")] == ["zo\xeb:App", '"my app:App"']
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     assert shell.for_users_class("python") == "python"

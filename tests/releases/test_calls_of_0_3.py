@@ -134,7 +134,9 @@ HARMLESS = {
 
 
 @pytest.mark.parametrize(("annotation", "sent", "arrives"), HARMLESS.values(), ids=HARMLESS)
-async def test_an_argument_that_loses_nothing_gets_a_warning(annotation, sent, arrives, raft_cluster, caplog):
+async def test_argument_that_serialization_only_normalises_is_accepted_with_a_warning(
+    annotation, sent, arrives, raft_cluster, caplog
+):
     cls = echo(annotation)
     assert await call(raft_cluster, cls, cls.show, sent) == repr(arrives)
     assert "Echo.show: value" in caplog.text
@@ -151,7 +153,7 @@ HARMFUL = {
 
 
 @pytest.mark.parametrize(("annotation", "sent"), HARMFUL.values(), ids=HARMFUL)
-async def test_an_argument_that_would_be_another_is_refused(annotation, sent, raft_cluster):
+async def test_argument_whose_meaning_changes_in_serialization_is_refused(annotation, sent, raft_cluster):
     cls = echo(annotation)
     with pytest.raises(ArgumentError, match="comes back"):
         await call(raft_cluster, cls, cls.show, sent)
@@ -171,13 +173,13 @@ class Shelf(State):
         return self.item()
 
 
-async def test_the_result_of_a_query_may_be_normalised(raft_cluster):
+async def test_query_result_may_be_normalised_but_not_changed_by_serialization(raft_cluster):
     assert await call(raft_cluster, Shelf, Shelf.item) == Item("milk", ["cold", "white"])
     with pytest.raises(ResultError, match="another value"):
         await call(raft_cluster, Shelf, Shelf.price)
 
 
-def test_a_logged_command_keeps_the_reply_of_its_level():
+def test_logged_command_gets_the_reply_of_the_protocol_version_active_at_its_index():
     schema = Service(Shelf).schema
     take, machine = schema.find(Shelf.take), Machine(schema)
     log = [begin("c", 1, 1), take.encode((), {}), LEVELS.request(2), take.encode((), {})]
@@ -196,7 +198,7 @@ def alone(tmp_path, **more):
 
 
 @pytest.mark.slow
-def test_a_capture_that_needs_the_thread_of_the_loop_runs_there(tmp_path, caplog):
+def test_capture_that_fails_in_a_thread_falls_back_to_the_event_loop(tmp_path, caplog):
     database = sqlite3.connect(":memory:")  # sqlite3 refuses it to other threads
 
     class Counter(State):
@@ -232,7 +234,7 @@ def test_a_capture_that_needs_the_thread_of_the_loop_runs_there(tmp_path, caplog
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("epoch", "is_told"), [(0, False), (5, True), (2**39, False)])
-def test_an_epoch_that_does_not_count_is_named(epoch, is_told, tmp_path, caplog):
+def test_pyraft_epoch_is_logged_only_when_its_value_has_no_effect(epoch, is_told, tmp_path, caplog):
     async def life():
         node = await Service(Shelf, settings=alone(tmp_path, epoch=epoch)).start()
         await node.call(Shelf.item)
@@ -243,12 +245,12 @@ def test_an_epoch_that_does_not_count_is_named(epoch, is_told, tmp_path, caplog)
 
 
 @pytest.mark.parametrize("environ", [{"PYRAFT_REPLICAS": "1"}, {"PYRAFT_SEEDS": "42"}, {"PYRAFT_PEERS": "none"}])
-def test_a_variable_of_the_program_that_names_no_node_stops_no_start(environ, caplog):
+def test_unused_environment_variable_that_names_no_node_only_logs_a_warning(environ, caplog):
     assert Settings.from_env(environ).founders == {}
     assert f"{next(iter(environ))} is not used" in caplog.text
 
 
 @pytest.mark.parametrize("nodes", ["b:9021", "a,b", "a b", "b.shop", "10.0.0.2"])
-def test_a_variable_that_names_another_node_still_does(nodes):
+def test_pyraft_peers_that_names_a_node_is_refused_with_a_hint_at_pyraft_founders(nodes):
     with pytest.raises(SettingsError, match="write PYRAFT_FOUNDERS"):
         Settings.from_env({"PYRAFT_PEERS": nodes})

@@ -14,7 +14,7 @@ PROGRAM = Path(__file__).parent / "programs" / "patroni_keys.py"
 
 
 @pytest.mark.parametrize("release", cases_since(V0_9))
-def test_every_key_keeps_its_value_and_version(tmp_path, release):
+def test_keys_stored_by_an_old_release_keep_their_values_and_versions(tmp_path, release):
     ports = free_ports(2)
 
     def cluster(version, action):

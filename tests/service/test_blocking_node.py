@@ -50,7 +50,7 @@ def app(settings):
     return Service(Tally, settings=settings)
 
 
-def test_it_has_the_calls_of_a_client_and_starts_again_with_its_data(app):
+def test_a_blocking_node_offers_the_client_calls_and_keeps_its_data_across_a_restart(app):
     with BlockingNode(app) as node:
         assert node.call(Tally.add, 2) == 2
         node.kv.set("a", "b")
@@ -81,7 +81,7 @@ def test_three_nodes_with_a_secret_serve_each_other_and_a_client(settings, tmp_p
             assert client.call(Tally.add, 1) == 4
 
 
-def test_it_starts_without_a_quorum_and_serves_nothing(settings):
+def test_a_blocking_node_starts_without_a_quorum_and_calls_raise_not_served(settings):
     founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
     alone = replace(settings, node=1, listen="", founders=founders, group=GroupOptions(request_seconds=0.1))
     with BlockingNode(Service(settings=alone)) as node, pytest.raises(NotServedError):
@@ -124,7 +124,7 @@ def test_closing_ends_the_threads_that_wait_or_hold_a_lock(app):
     assert isinstance(holder.exception(), LockLostError)
 
 
-def test_its_own_thread_can_close_it_but_cannot_block(app):
+def test_the_nodes_own_thread_may_call_close_but_not_make_blocking_calls(app):
     async def misuse(_):
         with pytest.raises(RuntimeError, match="the node's own thread"):
             node.kv.get("a")
@@ -173,7 +173,7 @@ def test_wait_refuses_a_bad_timeout(app, timeout, error):
         node.wait(timeout)
 
 
-def test_a_plain_with_names_it_although_a_service_is_no_blocking_context_manager(app):
+def test_a_plain_with_on_a_service_raises_an_error_that_suggests_blocking_node(app):
     with pytest.raises(TypeError, match="BlockingNode"), app:
         pass
     assert not isinstance(app, AbstractContextManager)
@@ -275,7 +275,7 @@ print(BlockingNode(app).kv.get("a", "served"))
         pytest.param(CTRL_C, "interrupted served", id="Ctrl-C", marks=pytest.mark.posix),
     ],
 )
-def test_in_a_process(program, expected, tmp_path):
+def test_the_process_ends_cleanly_after_main_exits_a_fork_ctrl_c_or_an_uncancellable_task(program, expected, tmp_path):
     done = subprocess.run(
         [sys.executable, "-c", PROLOGUE + program],
         cwd=tmp_path,

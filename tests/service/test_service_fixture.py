@@ -57,7 +57,7 @@ async def post(node, path, seconds=0.0):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", ["/dependency", "/plain", "/thread"])
-def test_the_speed_of_threads_changes_neither_the_time_nor_the_order(path):
+def test_the_speed_of_threads_changes_neither_virtual_time_nor_the_order_of_calls(path):
     async def main(*delays):
         nodes = await start_cluster(app, replay=False)
         counts = await asyncio.gather(*map(post, nodes, [path] * 3, delays))

@@ -53,7 +53,7 @@ async def settled(service):
 
 
 @pytest.mark.slow
-def test_a_service_keeps_its_state_and_belongs_to_one_process(tmp_path):
+def test_a_service_keeps_its_state_across_restarts_and_refuses_a_second_start_or_loop(tmp_path):
     service = Service(Shop, settings=local(tmp_path))
 
     async def main(count):
@@ -89,7 +89,7 @@ def test_a_start_that_fails_leaves_nothing_open(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_single_node_grows_by_joiners_and_not_by_founders(tmp_path):
+def test_a_single_node_cluster_grows_by_join_and_refuses_a_longer_founders_list(tmp_path):
     one, two, three = addresses(3)
     alone = Settings(data_dir=tmp_path / "1", listen=one, tick_seconds=0.05)
     founder = replace(alone, founders={1: one, 2: two, 3: three})
@@ -138,7 +138,7 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
 @pytest.mark.slow
 @pytest.mark.parametrize("groups", [None, ["service"]])
 @pytest.mark.parametrize("clock", [time.time, lambda: 1_800_000_000], ids=["running clock", "stopped clock"])
-def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups, clock):
+def test_fencing_tokens_keep_rising_after_a_recovery_from_an_outdated_directory(tmp_path, groups, clock):
     """Each term raises fencing tokens to the wall clock. With a stopped clock, only a recovery's new epoch does."""
     settings, names = local(tmp_path), iter(range(3))
 
@@ -196,7 +196,7 @@ def test_all_ports_have_tls_and_the_admin_port_upgrades(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_blocking_client_serves_threads_and_ends_with_its_thread(tmp_path):
+def test_a_blocking_client_is_shared_by_threads_and_close_ends_its_background_thread(tmp_path):
     settings = local(tmp_path)
     shared = AsyncClient(Shop, settings.client_listen)
 
@@ -304,7 +304,7 @@ async def fail(node, term):
 
 
 @pytest.mark.long
-def test_a_failed_node_ends_uvicorn_with_an_error_and_a_forked_child_is_told(tmp_path):
+def test_a_failed_node_ends_uvicorn_with_an_error_and_a_forked_child_cannot_use_the_service(tmp_path):
     (tmp_path / "failing.py").write_text(FAILING)
     peer, port = addresses(1)[0], free_ports(1)[0]
     line = [sys.executable, "-m", "uvicorn", "failing:api", "--port", str(port)]

@@ -44,7 +44,7 @@ def waits(caplog):
 
 
 @pytest.mark.slow
-def test_lifespan_waits_for_the_old_process(settings, caplog):
+def test_lifespan_waits_until_the_old_process_releases_the_data_directory(settings, caplog):
     async def main():
         old, new = Service(Before, settings=settings), Service(Before, settings=settings)
         await old.start()
@@ -66,7 +66,7 @@ def test_lifespan_waits_for_the_old_process(settings, caplog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_old", "most_seconds"), [(False, 15), (True, 40)])
-def test_a_second_worker_is_refused(settings, is_old, most_seconds):
+def test_a_second_worker_on_the_same_data_directory_is_refused(settings, is_old, most_seconds):
     async def main():
         async with Service(Before, settings=settings):
             if is_old:
@@ -80,7 +80,7 @@ def test_a_second_worker_is_refused(settings, is_old, most_seconds):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("edited", "error"), [(OtherCommand, NewerVersionError), (OtherField, ValueError)])
-def test_an_edited_program_is_told_how_to_start_afresh(settings, edited, error):
+def test_an_incompatible_state_class_gets_an_error_that_suggests_deleting_the_directory(settings, edited, error):
     async def main():
         async with Service(Before, settings=settings) as old:
             await old.call(Before.add, 1)

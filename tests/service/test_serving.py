@@ -21,7 +21,7 @@ def alone(tmp_path, monkeypatch):
         signal.signal(number, handler)
 
 
-def test_a_signal_ends_a_start_that_waits_for_a_repair(monkeypatch):
+def test_sigterm_ends_serve_cleanly_while_the_group_is_still_opening(monkeypatch):
     async def wait(*_, **__):
         os.kill(os.getpid(), signal.SIGTERM)
         await asyncio.sleep(10)
@@ -31,7 +31,7 @@ def test_a_signal_ends_a_start_that_waits_for_a_repair(monkeypatch):
     assert serve(None, "error") == 0
 
 
-def test_a_group_that_cannot_be_opened_gets_one_line(monkeypatch, capsys):
+def test_serve_prints_one_escaped_error_line_if_the_group_cannot_be_opened(monkeypatch, capsys):
     async def refuse(*_, **__):
         raise GroupError("this node was removed\x1b[2J")
 

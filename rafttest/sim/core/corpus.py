@@ -2,8 +2,8 @@
 
 A seed gives the same schedule only until the generator changes. So faults that were added later are disabled for an old
 seed, which keeps its schedule the same. Other tests check each fault directly:
-`tests/rafttest/sim/core/test_sim_alarms.py` for the invariants and the generator, `tests/core/test_hostile_messages.py`
-and `tests/core/test_core_membership.py` for the core.
+`tests/rafttest/sim/core/test_sim_false_alarms.py` for the invariants and the generator,
+`tests/core/test_hostile_messages.py` and `tests/core/test_core_membership.py` for the core.
 """
 
 from __future__ import annotations

@@ -91,7 +91,7 @@ def test_bank_example_violates_no_invariant_in_a_fault_simulation(bank):
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 
 
-def test_a_retry_gets_the_result_of_its_first_run_also_after_a_restart(bank, tmp_path):
+def test_retried_request_returns_its_original_result_even_after_a_restart(bank, tmp_path):
     with Processes(tmp_path, 1, "--snapshot-entries", 1) as nodes:
 
         def book(amount, key):

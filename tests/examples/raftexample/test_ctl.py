@@ -144,7 +144,9 @@ def test_truncated_output_warns_once_and_only_in_a_pipe(ctl, monkeypatch, comman
 
 
 @pytest.mark.parametrize(("name", "warns"), [("-", True), ("./-", False)])
-def test_a_backup_to_a_bare_dash_warns_that_it_is_a_file(ctl, tmp_path, monkeypatch, caplog, name, warns):
+def test_backup_to_a_bare_dash_writes_a_file_and_warns_that_it_is_not_stdout(
+    ctl, tmp_path, monkeypatch, caplog, name, warns
+):
     monkeypatch.chdir(tmp_path)
     assert ctl("backup", name)[0] == 0
     assert (os.listdir(), "not the standard input or output" in caplog.text) == (["-"], warns)

@@ -89,7 +89,7 @@ def test_unresolved_host_name_exits_with_temporary_failure_code_75(tmp_path, mon
     "blocks", [pytest.param(0, marks=pytest.mark.extended), 2, pytest.param(5, marks=pytest.mark.extended)]
 )
 @pytest.mark.parametrize("log", ["sqlite", "segments", "rocksdb"])
-def test_a_start_on_a_full_disk_ends_with_74(tmp_path, monkeypatch, log, blocks):
+def test_start_on_a_full_disk_exits_74_without_a_traceback(tmp_path, monkeypatch, log, blocks):
     if log == "rocksdb":
         pytest.importorskip("rocksdict")
     if not disks.compile_library(tmp_path / "disk.so"):

@@ -287,7 +287,7 @@ def test_the_refusal_of_a_large_body_names_the_limit(tmp_path: Path, method: str
 
 @pytest.mark.parametrize("line", ["PUT /key?forward=true", "POST /-/txn", "POST /-/members", "PATCH /-/members"])
 @pytest.mark.parametrize("rest", ["Content-Length: 10\r\n\r\n1", "Transfer-Encoding: chunked\r\n\r\n1\r\n1\r\n"])
-def test_an_aborted_upload_is_no_failure_of_the_node(
+def test_aborted_upload_counts_as_400_and_logs_no_traceback(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, line: str, rest: str
 ) -> None:
     async def scenario() -> None:
@@ -592,7 +592,7 @@ def test_stalled_clients_at_the_client_limit_do_not_delay_a_new_client(
         pytest.param("MAX_UNREAD_BYTES", 1 << 14, 600, id="too much at once"),
     ],
 )
-def test_clients_that_do_not_read_are_hung_up_on(
+def test_clients_that_do_not_read_their_responses_are_disconnected(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,

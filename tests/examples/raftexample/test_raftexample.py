@@ -19,7 +19,7 @@ from pyraft.host import Client as StreamClient
 from pyraft.processes import free_ports
 
 
-def test_any_node_takes_any_request_and_nothing_is_lost_when_all_are_killed(tmp_path: Path) -> None:
+def test_every_node_serves_requests_and_data_survives_killing_all_nodes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             for number in range(30):

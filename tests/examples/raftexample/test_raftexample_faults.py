@@ -307,7 +307,7 @@ def test_acknowledged_writes_survive_a_kill_and_restart(
     complete(run())
 
 
-def test_a_node_that_waits_for_others_while_it_starts_can_be_stopped(
+def test_sigterm_stops_a_node_that_is_still_waiting_to_open_its_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def wait_for_ever(*_: object, **__: object) -> None:

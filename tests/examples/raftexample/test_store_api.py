@@ -167,7 +167,7 @@ def test_key_listing_paginates_by_prefix_and_rejects_bad_parameters(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_a_write_that_is_sent_again_counts_once(tmp_path: Path) -> None:
+def test_write_retried_with_the_same_idempotency_key_is_applied_once(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
             session = await client.register(1)

@@ -116,7 +116,7 @@ def test_restore_of_an_invalid_backup_exits_3_and_leaves_the_store_unchanged(tmp
 
 
 @pytest.mark.slow
-def test_an_empty_file_succeeds_and_warns_that_nothing_was_restored(tmp_path, file, ctl):
+def test_restore_of_an_empty_file_succeeds_and_warns_that_nothing_was_restored(tmp_path, file, ctl):
     file.write_bytes(b"")
     with StoreCluster(tmp_path, 1) as cluster:
         code, said = ctl(cluster, "restore", file)

@@ -70,7 +70,7 @@ class FakeRoutes:
         return self.map
 
 
-def test_a_group_that_cannot_be_opened_holds_up_no_other_and_can_end() -> None:
+def test_group_that_fails_to_open_blocks_no_other_group_and_can_be_destroyed() -> None:
     async def scenario() -> None:
         host, routes = FakeHost(), FakeRoutes(1, 2)
         agent: Any = Agent(host, FakeServer(), routes, GroupOptions())  # type: ignore[arg-type]
@@ -87,7 +87,7 @@ def test_a_group_that_cannot_be_opened_holds_up_no_other_and_can_end() -> None:
     run(scenario())
 
 
-def test_a_member_that_leaves_keeps_its_replica_until_the_change_has_ended() -> None:
+def test_leaving_member_keeps_its_replica_until_the_membership_change_ends() -> None:
     async def scenario() -> None:
         host, routes = FakeHost(), FakeRoutes(2)
         agent: Any = Agent(host, FakeServer(), routes, GroupOptions())  # type: ignore[arg-type]
@@ -135,7 +135,7 @@ class SettlingRoutes:
 
 
 @pytest.mark.parametrize(("reached", "is_settled"), [((1, 2, 5), True), ((1, 2, 4, 5), False)])
-def test_a_node_that_is_not_wanted_any_more_is_let_out_before_its_replica_goes(
+def test_membership_change_settles_only_after_unwanted_nodes_are_removed(
     reached: tuple[int, ...], is_settled: bool
 ) -> None:
     """An earlier change is still adding node 4, which must not stay a voter after it deletes its log."""
@@ -151,7 +151,7 @@ def test_a_node_that_is_not_wanted_any_more_is_let_out_before_its_replica_goes(
     run(scenario())
 
 
-def test_a_node_that_has_left_does_not_say_that_the_change_has_ended() -> None:
+def test_removed_node_does_not_report_the_membership_change_as_settled() -> None:
     """Removed nodes delete their logs once a membership change is settled.
 
     A removed node cannot know whether the remaining members can elect a leader without those logs.
@@ -169,7 +169,7 @@ def test_a_node_that_has_left_does_not_say_that_the_change_has_ended() -> None:
     run(scenario())
 
 
-def test_a_change_of_members_that_another_one_has_followed_is_left_out() -> None:
+def test_superseded_membership_change_is_skipped() -> None:
     """The group may already have the members of a later change, and a node removed by mistake can never rejoin."""
 
     async def scenario() -> None:
@@ -199,7 +199,7 @@ def test_a_voter_that_a_stalled_change_was_to_remove_stays_if_the_next_change_wa
     assert [goal.voters for goal in goals] == [{1, 3, 5}]
 
 
-def test_a_member_of_the_meta_group_asks_nobody_for_the_map() -> None:
+def test_meta_group_member_opens_its_shards_from_the_local_slot_map() -> None:
     async def scenario() -> None:
         routes: Any = Routes(["127.0.0.1:1"])
         meta = Meta()

@@ -20,7 +20,9 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.slow
-def test_ctl_changes_the_map_and_the_keys(tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_ctl_commands_edit_keys_move_slots_and_explain_bad_input(
+    tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
+) -> None:
     key, other = (one.decode() for one in KEYS[:2])
 
     async def scenario() -> None:
@@ -81,14 +83,16 @@ def test_ctl_changes_the_map_and_the_keys(tmp_path: Path, capsysbinary: pytest.C
         pytest.param([(0, 1, 2), (2, 3, 1)], 0, 2, "the addition with the sum 2 had ended before", id="too early"),
     ],
 )
-def test_a_counter_is_judged(answers: list[tuple[float, float, int]], unknown: int, total: int, problem: str) -> None:
+def test_counter_checker_detects_lost_duplicated_and_reordered_additions(
+    answers: list[tuple[float, float, int]], unknown: int, total: int, problem: str
+) -> None:
     found = Counted(answers, unknown).check_total(total)
     assert found.startswith(problem)
     assert bool(found) == bool(problem)
 
 
 @pytest.mark.long
-def test_processes_are_killed_and_nothing_is_lost(tmp_path: Path) -> None:
+def test_chaos_command_kills_processes_and_finds_no_lost_write(tmp_path: Path) -> None:
     port, peer_port = free_ports(2)
     command = ["chaos", "--hosts", "1", "--groups", "2", "--seconds", "2", "--kill-every", "1", "--clients", "2"]
     places = ["--port", str(port), "--peer-port", str(peer_port), "--data-dir", str(tmp_path / "data")]
@@ -119,7 +123,7 @@ def test_processes_are_killed_and_nothing_is_lost(tmp_path: Path) -> None:
         ("--catch-up-entries -1", "catch_up_entries is -1"),
     ],
 )
-def test_a_wrong_setting_is_refused_before_anything_is_made(
+def test_invalid_serve_flag_is_refused_before_the_data_directory_is_created(
     flags: str, reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serve.logging, "basicConfig", lambda **_: None)
@@ -129,7 +133,7 @@ def test_a_wrong_setting_is_refused_before_anything_is_made(
     assert not (tmp_path / "data").exists()
 
 
-def test_ctl_ends_with_one_line_after_ctrl_c(monkeypatch, capsys, request):
+def test_ctl_exits_130_with_one_error_line_after_ctrl_c(monkeypatch, capsys, request):
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background inherits SIG_IGN
     request.addfinalizer(lambda: signal.signal(signal.SIGINT, before))
 

@@ -71,7 +71,7 @@ def draw(random, shard):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_it_does_what_a_shard_in_memory_does_through_restarts_and_snapshots(open_shard, seed, monkeypatch):
+def test_durable_shard_matches_an_in_memory_shard_across_restarts_and_snapshots(open_shard, seed, monkeypatch):
     monkeypatch.setattr(table, "_CACHE_BYTES", 1000)
     random, model, shard, name = Random(seed), Shard(), open_shard("0"), "0"
     for round in range(1, 7):
@@ -102,7 +102,7 @@ def test_it_does_what_a_shard_in_memory_does_through_restarts_and_snapshots(open
             assert shard.page(slot, ALL_BUCKETS, b"") == model.page(slot, ALL_BUCKETS, b"")
 
 
-def test_a_snapshot_that_is_cut_short_leaves_the_state_as_it_was(open_shard):
+def test_truncated_snapshot_is_refused_and_leaves_the_state_unchanged(open_shard):
     model, shard = Shard(), open_shard("a")
     for one, value in ((model, b"new"), (shard, b"old")):
         own(one)
@@ -114,7 +114,7 @@ def test_a_snapshot_that_is_cut_short_leaves_the_state_as_it_was(open_shard):
     assert open_shard("a").get(TAGS[0]).data == b"old"
 
 
-def test_a_dropped_slot_is_empty_at_once_and_its_rows_go_in_pieces(open_shard, monkeypatch):
+def test_dropped_slot_reads_as_empty_at_once_and_its_rows_are_deleted_incrementally(open_shard, monkeypatch):
     monkeypatch.setattr(durable, "_SWEEP_BYTES", 5000)
     shard = open_shard("a")
     own(shard)
@@ -133,7 +133,7 @@ def test_a_dropped_slot_is_empty_at_once_and_its_rows_go_in_pieces(open_shard, m
     assert len([*shard._database.items(b"", b"\xff")]) == 1
 
 
-def test_the_limit_holds_until_the_log_raises_the_level(monkeypatch):
+def test_shard_size_limit_applies_until_the_upgrade_to_feature_level_2(monkeypatch):
     monkeypatch.setattr(machine, "MAX_BYTES", 10)
     shard, put = Shard(), Operation(Kind.PUT, TAGS[0], bytes(20))
     own(shard)
@@ -143,7 +143,7 @@ def test_the_limit_holds_until_the_log_raises_the_level(monkeypatch):
         give(shard, LEVELS.request(4))
 
 
-def test_a_page_of_few_buckets_does_not_read_a_whole_slot(monkeypatch):
+def test_paging_through_one_hash_bucket_scans_a_bounded_part_of_the_slot_per_page(monkeypatch):
     monkeypatch.setattr(records, "_MAX_PASSED_BYTES", 10_000)
     source, copy = records.Records(), records.Records()
     for number in range(500):
@@ -158,7 +158,7 @@ def test_a_page_of_few_buckets_does_not_read_a_whole_slot(monkeypatch):
 
 
 @pytest.mark.parametrize(("free", "is_short"), [(900, False), (400, True)])
-def test_free_pages_count_for_up_to_half_of_the_space_that_is_needed(tmp_path, monkeypatch, free, is_short):
+def test_reusable_database_pages_count_for_up_to_half_of_min_free_bytes(tmp_path, monkeypatch, free, is_short):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
     with closing(States(StateOptions(min_free_bytes=1000), 1, tmp_path)) as states:
         asyncio.run(states.open(1))
@@ -176,6 +176,6 @@ def test_a_file_system_that_reports_no_size_is_not_short_of_space(tmp_path, monk
         assert not states.shortage
 
 
-def test_the_writes_of_a_shard_get_no_warning(open_shard, caplog):
+def test_durable_shard_writes_log_no_warning(open_shard, caplog):
     own(open_shard("state"))
     assert caplog.messages == []

@@ -38,7 +38,9 @@ def full_sqlite() -> sqlite3.Error:
         (ZeroDivisionError(), 70),
     ],
 )
-def test_only_a_bug_gets_a_traceback(error: Exception, status: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_only_an_unexpected_error_is_logged_with_a_traceback(
+    error: Exception, status: int, caplog: pytest.LogCaptureFixture
+) -> None:
     assert exits.report(1, error) == status
     assert [bool(record.exc_info) for record in caplog.records] == [status == 70]
 
@@ -56,7 +58,7 @@ def test_an_error_while_closing_does_not_hide_the_cause(tmp_path: Path, monkeypa
 
 @pytest.mark.long
 @pytest.mark.parametrize("flag", ["--cluster", "--streams grpc --cluster", "--listen", "--http", "--admin", "--grpc"])
-def test_a_taken_port(tmp_path: Path, flag: str) -> None:
+def test_port_in_use_exits_75_with_one_message_and_no_traceback(tmp_path: Path, flag: str) -> None:
     peer, client = (f"127.0.0.1:{port}" for port in free_ports(2))
     command = [sys.executable, "-m", "examples.shardkv", "serve", "--id", "1", "--data-dir", str(tmp_path / "data")]
     command += ["--cluster", f"1={peer}", "--servers", client, "--listen", client, *flag.split()]

@@ -42,7 +42,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-def test_the_port_for_nodes_is_not_inherited_and_the_handlers_of_grpc_are_off():
+def test_forked_child_does_not_inherit_the_peer_port_and_grpc_fork_support_is_off():
     pytest.importorskip("grpc")
     environ = {name: text for name, text in os.environ.items() if name != "GRPC_ENABLE_FORK_SUPPORT"}
     root = Path(__file__).parents[3]

@@ -13,7 +13,7 @@ from rafttest.virtual.fault_loop import COMMON_FAULTS
 
 
 @pytest.mark.long
-def test_nothing_is_lost_when_processes_die_while_slots_move() -> None:
+def test_no_write_is_lost_when_processes_crash_during_slot_moves() -> None:
     """A seed's events change with the host's code, so minimum counts apply only to the sum over all seeds."""
     outcomes = [simulate(SeededShards(seed)) for seed in (1, 2, 4, 6)]
     assert [outcome.violation for outcome in outcomes] == [None] * 4
@@ -22,13 +22,13 @@ def test_nothing_is_lost_when_processes_die_while_slots_move() -> None:
 
 
 @pytest.mark.long
-def test_a_seed_is_the_same_history_each_time() -> None:
+def test_same_seed_produces_the_same_history() -> None:
     one = SeededShards(7, until=4)
     assert simulate(one) == simulate(one)
 
 
 @pytest.mark.long
-def test_a_campaign_counts_crashes_by_step_and_role(capsys: pytest.CaptureFixture[str]) -> None:
+def test_seed_runner_counts_crashes_by_move_step_and_role(capsys: pytest.CaptureFixture[str]) -> None:
     outcomes = (simulate(SeededShards(seed, ("cut",), until=3)) for seed in range(3, 23))
     crashed = next((outcome for outcome in outcomes if outcome.counts.keys() & POINTS.keys()), None)
     assert crashed is not None, "no seed counted a crash at a step of a move"
@@ -40,13 +40,13 @@ def test_a_campaign_counts_crashes_by_step_and_role(capsys: pytest.CaptureFixtur
 
 
 @pytest.mark.long
-def test_what_is_left_out_does_not_happen() -> None:
+def test_disabled_faults_are_not_injected() -> None:
     counts = simulate(SeededShards(3, FAULTS, until=2)).counts
     assert not counts.keys() - {"additions"}
 
 
 @pytest.mark.long
-def test_each_common_fault_has_an_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_common_fault_has_an_observable_effect_in_the_simulation(monkeypatch: pytest.MonkeyPatch) -> None:
     seen = watch_effects(monkeypatch)
     own = tuple(name for name in FAULTS if name not in COMMON_FAULTS)
     with_all = (seed for seed in range(10_000) if set(Run(seed, own).faults) == COMMON_FAULTS.keys())

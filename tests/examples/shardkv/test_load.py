@@ -23,7 +23,7 @@ class FakeClient:
         await asyncio.sleep(0.01)
 
 
-def test_writes_are_counted_and_reach_all_keys() -> None:
+def test_load_generator_reports_the_write_rate_and_writes_every_key() -> None:
     async def scenario() -> None:
         client: Any = FakeClient()
         keys = [b"%d" % number for number in range(20)]

@@ -35,7 +35,7 @@ def founded(groups: str, slots: int = 12) -> Meta:
     return meta
 
 
-def test_groups_join_and_leave() -> None:
+def test_slots_rebalance_as_groups_join_and_leave_and_group_ids_are_not_reused() -> None:
     meta = founded("1,2,3 2,3,4")
     assert [meta.map.owners.count(group) for group in (1, 2)] == [6, 6]
     give(meta, "0 join 3,4,5")
@@ -49,7 +49,7 @@ def test_groups_join_and_leave() -> None:
     assert sorted(meta.map.groups) == [2, 3, 4], "a number is never given again"
 
 
-def test_a_move_that_was_cancelled_does_not_begin_again() -> None:
+def test_cancelled_rebalancing_move_is_not_restarted() -> None:
     meta = founded("1 1")
     give(meta, "0 join 1")
     for slot in meta.map.moves:
@@ -71,7 +71,7 @@ def test_groups_that_join_while_slots_move_get_their_share_later() -> None:
     assert not meta.map.moves, "what an operator places stays there"
 
 
-def test_a_group_that_leaves_gets_nothing_any_more() -> None:
+def test_slot_move_to_a_leaving_group_is_cancelled() -> None:
     meta = founded("1 1 1")
     slot = meta.map.owners.index(1)
     give(meta, f"0 move {slot} 2")
@@ -102,7 +102,7 @@ def test_a_group_that_leaves_gets_nothing_any_more() -> None:
         ("0 join 1,x", "expected VERSION and one of"),
     ],
 )
-def test_what_makes_no_sense_is_refused_and_changes_nothing(command: str, reason: str) -> None:
+def test_invalid_command_is_refused_and_leaves_the_slot_map_unchanged(command: str, reason: str) -> None:
     meta = founded("1 1")
     give(meta, "0 move 1 1")
     before = meta.map
@@ -111,14 +111,14 @@ def test_what_makes_no_sense_is_refused_and_changes_nothing(command: str, reason
     assert meta.map == before
 
 
-def test_the_last_group_stays() -> None:
+def test_last_shard_group_cannot_leave() -> None:
     meta = founded("1 1")
     give(meta, "0 leave 1")
     with pytest.raises(RefusedError, match="group 2 is the last one"):
         give(meta, "0 leave 2")
 
 
-def test_of_two_operators_with_the_same_map_one_is_refused() -> None:
+def test_command_with_an_outdated_map_version_is_refused() -> None:
     meta = founded("1 1")
     version = meta.map.version
     assert give(meta, f"{version} move 0 2") == version + 1
@@ -126,7 +126,7 @@ def test_of_two_operators_with_the_same_map_one_is_refused() -> None:
         give(meta, f"{version} move 2 2")
 
 
-def test_the_end_of_a_move_is_noted_once() -> None:
+def test_duplicate_end_of_move_report_does_not_end_a_later_move() -> None:
     meta = founded("1 1")
     give(meta, "0 move 0 2")
     number = meta.map.moves[0].number
@@ -136,7 +136,7 @@ def test_the_end_of_a_move_is_noted_once() -> None:
     assert 0 in meta.map.moves
 
 
-def test_a_map_is_read_back() -> None:
+def test_slot_map_survives_a_snapshot_and_malformed_snapshots_are_refused() -> None:
     meta = founded("1,2 2,3")
     give(meta, "0 move 0 2")
     copy = Meta()
@@ -162,7 +162,7 @@ def test_slots_are_spread_evenly_with_the_fewest_moves(homes: list[int], groups:
     assert len(moves) == len(homes) - kept
 
 
-def test_a_group_gets_other_members() -> None:
+def test_group_keeps_departing_members_until_its_latest_membership_change_settles() -> None:
     meta = founded("1,2,3")
     number = give(meta, "0 members 1 1,2,4")
     group = meta.map.groups[1]
@@ -184,7 +184,7 @@ def test_a_group_gets_other_members() -> None:
         ("1,9", "node 9 is not known; start it first"),
     ],
 )
-def test_members_that_a_group_cannot_have(nodes: str, reason: str) -> None:
+def test_members_command_refuses_removed_duplicate_or_unknown_nodes(nodes: str, reason: str) -> None:
     meta = founded("1,2,3")
     give(meta, "0 members 1 1,2")
     with pytest.raises(RefusedError, match=reason):
@@ -202,7 +202,7 @@ def upgraded(groups: str) -> Meta:
 
 
 @pytest.mark.parametrize("command", ["replace 1 4", "add 1 4", "remove 1 1", "carried 1", "node 4 a:1 b:1 2"])
-def test_a_command_of_level_2_keeps_its_result_at_level_1(command: str) -> None:
+def test_level_2_command_gets_the_usage_error_at_feature_level_1(command: str) -> None:
     meta = founded("1,2,3")
     assert meta.apply([Request(1, 1, f"0 {command}".encode())]) == [f"{meta.map.version} {USAGE}".encode()]
     assert b"level" not in meta.map.encode()
@@ -234,7 +234,7 @@ def test_a_replaced_node_is_forgotten_when_it_has_left_its_last_group() -> None:
         ("leave 0", "there is no group 0"),
     ],
 )
-def test_a_change_of_nodes_that_is_refused_changes_nothing(command: str, reason: str) -> None:
+def test_refused_membership_command_leaves_the_slot_map_unchanged(command: str, reason: str) -> None:
     meta = upgraded("1,2,3 4")
     before = meta.map
     with pytest.raises(RefusedError, match=reason):
@@ -246,7 +246,7 @@ def test_leaders_are_spread_over_the_nodes() -> None:
     assert spread_leaders(upgraded("1,2,3 1,2,3 1 1,2,3 1,2,3").map) == {3: 1, 1: 2, 2: 3, 4: 1, 5: 2, 0: 3}
 
 
-def test_versions_are_skipped_from_level_3_on_and_once_in_a_history() -> None:
+def test_begin_command_needs_feature_level_3_and_skips_map_versions_once_per_origin() -> None:
     meta = upgraded("1,2,3")
     with pytest.raises(RefusedError, match="expected VERSION"):
         give(meta, "0 begin first 1000")
@@ -259,7 +259,7 @@ def test_versions_are_skipped_from_level_3_on_and_once_in_a_history() -> None:
         check_command(b"0 begin third 3000")
 
 
-def test_a_new_member_needs_the_level_of_the_map() -> None:
+def test_node_cannot_be_added_until_it_reports_the_feature_level_of_the_map() -> None:
     meta = upgraded("1,2,3")
     meta.apply([Request(1, 1, LEVELS.request(3))])
     with pytest.raises(RefusedError, match="node 4 has not reported level 3"):

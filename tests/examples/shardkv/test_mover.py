@@ -45,7 +45,7 @@ class TwoGroups(Routes):
 
 
 @pytest.mark.parametrize("timeout", [0, 6])
-def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others(timeout) -> None:
+def test_slot_moves_to_a_group_without_a_quorum_do_not_block_other_moves(timeout) -> None:
     async def scenario() -> None:
         meta = Meta(SLOTS)
         moves = {slot: Move(1, 1 if slot < 2 * MAX_AT_ONCE else 2) for slot in range(SLOTS)}
@@ -64,7 +64,7 @@ def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others(timeout) ->
     run(scenario())
 
 
-def test_an_error_that_ends_all_moves_is_told() -> None:
+def test_unexpected_mover_error_is_reported_to_the_failure_callback() -> None:
     """If the mover failed silently, slots would wait for ever on a node that looks healthy."""
 
     class NoMap(TwoGroups):
@@ -121,7 +121,7 @@ def test_a_group_that_was_lost_before_it_owned_a_slot_can_leave(owner: int) -> N
     assert routes.shard.running() == 2**SLOTS - 1
 
 
-def test_a_frozen_slot_is_not_taken_back_without_its_receiver() -> None:
+def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quorum() -> None:
     """The receiving group may already own a frozen slot, and may have acknowledged writes to it."""
     meta, routes = leaving_without_a_quorum(2)
     freeze(routes.shard, 7)
@@ -130,7 +130,7 @@ def test_a_frozen_slot_is_not_taken_back_without_its_receiver() -> None:
     assert routes.shard.status(7) is SlotStatus.MIGRATING
 
 
-def test_a_slot_without_an_owner_is_not_taken_back_after_one_that_the_receiver_has() -> None:
+def test_move_of_an_unowned_slot_is_not_rolled_back_if_the_receiver_owns_the_previous_slot() -> None:
     """The receiving group may already serve a slot that has no owner in the map, and a scan would miss its keys."""
     meta, routes = leaving_without_a_quorum(META)
     meta.apply([Request(1, 1, end_command(7, 5, True))])
@@ -138,6 +138,6 @@ def test_a_slot_without_an_owner_is_not_taken_back_after_one_that_the_receiver_h
     assert meta.map.owners[:9] == (*[2] * 7, 1, META)
 
 
-def test_any_mover_ends_a_move_that_was_taken_back() -> None:
+def test_next_step_reports_a_move_as_undone_once_its_source_has_rolled_it_back() -> None:
     source, receiver = View(SlotStatus.RUNNING, 6, 0, b""), View(SlotStatus.IMPORTING, 5, 0, b"")
     assert next_step(5, True, source, receiver, 0) is Next.UNDONE

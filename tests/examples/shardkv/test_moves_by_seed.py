@@ -13,7 +13,7 @@ PORTIONS = 4
 
 @pytest.mark.long
 @pytest.mark.parametrize("portion", range(PORTIONS))
-def test_slots_move_under_load_and_nothing_is_lost_or_done_twice(portion: int) -> None:
+def test_slot_moves_under_load_neither_lose_nor_duplicate_writes(portion: int) -> None:
     seen: Counter[str] = Counter()
     for seed in range(portion, SEEDS, PORTIONS):
         simulation = Simulation(seed)

@@ -39,7 +39,7 @@ class Outage(Run):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 7))
-def test_a_group_serves_soon_after_the_process_of_its_leader_has_died(
+def test_group_serves_within_an_election_timeout_after_its_leader_process_dies(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hosts_by_seed, "OPTIONS", GroupOptions())

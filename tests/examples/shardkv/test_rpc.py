@@ -59,7 +59,7 @@ async def served(directory: Path) -> AsyncIterator[tuple[Stub, Routes]]:
 
 
 @pytest.mark.slow
-def test_a_group_on_a_node_that_is_down_is_refused(tmp_path: Path) -> None:
+def test_adding_a_group_on_an_unreachable_node_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):
             client, peer = free_ports(2)
@@ -73,7 +73,7 @@ def test_a_group_on_a_node_that_is_down_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_groups_join_and_keys_are_written_and_scanned(tmp_path: Path) -> None:
+def test_grpc_client_can_add_groups_and_write_read_and_scan_keys(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):
             for _ in range(2):
@@ -94,7 +94,7 @@ def test_groups_join_and_keys_are_written_and_scanned(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_write_with_a_token_counts_once_also_after_a_move(tmp_path: Path) -> None:
+def test_write_retried_with_a_client_token_is_applied_once_across_a_slot_move(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):
             await routes.change("join 1 1")
@@ -116,7 +116,7 @@ def test_a_write_with_a_token_counts_once_also_after_a_move(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_the_status_says_what_is_known(tmp_path: Path) -> None:
+def test_refused_requests_get_invalid_argument_or_failed_precondition_status(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):
             await routes.change("join 1")
@@ -141,7 +141,7 @@ async def failure_of(call):
 
 
 @pytest.mark.long
-def test_nothing_done_is_only_said_when_it_is_known(tmp_path, monkeypatch):
+def test_error_is_marked_nothing_done_only_if_the_request_certainly_had_no_effect(tmp_path, monkeypatch):
     put = pb.KvOpPair(op_type=pb.PUT, key=KEYS[0], value=b"text")
     add = pb.KvOpPair(op_type=pb.ADD, key=KEYS[0], value=b"1")
 
@@ -170,7 +170,7 @@ def test_nothing_done_is_only_said_when_it_is_known(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_connection_that_breaks_after_a_write_does_not_say_nothing_done(tmp_path):
+def test_connection_lost_after_a_write_is_not_marked_nothing_done(tmp_path):
     async def scenario():
         async with store(tmp_path, 1) as (_, routes):
             await routes.change("join 1")
@@ -196,7 +196,7 @@ def test_a_connection_that_breaks_after_a_write_does_not_say_nothing_done(tmp_pa
     run(scenario())
 
 
-def test_a_port_is_not_shared():
+def test_second_grpc_server_on_the_same_port_fails_to_start():
     async def scenario():
         async with Routes(["127.0.0.1:1"]) as routes:
             server, port = await serve(routes, "127.0.0.1:0")
@@ -207,13 +207,13 @@ def test_a_port_is_not_shared():
     run(scenario())
 
 
-def test_a_key_that_was_forgotten_is_no_reason_to_serve_without_tls(tmp_path: Path) -> None:
+def test_certificate_without_a_private_key_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="needs a certificate and its key"):
         read_credentials(tmp_path / "cert.pem", None)
 
 
 @pytest.mark.slow
-def test_it_is_served_over_tls(tmp_path: Path) -> None:
+def test_grpc_service_answers_over_tls(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
         issued = authority.issue_cert("localhost")
@@ -232,7 +232,7 @@ def test_it_is_served_over_tls(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_renewed_certificate_is_shown_once_its_key_is_there(tmp_path: Path) -> None:
+def test_renewed_certificate_is_served_only_once_its_key_is_also_replaced(tmp_path: Path) -> None:
     async def ask(port: int, authority: trustme.CA) -> None:
         trust = grpc.ssl_channel_credentials(authority.cert_pem.bytes())
         options = [("grpc.use_local_subchannel_pool", 1)]
@@ -258,7 +258,7 @@ def test_a_renewed_certificate_is_shown_once_its_key_is_there(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_it_takes_only_clients_with_a_certificate_if_that_is_asked_for(tmp_path: Path) -> None:
+def test_mutual_tls_refuses_a_client_without_a_certificate(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
         ours, theirs = (authority.issue_cert("localhost") for _ in range(2))
@@ -283,7 +283,7 @@ def test_it_takes_only_clients_with_a_certificate_if_that_is_asked_for(tmp_path:
 
 
 @pytest.mark.slow
-def test_an_intermediate_authority_in_files_of_windows(tmp_path: Path) -> None:
+def test_intermediate_ca_in_utf_16_files_admits_only_the_clients_it_signed(tmp_path: Path) -> None:
     root = trustme.CA()
     authority = root.create_child_ca()
     certificate, key, trusted = (tmp_path / name for name in ("cert.pem", "key.pem", "ca.pem"))
@@ -317,7 +317,7 @@ def test_an_intermediate_authority_in_files_of_windows(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_stock_client_changes_members(tmp_path: Path) -> None:
+def test_grpc_client_can_add_remove_and_replace_group_members(tmp_path: Path) -> None:
     async def change(stub: Stub, change_type: Any, **fields: int) -> list[list[int]]:
         """Return the members of the meta group and of the others, once the change has ended."""
         await stub.members(pb.ShardGroupMembersChangeReq(change_type=change_type, **fields))

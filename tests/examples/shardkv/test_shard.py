@@ -46,7 +46,9 @@ def owning(*slots: int) -> Shard:
         pytest.param([(Kind.DELETE, b""), (Kind.PUT, b""), (Kind.DELETE, b"")], [b"0", b"", b"1"], None, id="delete"),
     ],
 )
-def test_operations(operations: list[tuple[Kind, bytes]], replies: list[bytes], value: bytes | None) -> None:
+def test_put_add_append_and_delete_return_their_replies_and_update_the_value(
+    operations: list[tuple[Kind, bytes]], replies: list[bytes], value: bytes | None
+) -> None:
     shard = owning(SLOT)
     assert [give(shard, Operation(kind, KEY, argument)) for kind, argument in operations] == [
         Reply(Code.DONE, reply) for reply in replies
@@ -54,7 +56,7 @@ def test_operations(operations: list[tuple[Kind, bytes]], replies: list[bytes], 
     assert shard.get(KEY) == (Reply(Code.ABSENT) if value is None else Reply(Code.DONE, value))
 
 
-def test_a_group_that_got_too_much_still_changes_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shard_over_its_size_limit_accepts_only_writes_that_do_not_grow_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """The slots of a group that has left may fill the remaining groups beyond their size limit."""
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"10"))
@@ -77,7 +79,9 @@ def test_a_group_that_got_too_much_still_changes_what_it_has(monkeypatch: pytest
         pytest.param(Order(Step.FILL, SLOTS, 1), Code.NONSENSE, id="no slot"),
     ],
 )
-def test_what_cannot_be_done_changes_nothing(operation: Operation | Order, code: Code) -> None:
+def test_refused_command_returns_its_error_code_and_leaves_the_shard_unchanged(
+    operation: Operation | Order, code: Code
+) -> None:
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"text"))
     before = shard.digest()
@@ -86,7 +90,7 @@ def test_what_cannot_be_done_changes_nothing(operation: Operation | Order, code:
 
 
 @pytest.mark.parametrize("data", [b"", b"\1", b"\2\2", b"\1\x63", b"\1\2" + bytes(9)], ids=bytes.hex)
-def test_bytes_that_are_no_command_are_answered(data: bytes) -> None:
+def test_malformed_command_or_query_gets_an_error_reply(data: bytes) -> None:
     assert Shard().apply([Request(1, 1, data)]) == [Reply(Code.NONSENSE).encode()]
     assert answer(Shard(), data[1:]) == Reply(Code.NONSENSE).encode()
 
@@ -105,7 +109,9 @@ def orders() -> st.SearchStrategy[tuple[Step, int, bytes]]:
 @example(
     [(Step.PREPARE, 1, b""), (Step.FILL, 0, Page(ALL_BUCKETS, b"", b"", [(b"n", b"\xff" * 8)]).encode()), Kind.OPEN]
 )
-def test_whatever_is_sent_is_answered_and_can_be_saved(sent: list[tuple[Step, int, bytes] | Kind]) -> None:
+def test_random_commands_never_raise_and_the_state_survives_a_snapshot(
+    sent: list[tuple[Step, int, bytes] | Kind],
+) -> None:
     """An exception from `apply` would stop every node of the group, and again at each restart."""
     shard, copy = Shard(), Shard()
     for one in sent:
@@ -120,7 +126,7 @@ def test_whatever_is_sent_is_answered_and_can_be_saved(sent: list[tuple[Step, in
         assert (copy.digest(), copy.size()) == (shard.digest(), shard.size())
 
 
-def test_the_largest_records_fit_into_a_step_of_a_move() -> None:
+def test_slot_move_page_with_the_largest_records_fits_max_request_bytes() -> None:
     shard = owning(SLOT)
     longest = [KEY.ljust(MAX_KEY_BYTES - 1, b"x") + last for last in (b"1", b"2")]
     few = [KEY + b"%d" % number for number in range(9)]
@@ -137,7 +143,7 @@ def test_the_largest_records_fit_into_a_step_of_a_move() -> None:
     assert MAX_VALUE_BYTES + PAGE_BYTES < max(sizes) <= GroupOptions().max_request_bytes
 
 
-def test_a_request_counts_once_in_its_session() -> None:
+def test_request_retried_in_a_session_is_applied_once() -> None:
     shard = owning(SLOT)
     session = int(give(shard, Operation(Kind.OPEN, KEY)).data)
     add = [Operation(Kind.ADD, KEY, b"1", session, number, low=1) for number in range(1, MAX_REPLIES + 2)]
@@ -148,7 +154,7 @@ def test_a_request_counts_once_in_its_session() -> None:
     assert give(shard, add[1]).data == b"2"
 
 
-def test_a_session_counts_in_its_slot_alone() -> None:
+def test_session_is_valid_only_in_the_slot_that_opened_it() -> None:
     """If slots shared session ids, a request to the wrong slot could use up another client's request numbers."""
     other = b"{b}"
     shard = owning(SLOT, slot_of(other))
@@ -157,7 +163,7 @@ def test_a_session_counts_in_its_slot_alone() -> None:
     assert give(shard, Operation(Kind.PUT, other, b"x", innocent, 1)).code is Code.DONE
 
 
-def test_the_most_silent_session_is_forgotten_and_never_made_again() -> None:
+def test_least_recently_used_session_expires_at_the_session_limit() -> None:
     shard = owning(SLOT)
     sessions = [int(give(shard, Operation(Kind.OPEN, KEY)).data) for _ in range(MAX_SESSIONS)]
     assert len({*sessions}) == MAX_SESSIONS
@@ -167,7 +173,7 @@ def test_the_most_silent_session_is_forgotten_and_never_made_again() -> None:
     assert give(shard, Operation(Kind.ADD, KEY, b"1", sessions[0], 2)).data == b"2"
 
 
-def test_a_scan_goes_through_the_slots_that_are_here_in_order() -> None:
+def test_paged_scan_returns_matching_keys_in_slot_and_key_order() -> None:
     keys = sorted((b"user%d" % number for number in range(300)), key=lambda key: (slot_of(key), key))
     first, last = slot_of(keys[0]), slot_of(keys[-1])
     shard = owning(*range(first, last + 1))
@@ -184,14 +190,14 @@ def test_a_scan_goes_through_the_slots_that_are_here_in_order() -> None:
     assert found == keys
 
 
-def test_a_scan_ends_where_the_next_slot_is_elsewhere() -> None:
+def test_scan_stops_at_the_first_slot_that_the_shard_does_not_own() -> None:
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"1"))
     assert shard.scan(SLOT, b"", b"", 10) == Found([(KEY, b"1")], SLOT + 1, b"")
     assert shard.scan(SLOT + 1, b"", b"", 10) == Reply(Code.NOT_HERE)
 
 
-def test_a_snapshot_keeps_the_moment_while_the_slot_changes() -> None:
+def test_captured_snapshot_is_unaffected_by_later_writes() -> None:
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"then"))
     digest, encode = shard.digest(), shard.capture()
@@ -203,14 +209,14 @@ def test_a_snapshot_keeps_the_moment_while_the_slot_changes() -> None:
 
 
 @pytest.mark.parametrize("cut", [4, 15, -1], ids=["in the head", "in a slot", "in a record"])
-def test_a_snapshot_that_is_cut_short_is_refused(cut: int) -> None:
+def test_truncated_snapshot_is_refused(cut: int) -> None:
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"1"))
     with pytest.raises(ValueError, match=r"snapshot|cut short"):
         Shard().install(shard.capture()()[:cut])
 
 
-def test_pages_bring_a_copy_up_to_date_in_any_order_and_number() -> None:
+def test_record_pages_bring_a_copy_up_to_date_even_if_reordered_or_repeated() -> None:
     source, copy = Records(), Records()
     for number in range(100):
         source.put(b"%d" % number, bytes(PAGE_BYTES // 20))
@@ -226,7 +232,7 @@ def test_pages_bring_a_copy_up_to_date_in_any_order_and_number() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_equal_records_have_equal_sums_however_often_they_changed(seed: int) -> None:
+def test_equal_records_have_equal_checksums_regardless_of_their_history(seed: int) -> None:
     random, changed, contents = Random(seed), Records(), dict[bytes, bytes]()
     for _ in range(2000):
         key, value = b"%d" % random.randrange(600), b"%d" % random.randrange(100)
@@ -243,7 +249,7 @@ def test_equal_records_have_equal_sums_however_often_they_changed(seed: int) -> 
     assert (changed.sums(), changed.size) == (written.sums(), written.size)
 
 
-def test_a_nonce_makes_the_number_of_a_session_from_level_3_on() -> None:
+def test_session_id_depends_on_the_nonce_from_feature_level_3_on() -> None:
     def first_session(level, nonce):
         shard = owning(SLOT)
         shard.apply([Request(1, 1, LEVELS.request(level))])

@@ -82,7 +82,7 @@ def refuse() -> None:
     raise NotServedError("no quorum", may_still_happen=False)
 
 
-def test_a_session_that_could_not_be_opened_is_opened_later() -> None:
+def test_later_write_opens_the_session_after_earlier_attempts_failed() -> None:
     """The first write is cancelled while its session is being opened, and the second write is refused."""
 
     async def scenario() -> None:
@@ -100,7 +100,7 @@ def test_a_session_that_could_not_be_opened_is_opened_later() -> None:
     run(scenario())
 
 
-def test_writes_wait_for_the_same_session_each_for_its_own_time() -> None:
+def test_writes_waiting_for_one_session_to_open_keep_their_own_timeouts() -> None:
     """Opening the session takes 2 s. One write has a timeout of 1 s, and the other of 30 s."""
 
     async def scenario() -> None:
@@ -117,7 +117,7 @@ def test_writes_wait_for_the_same_session_each_for_its_own_time() -> None:
     run(scenario())
 
 
-def test_a_session_that_has_expired_is_replaced_once() -> None:
+def test_concurrent_writes_replace_an_expired_session_with_one_new_session() -> None:
     async def scenario() -> None:
         routes = OneGroup()
         client, other = ShardClient(routes), ShardClient(routes)
@@ -134,7 +134,7 @@ def test_a_session_that_has_expired_is_replaced_once() -> None:
     run(scenario())
 
 
-def test_a_write_whose_session_is_gone_may_have_been_done() -> None:
+def test_write_in_an_expired_session_fails_with_may_still_happen() -> None:
     async def scenario() -> None:
         client = ShardClient(OneGroup())
         with pytest.raises(NotServedError, match="SESSION_EXPIRED") as caught:
@@ -144,7 +144,7 @@ def test_a_write_whose_session_is_gone_may_have_been_done() -> None:
     run(scenario())
 
 
-def test_a_client_does_not_wait_longer_than_it_was_told() -> None:
+def test_unanswered_write_times_out_with_may_still_happen() -> None:
     async def scenario() -> None:
         routes = OneGroup()
         client = ShardClient(routes, 0.05)
@@ -158,7 +158,7 @@ def test_a_client_does_not_wait_longer_than_it_was_told() -> None:
     run(scenario())
 
 
-def test_writes_that_wait_for_earlier_ones_do_not_wait_longer_than_they_were_told() -> None:
+def test_writes_queued_behind_unanswered_writes_keep_their_timeout() -> None:
     """A slot keeps 64 replies per session, so the client holds back further writes until one of the 64 ends."""
 
     async def scenario() -> None:
@@ -176,7 +176,7 @@ def test_writes_that_wait_for_earlier_ones_do_not_wait_longer_than_they_were_tol
     run(scenario())
 
 
-def test_a_reply_does_not_wait_for_the_map() -> None:
+def test_slow_slot_map_refresh_does_not_delay_a_write() -> None:
     """The delays imitate a shard group that is electing a leader, and a meta group without a quorum."""
 
     async def scenario() -> None:
@@ -191,7 +191,7 @@ def test_a_reply_does_not_wait_for_the_map() -> None:
     run(scenario())
 
 
-def test_while_a_group_receives_a_slot_the_one_before_it_is_asked() -> None:
+def test_client_reads_from_the_old_owner_while_the_new_group_imports_the_slot() -> None:
     """The client has cached the importing group as the slot's location, as after an earlier move."""
 
     async def scenario() -> None:
@@ -206,7 +206,7 @@ def test_while_a_group_receives_a_slot_the_one_before_it_is_asked() -> None:
     run(scenario())
 
 
-def test_a_change_that_was_made_is_not_said_to_have_failed() -> None:
+def test_applied_change_gets_status_unknown_if_the_map_refresh_times_out() -> None:
     async def scenario() -> None:
         routes = OneGroup()
         change = pb.ClusterShardGroupChangeReq(change_type=pb.REMOVE_SHARDGROUP, shardgroup_id=1)
@@ -218,7 +218,7 @@ def test_a_change_that_was_made_is_not_said_to_have_failed() -> None:
     run(scenario())
 
 
-def test_a_slot_that_moves_on_from_where_it_went_is_found() -> None:
+def test_client_refreshes_its_map_to_find_a_slot_that_moved_twice() -> None:
     """The slot moved from group 1 to 2 to 3, and group 2 is importing it again, so redirects alone go in a circle."""
 
     class Moving(OneGroup):
@@ -236,7 +236,7 @@ def test_a_slot_that_moves_on_from_where_it_went_is_found() -> None:
     run(scenario())
 
 
-def test_a_read_without_an_answer_is_no_doubtful_write() -> None:
+def test_unanswered_read_times_out_without_may_still_happen() -> None:
     async def scenario() -> None:
         routes = OneGroup()
         routes.ask = lambda *_: asyncio.sleep(60, b"")  # type: ignore[method-assign]
@@ -247,7 +247,7 @@ def test_a_read_without_an_answer_is_no_doubtful_write() -> None:
     run(scenario())
 
 
-def test_a_slot_that_is_at_no_group_yet_is_not_served() -> None:
+def test_write_to_an_unassigned_slot_gets_status_unavailable() -> None:
     async def scenario() -> None:
         routes = OneGroup()
         routes.map = ClusterMap()
@@ -266,7 +266,7 @@ def test_a_slot_that_is_at_no_group_yet_is_not_served() -> None:
         pytest.param(pb.GET, grpc.StatusCode.UNAVAILABLE, id="only a read"),
     ],
 )
-def test_the_status_of_several_operations_counts_those_that_were_done(first: Any, status: Any) -> None:
+def test_failed_batch_gets_status_unknown_only_if_it_already_applied_a_write(first: Any, status: Any) -> None:
     async def scenario() -> None:
         routes = OneGroup()
         service = Service(routes)
@@ -286,7 +286,7 @@ def test_the_status_of_several_operations_counts_those_that_were_done(first: Any
     run(scenario())
 
 
-def test_a_write_that_is_sent_again_may_have_been_done_before() -> None:
+def test_unserved_write_with_a_client_token_gets_status_unknown() -> None:
     """A write with a client token may be a retry, and the node cannot know whether an earlier attempt was applied."""
 
     async def scenario() -> None:
@@ -300,7 +300,7 @@ def test_a_write_that_is_sent_again_may_have_been_done_before() -> None:
     run(scenario())
 
 
-def test_the_answers_of_one_call_have_a_limit() -> None:
+def test_batch_whose_replies_exceed_the_size_limit_gets_invalid_argument() -> None:
     async def scenario() -> None:
         service = Service(OneGroup())
         await service._client.put(KEY, bytes(1 << 20))
@@ -312,7 +312,7 @@ def test_the_answers_of_one_call_have_a_limit() -> None:
     run(scenario())
 
 
-def test_connections_to_a_group_that_has_just_ended_are_closed_with_the_others() -> None:
+def test_closing_routes_also_closes_connections_to_a_just_removed_group() -> None:
     async def scenario() -> None:
         async with Routes(["127.0.0.1:1"]) as routes:
             routes.map = OneGroup().map

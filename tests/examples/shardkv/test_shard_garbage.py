@@ -18,7 +18,7 @@ async def drain(pages):
 
 
 @pytest.mark.long
-def test_requests_leave_no_cycles(tmp_path):
+def test_requests_leave_no_reference_cycles(tmp_path):
     async def scenario():
         async with store(tmp_path, 2) as (nodes, routes):
             await routes.change("join 1 1,2")

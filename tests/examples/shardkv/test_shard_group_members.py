@@ -15,7 +15,7 @@ from pyraft.host import GroupOptions
 
 
 @pytest.mark.slow
-def test_a_change_that_was_held_up_does_not_undo_the_one_that_followed() -> None:
+def test_delayed_membership_change_does_not_undo_a_later_change() -> None:
     """The old leader is partitioned while adding node 4. It returns after a new leader has added node 5 instead."""
 
     async def scenario() -> None:

@@ -64,7 +64,9 @@ async def is_served(port, credentials=None):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_secured", [False, True])
-def test_beside_tls_the_grpc_port_is_secured_or_told(tmp_path, caplog, capsys, monkeypatch, is_secured):
+def test_tls_node_secures_its_grpc_port_with_grpc_tls_and_otherwise_warns(
+    tmp_path, caplog, capsys, monkeypatch, is_secured
+):
     monkeypatch.setattr(serve, "tune_garbage_collector", lambda: None)
     authority = trustme.CA()
     node, own = files(tmp_path, "node-1", authority), files(tmp_path, "operator", authority)
@@ -98,11 +100,11 @@ def run_for(work):
         ("--grpc a:1 --grpc-cert c --grpc-key k --grpc-ca a", True, []),
     ],
 )
-def test_which_flags_leave_a_port_open(given, has_tls, found):
+def test_unauthenticated_ports_are_detected_from_the_serve_flags(given, has_tls, found):
     assert open_ports.find_and_warn(serve._parser().parse_args(["--id=1", *given.split()]), has_tls) == found
 
 
-def test_a_node_that_does_not_say_is_not_listed_as_secure():
+def test_node_that_does_not_report_its_open_ports_is_listed_as_unknown():
     old = Report.decode(b'{"node": 1, "problem": "", "note": "", "groups": {}, "refusals": {}}')
     seen = Survey({1: old, 2: Report.decode(Report(2, open_ports=[]).encode())})
     assert list(seen.open_ports()) == ["unknown: node 1 has not said whether its ports are open"]
@@ -127,7 +129,7 @@ async def limited(kind, seconds):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["streams", "service"])
 @pytest.mark.parametrize("said", [b"", PREFACE], ids=["silent", "idle"])
-def test_a_connection_that_makes_no_call_ends(monkeypatch, kind, said):
+def test_connection_without_a_call_is_closed_after_a_timeout(monkeypatch, kind, said):
     monkeypatch.setattr(service, "_IDLE_SECONDS", 0.2)
 
     async def scenario():
@@ -142,7 +144,7 @@ def test_a_connection_that_makes_no_call_ends(monkeypatch, kind, said):
 
 
 @pytest.mark.parametrize("kind", ["streams", "service"])
-def test_connections_are_limited(kind):
+def test_connections_beyond_the_limit_are_closed(kind):
     async def scenario():
         greeted = []
         async with limited(kind, 60) as port, AsyncExitStack() as stack:
@@ -159,7 +161,7 @@ def test_connections_are_limited(kind):
     ("kind", "method", "size"),
     [("streams", "/pyraft.Streams/Carry", 1 << 20), ("service", f"/{service.NAME}/ProcessRwOperation", 5 << 20)],
 )
-def test_a_message_that_is_too_long_ends_its_call(kind, method, size):
+def test_oversized_message_gets_status_resource_exhausted(kind, method, size):
     async def scenario():
         async with limited(kind, 60) as port, grpc.aio.insecure_channel(f"127.0.0.1:{port}", DIRECT) as channel:
             call = channel.stream_stream(method)(iter([bytes(size)]), timeout=10)
@@ -208,12 +210,12 @@ def test_a_key_that_grpc_cannot_use_is_refused_at_the_start(tmp_path, authority,
 
 
 @pytest.mark.long
-def test_a_secret_secures_grpc_streams():
+def test_grpc_streams_with_a_shared_secret_pass_the_authenticated_streams_check():
     secret = Secret(Secret.generate())
     run_for(check_streams(lambda node: GrpcStreams(secret.for_node(node)), authenticated=True))
 
 
-def test_a_secret_without_its_node_opens_no_grpc_port():
+def test_grpc_listen_refuses_a_secret_that_is_not_bound_to_a_node():
     with pytest.raises(ValueError, match="for_node"):
         run_for(GrpcStreams(Secret(Secret.generate())).listen("127.0.0.1:0", asyncio.Protocol))
 
@@ -238,7 +240,7 @@ def freeze(slot, number, to):
         (1, freeze(1, 8, 2), NotServedError),
     ],
 )
-def test_a_step_needs_its_move_in_the_map(group, order, error):
+def test_slot_move_step_is_refused_unless_it_matches_a_move_in_the_map(group, order, error):
     found = ClusterMap(version=7, owners=(1, 1), moves={0: Move(5, 2)})
     with pytest.raises(error) if error else nullcontext():
         check_order(found, group, order.encode())

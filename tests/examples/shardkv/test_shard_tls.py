@@ -17,7 +17,7 @@ from pyraft.processes import free_ports
 
 
 @pytest.mark.slow
-def test_who_has_no_certificate_is_not_served(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_client_without_a_certificate_is_not_served(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     authority = trustme.CA()
     peer, server = (f"127.0.0.1:{port}" for port in free_ports(2))
     options = HostOptions(
@@ -45,6 +45,6 @@ def test_who_has_no_certificate_is_not_served(tmp_path: Path, capsys: pytest.Cap
     assert f"node 1 at {server}" in capsys.readouterr().out
 
 
-def test_certificates_are_given_whole(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctl_refuses_an_incomplete_set_of_tls_flags(capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl.main(["--tls-ca", "ca.pem", "status"]) == 1
     assert "TLS needs all of --tls-ca, --tls-cert and --tls-key" in capsys.readouterr().err

@@ -82,7 +82,7 @@ async def is_taken(client: ShardClient) -> bool:
 @pytest.mark.long
 @pytest.mark.parametrize("state", ["sqlite", "rocksdb"])
 @pytest.mark.extended
-def test_full_nodes_are_emptied_and_take_writes_again(volumes: list[Path], state: str) -> None:
+def test_nodes_with_full_disks_accept_writes_again_after_keys_are_deleted(volumes: list[Path], state: str) -> None:
     if state == "rocksdb":
         pytest.importorskip("rocksdict")
     addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]

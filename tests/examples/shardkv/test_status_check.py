@@ -34,25 +34,25 @@ def test_a_slot_counts_as_served_at_its_owner_or_its_receiver() -> None:
     assert problems(replace(WELL, running=0b11), found=replace(MAP, owners=(1, 1, 1, 2), moves={2: Move(1, 2)})) == []
 
 
-def test_a_member_is_judged_by_itself_and_by_its_leader() -> None:
+def test_check_lists_health_problems_reported_by_a_member_or_by_its_leader() -> None:
     assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is unhealthy: own"]
     assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is unhealthy: seen"]
     assert problems(WELL, replace(WELL, snapshot_problem="full")) == ["group 1: the last snapshot on node 2: full"]
 
 
-def test_the_problems_that_a_member_lists_are_filtered() -> None:
+def test_check_lists_only_problems_that_make_stopping_a_node_unsafe() -> None:
     listed = [Problem("later", "new", bars_serving=False), Problem("harmless", "no matter", bars_stopping=False)]
     assert problems(WELL, replace(WELL, problems=listed)) == ["group 1: node 2 is unhealthy: new"]
 
 
-def test_the_report_of_an_earlier_release_is_read() -> None:
+def test_node_report_of_an_earlier_release_decodes_and_passes_the_check() -> None:
     group = {"leader": 1, "term": 1, "level": 2, "kind": "", "size": 0}
     said = {"node": 1, "problem": "", "note": "", "groups": {1: group}, "refusals": {}}
     assert problems(Report.decode(json.dumps(said).encode()).groups[1]) == []
 
 
 @pytest.mark.slow
-def test_the_check_fails_with_the_reason(
+def test_status_check_exits_1_and_names_unserved_slots_or_unhealthy_members(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:

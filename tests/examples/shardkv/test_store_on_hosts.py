@@ -88,7 +88,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
 
 
 @pytest.mark.long
-def test_slots_move_between_groups_under_load(tmp_path: Path) -> None:
+def test_each_addition_is_applied_once_while_slots_move_between_groups(tmp_path: Path) -> None:
     async def write(routes: Routes, sums: dict[bytes, int], stop: asyncio.Event) -> None:
         client = ShardClient(routes)
         while not stop.is_set():
@@ -122,7 +122,7 @@ def test_slots_move_between_groups_under_load(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_client_with_an_old_map_does_not_wait_for_a_group_that_has_ended(tmp_path: Path) -> None:
+def test_client_with_a_stale_map_does_not_wait_for_a_removed_group(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes), Routes([nodes[1].server.address], 100.0) as old_routes:
             await routes.change("join 1 1")
@@ -140,7 +140,7 @@ def test_a_client_with_an_old_map_does_not_wait_for_a_group_that_has_ended(tmp_p
 
 
 @pytest.mark.long
-def test_moves_go_on_when_the_node_that_drives_them_is_lost(tmp_path: Path) -> None:
+def test_slot_moves_finish_after_the_meta_group_leader_stops(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes):
             await routes.change("join 1,2,3 2,3,1")
@@ -163,7 +163,7 @@ def test_moves_go_on_when_the_node_that_drives_them_is_lost(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_a_node_that_starts_again_serves_its_groups_without_the_meta_group(tmp_path: Path) -> None:
+def test_restarted_node_serves_its_shards_while_the_meta_group_has_no_quorum(tmp_path: Path) -> None:
     """A node keeps the slot map on disk, because a shard group may need that node for its quorum."""
 
     async def scenario() -> None:
@@ -197,7 +197,7 @@ def test_a_node_that_starts_again_serves_its_groups_without_the_meta_group(tmp_p
 
 
 @pytest.mark.long
-def test_a_group_moves_to_other_nodes_while_it_is_used(tmp_path: Path) -> None:
+def test_group_keeps_its_data_while_all_its_members_are_replaced_under_load(tmp_path: Path) -> None:
     """The group moves from nodes 1 and 2 to nodes 3 and 4. Node 4 is not an initial member of the cluster."""
 
     async def scenario() -> None:
@@ -223,7 +223,7 @@ def test_a_group_moves_to_other_nodes_while_it_is_used(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
+def test_new_group_can_include_a_node_that_belongs_to_no_other_group(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes), newcomer(tmp_path, nodes, routes) as fourth:
             await routes.change("join 2,3,4")
@@ -237,7 +237,7 @@ def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_client_has_all_operations(tmp_path: Path) -> None:
+def test_client_put_get_append_delete_and_add_return_the_expected_results(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (_, routes):
             await routes.change("join 1 1")
@@ -273,7 +273,9 @@ def test_the_refusal_of_a_long_key_or_value_names_the_limits(tmp_path: Path) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["node 9 nonsense 127.0.0.1:2", "node 9 127.0.0.1:1 nonsense 2", "carried 9"])
-def test_a_command_that_would_end_every_node_does_not_reach_the_map(tmp_path: Path, command: str) -> None:
+def test_malformed_or_leader_only_meta_command_is_refused_and_the_node_keeps_running(
+    tmp_path: Path, command: str
+) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes):
             with pytest.raises(ValueError, match=r"nonsense|only the leader"):
@@ -285,7 +287,7 @@ def test_a_command_that_would_end_every_node_does_not_reach_the_map(tmp_path: Pa
     run(scenario())
 
 
-def test_an_address_where_no_client_reaches_it_is_refused() -> None:
+def test_wildcard_client_address_is_refused() -> None:
     """If a node announced 0.0.0.0, each client would look for that node on the client's own machine."""
 
     async def scenario() -> None:
@@ -297,7 +299,7 @@ def test_an_address_where_no_client_reaches_it_is_refused() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_is_waited_for_until_it_serves_its_groups(tmp_path: Path) -> None:
+def test_wait_for_node_returns_only_once_the_node_serves_its_groups(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes):
             later = replace(routes.map, groups={1: ShardGroup((1,))})
@@ -311,7 +313,7 @@ def test_a_node_is_waited_for_until_it_serves_its_groups(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_a_store_without_a_group_says_how_to_add_one(tmp_path: Path) -> None:
+def test_read_from_a_store_without_groups_suggests_ctl_join(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (_, routes):
             problem = ""
@@ -325,7 +327,7 @@ def test_a_store_without_a_group_says_how_to_add_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_only_member_with_another_state_directory_says_so_and_loses_nothing(
+def test_sole_member_with_a_wrong_state_directory_reports_the_mistake_and_loses_no_data(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -368,7 +370,9 @@ def test_only_a_leader_refuses_writes_for_lack_of_space(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_group_whose_node_is_lost_at_once_can_leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_added_on_a_dead_node_can_leave_without_data_loss(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes):
             await routes.change("join 1")

@@ -16,7 +16,7 @@ def supported(hosts: Hosts, name: str = "orders") -> set[int]:
     return {hosts.group(id).supported(name) for id in hosts.hosts}
 
 
-def test_a_group_supports_the_lowest_level_of_its_members() -> None:
+def test_supported_returns_the_lowest_level_that_the_members_announce() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", "other")
         await hosts.lead(1)
@@ -31,7 +31,7 @@ def test_a_group_supports_the_lowest_level_of_its_members() -> None:
     play(scenario)
 
 
-def test_an_announcement_holds_for_one_opening_in_one_process() -> None:
+def test_announcement_is_dropped_when_its_node_restarts_or_closes_the_group() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -56,7 +56,7 @@ def test_an_announcement_holds_for_one_opening_in_one_process() -> None:
     play(scenario)
 
 
-def test_a_node_that_is_being_added_counts() -> None:
+def test_supported_level_includes_a_node_that_is_being_added() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start(1, "main")
         group = hosts.group(1)
@@ -87,7 +87,9 @@ def test_a_node_that_is_being_added_counts() -> None:
         ("one too many", 1, ValueError),
     ],
 )
-def test_what_cannot_be_announced(name: Any, level: Any, error: type[Exception]) -> None:
+def test_announce_refuses_invalid_names_invalid_levels_and_too_many_names(
+    name: Any, level: Any, error: type[Exception]
+) -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start(1, "main")
         await hosts.lead(1)
@@ -102,7 +104,7 @@ def test_what_cannot_be_announced(name: Any, level: Any, error: type[Exception])
     play(scenario, size=1)
 
 
-def test_no_request_is_taken_that_a_member_would_refuse_for_ever() -> None:
+def test_request_above_another_members_message_limit_is_refused() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start(1, "main", options=GroupOptions(max_request_bytes=4 << 20))
         for id in (2, 3):
@@ -115,7 +117,7 @@ def test_no_request_is_taken_that_a_member_would_refuse_for_ever() -> None:
     play(scenario)
 
 
-def test_the_bytes_of_a_note() -> None:
+def test_announcement_has_a_fixed_wire_format_and_unknown_values_are_skipped() -> None:
     note = b'\x00\x0d{"a":1,"b":2}' + (5).to_bytes(8) + (6).to_bytes(8)
     assert (ANNOUNCE, list(encode({"b": 2, "a": 1}, [5, 6]))) == (7, [note])
     assert decode(note) == ({"a": 1, "b": 2}, [5, 6])
@@ -123,13 +125,13 @@ def test_the_bytes_of_a_note() -> None:
 
 
 @pytest.mark.parametrize("note", [b"", b"\x00\x09{}", b"\x00\x02[]", b"\x00\x02{}123", b"\xea\x60" + b"[" * 60_000])
-def test_a_note_that_makes_no_sense_is_ignored(note: bytes) -> None:
+def test_malformed_announcement_is_ignored(note: bytes) -> None:
     changed: list[int] = []
     Announcements(1, lambda *_: None, changed.append).take_note(2, note + bytes(8))
     assert not changed
 
 
-def test_a_new_connection_hears_of_many_groups_in_few_notes() -> None:
+def test_announcements_of_many_groups_are_batched_for_a_new_connection() -> None:
     one, two = (Announcements(id, lambda *_: None, lambda _: None) for id in (1, 2))
     for group in range(10_000):
         one.announce(group, {"a": 1 + group % 2})

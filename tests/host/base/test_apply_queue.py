@@ -7,7 +7,7 @@ from functools import partial
 from pyraft.host.base.apply_queue import ApplyQueue
 
 
-def test_a_group_that_is_let_in_and_does_not_apply_holds_up_no_other() -> None:
+def test_admitted_group_that_applies_nothing_does_not_block_other_groups() -> None:
     """An admitted group may apply nothing because it is closed, a thread holds its state machine, or it has no
     work left.
     """

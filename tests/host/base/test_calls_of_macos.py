@@ -50,7 +50,7 @@ def test_failed_full_sync_is_raised(sync, number):
         sync(number)
 
 
-def test_lock_is_lost_in_a_sleep_that_outlasts_it(monkeypatch):
+def test_lock_expires_while_the_machine_is_suspended(monkeypatch):
     clocks = {"awake": 100.0, "all": 100.0}
     monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
     monkeypatch.setattr(time, "CLOCK_UPTIME_RAW", "awake", raising=False)

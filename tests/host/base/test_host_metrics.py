@@ -15,7 +15,7 @@ from pyraft.host.base.figures import Figures
 
 
 @pytest.mark.slow
-def test_every_node_counts_what_a_write_costs_it(tmp_path: Path) -> None:
+def test_every_node_counts_the_log_syncs_and_messages_of_writes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             await nodes.group(1).propose(b"first")
@@ -36,7 +36,7 @@ def test_every_node_counts_what_a_write_costs_it(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_busy_loop_makes_ticks_late(tmp_path: Path) -> None:
+def test_blocked_event_loop_increases_the_count_of_late_ticks(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             host = nodes.hosts[1]
@@ -48,7 +48,7 @@ def test_a_busy_loop_makes_ticks_late(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_late_tick_counts_for_every_limit_below() -> None:
+def test_late_tick_counts_for_every_threshold_that_it_exceeds() -> None:
     figures = Figures()
     for late in (0.0, 0.0015, 0.03):
         figures.note_tick(late)

@@ -32,19 +32,19 @@ ITEMS = st.builds(
 
 
 @given(st.builds(Registration, NUMBERS, NUMBERS, st.integers(0, 2**32 - 1)))
-def test_a_registration_survives_the_log(registration: Registration) -> None:
+def test_registration_round_trips_through_its_encoding(registration: Registration) -> None:
     assert decode_entry(registration.encode()) == registration
 
 
 @given(NUMBERS, NUMBERS, st.lists(ITEMS, max_size=5))
-def test_a_batch_survives_the_log(session: int, low: int, items: list[Item]) -> None:
+def test_batch_round_trips_through_its_encoding(session: int, low: int, items: list[Item]) -> None:
     batch = Batch(session, low, items)
     assert decode_entry(batch.encode()) == batch
     assert len(batch.encode()) <= 18 + sum(REQUEST_BYTES + len(item.data) for item in items)
 
 
 @given(st.sampled_from([b"", b"\x02", b"\x02\0", b"\x02\x01", b"\x01\x01"]), st.binary(max_size=80), st.integers(0, 80))
-def test_other_bytes_are_no_entry_or_are_one(head: bytes, data: bytes, cut: int) -> None:
+def test_arbitrary_bytes_decode_to_none_or_to_an_entry_that_round_trips(head: bytes, data: bytes, cut: int) -> None:
     entry = decode_entry(head + data)
     assert entry is None or decode_entry(entry.encode()) == entry
     whole = Batch(1, 2, [Item(4, data, term=3, client=ClientNumber(1, 2, 3))]).encode()
@@ -69,7 +69,7 @@ class Process:
         return entries
 
 
-def test_requests_leave_again_in_their_order_whatever_was_queued_again_first() -> None:
+def test_requests_are_resent_in_their_original_order() -> None:
     """A request that arrives before its predecessor is skipped, and a leader never resends its own requests."""
 
     async def scenario() -> None:
@@ -88,7 +88,7 @@ def test_requests_leave_again_in_their_order_whatever_was_queued_again_first() -
 
 
 @pytest.mark.parametrize("is_given_up", [False, True], ids=["answered", "given up"])
-def test_an_outbox_sends_in_order_and_forgets(is_given_up: bool) -> None:
+def test_outbox_sends_in_order_and_never_resends_answered_or_abandoned_requests(is_given_up: bool) -> None:
     async def scenario() -> None:
         process = Process(GroupOptions(batch_bytes=60))
         outbox = process.outbox
@@ -145,7 +145,7 @@ def test_a_process_registers_before_its_first_request_and_again_if_nobody_answer
 
 
 @pytest.mark.parametrize("is_registered", [False, True])
-def test_requests_that_nobody_waits_for_take_no_memory(is_registered: bool) -> None:
+def test_abandoned_requests_are_freed_while_there_is_no_leader(is_registered: bool) -> None:
 
     async def scenario() -> None:
         outbox = Process(GroupOptions(batch_bytes=1), is_registered=is_registered).outbox
@@ -182,7 +182,7 @@ def test_requests_of_a_lost_session_are_sent_under_the_next() -> None:
     run(scenario())
 
 
-def test_who_follows_a_request_of_a_lost_session_need_not_wait_for_it() -> None:
+def test_lost_session_clears_a_requests_dependency_on_an_answered_predecessor() -> None:
     async def scenario() -> None:
         process = Process()
         outbox = process.outbox
@@ -203,7 +203,9 @@ def test_who_follows_a_request_of_a_lost_session_need_not_wait_for_it() -> None:
         pytest.param(None, True, id="nobody knows"),
     ],
 )
-def test_a_snapshot_says_what_became_of_requests(session: Session | None, outcome: bytes | bool | None) -> None:
+def test_snapshot_answers_sent_requests_from_their_session_or_fails_them_if_it_is_gone(
+    session: Session | None, outcome: bytes | bool | None
+) -> None:
     async def scenario() -> None:
         process = Process()
         sent = process.outbox.add(b"x")
@@ -224,7 +226,7 @@ def test_a_snapshot_says_what_became_of_requests(session: Session | None, outcom
     run(scenario())
 
 
-def test_what_follows_a_request_that_nobody_knows_is_not_sent_without_it() -> None:
+def test_requests_fail_unsent_if_the_outcome_of_their_predecessor_is_unknown() -> None:
     async def scenario() -> None:
         process = Process()
         sent = process.outbox.add(b"first")
@@ -248,7 +250,7 @@ def test_what_follows_a_request_that_nobody_knows_is_not_sent_without_it() -> No
         pytest.param(Refusal.REPLY_FORGOTTEN, SessionExpiredError, "may have been applied", id="a forgotten reply"),
     ],
 )
-def test_a_refusal_is_an_error(outcome: Outcome, error: type[Exception], text: str) -> None:
+def test_each_refusal_fails_the_request_with_its_own_error(outcome: Outcome, error: type[Exception], text: str) -> None:
     async def scenario() -> None:
         process = Process()
         request = process.outbox.add(b"x", term=3)
@@ -259,7 +261,7 @@ def test_a_refusal_is_an_error(outcome: Outcome, error: type[Exception], text: s
     run(scenario())
 
 
-def test_an_answer_nobody_waits_for_any_more_is_no_error() -> None:
+def test_outbox_drops_cancelled_requests_on_reply_or_failure_without_an_error() -> None:
     async def scenario() -> None:
         outbox = Process().outbox
 

@@ -70,7 +70,7 @@ class Member:
 # -- decided by the log
 
 
-def test_a_copy_of_a_batch_changes_nothing() -> None:
+def test_duplicate_batch_is_not_applied_again() -> None:
     member = Member()
     process = member.register()
     batch = Batch(process, 1, [Item(1, b"a"), Item(2, b"b")])
@@ -84,7 +84,7 @@ def test_a_copy_of_a_batch_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("together", ["one entry", "one run of entries", "two runs"])
-def test_two_attempts_of_one_client_are_one_request(together: str) -> None:
+def test_two_attempts_of_a_client_request_are_applied_once_and_get_the_same_reply(together: str) -> None:
     member = Member()
     first, second = member.register(), member.register()
     client = member.register_client(first, 1)
@@ -100,7 +100,7 @@ def test_two_attempts_of_one_client_are_one_request(together: str) -> None:
     assert member.notebook.lines == [b"x"]
 
 
-def test_what_is_forgotten_in_a_run_of_entries_stays_forgotten() -> None:
+def test_discarding_replies_gives_the_same_digest_for_batched_and_single_entries() -> None:
     members = [Member(), Member()]
     for member, size in zip(members, (1, 2), strict=True):
         process = member.register()
@@ -110,7 +110,7 @@ def test_what_is_forgotten_in_a_run_of_entries_stays_forgotten() -> None:
     assert members[0].state.digest() == members[1].state.digest()
 
 
-def test_what_a_session_asks_after_a_snapshot_is_in_the_next_one() -> None:
+def test_reply_recorded_after_one_snapshot_is_in_the_next_snapshot() -> None:
     member = Member()
     process = member.register()
     client = member.register_client(process, 1)
@@ -124,7 +124,7 @@ def test_what_a_session_asks_after_a_snapshot_is_in_the_next_one() -> None:
     assert known.outcomes == {1: b"1"}
 
 
-def test_an_unknown_client_is_refused_and_none_is_made() -> None:
+def test_request_of_an_unknown_client_is_refused_and_creates_no_session() -> None:
     member = Member()
     process = member.register()
     digest = member.state.digest
@@ -136,7 +136,7 @@ def test_an_unknown_client_is_refused_and_none_is_made() -> None:
     assert len(member.state.clients) == 0
 
 
-def test_the_most_silent_sessions_are_forgotten_and_never_come_back() -> None:
+def test_least_recently_used_sessions_are_evicted_and_stay_expired() -> None:
     member = Member()
     first, second = member.register(keep=2), member.register(keep=2)
     late = Batch(second, 0, [Item(1, b"late")])
@@ -155,7 +155,7 @@ def test_the_most_silent_sessions_are_forgotten_and_never_come_back() -> None:
     assert outcomes == [b"3", Refusal.SESSION_EXPIRED, b"4"]
 
 
-def test_replies_have_a_limit_and_the_most_silent_sessions_go_first() -> None:
+def test_reply_byte_limit_evicts_the_least_recently_used_sessions_first() -> None:
     sessions = Sessions()
     for number in (1, 2, 3):
         sessions.register(number, 10)
@@ -173,7 +173,7 @@ def test_replies_have_a_limit_and_the_most_silent_sessions_go_first() -> None:
     assert sorted(last.outcomes) == [5, 6, 7, 8, 9]
 
 
-def test_a_group_that_goes_on_from_a_backup_gives_other_numbers_to_sessions() -> None:
+def test_client_registrations_at_one_index_with_different_nonces_get_different_sessions() -> None:
     """A restored backup lacks the latest sessions. If their numbers were reused, one client would get another's
     replies.
     """
@@ -185,7 +185,7 @@ def test_a_group_that_goes_on_from_a_backup_gives_other_numbers_to_sessions() ->
     assert len(numbers) == 2
 
 
-def test_a_client_says_which_replies_it_does_not_want_any_more() -> None:
+def test_replies_below_the_clients_low_mark_or_beyond_max_replies_are_forgotten() -> None:
     member = Member()
     process = member.register()
     client = member.register_client(process, 1)
@@ -221,7 +221,7 @@ def test_a_request_takes_effect_only_in_the_term_that_it_names() -> None:
     assert member.notebook.lines == [b"y"]
 
 
-def test_a_state_machine_that_forgets_a_reply_is_an_error() -> None:
+def test_apply_that_returns_too_few_replies_raises_value_error() -> None:
     member = Member()
     process = member.register()
     member.state.machine.apply = lambda _: []  # type: ignore[method-assign, assignment]
@@ -252,7 +252,9 @@ def histories(draw: st.DrawFn) -> list[Registration | Batch]:
 
 @pytest.mark.long
 @given(histories(), st.data())
-def test_runs_and_snapshots_make_no_difference(log: Sequence[Registration | Batch], data: st.DataObject) -> None:
+def test_state_is_the_same_however_entries_are_batched_or_snapshotted(
+    log: Sequence[Registration | Batch], data: st.DataObject
+) -> None:
     one_by_one, in_runs = Member(), Member()
     decided, in_runs_decided = [], []
     while log:
@@ -293,7 +295,7 @@ def test_every_request_is_applied_at_most_once(numbers: list[int], data: st.Data
 
 
 @given(st.binary(max_size=60))
-def test_other_bytes_are_no_sessions(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_as_sessions_or_raise_value_error(data: bytes) -> None:
     try:
         sessions, _ = Sessions.decode(data)
     except ValueError:
@@ -337,7 +339,7 @@ def test_a_retry_by_way_of_another_node_gets_the_first_reply(between: str) -> No
     simulate(scenario())
 
 
-def test_a_late_request_of_an_earlier_process_does_not_answer_this_one() -> None:
+def test_late_request_from_before_a_restart_does_not_answer_a_new_request() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -371,7 +373,7 @@ def test_a_late_request_of_an_earlier_process_does_not_answer_this_one() -> None
     simulate(scenario())
 
 
-def test_an_unknown_client_is_told_on_every_node() -> None:
+def test_unknown_client_gets_session_expired_error_on_every_node() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(max_client_sessions=1))
         await cluster.leader()
@@ -420,7 +422,7 @@ def test_a_process_that_was_forgotten_registers_again_and_nothing_is_applied_twi
     simulate(scenario())
 
 
-def test_a_decision_of_an_old_term_has_no_effect() -> None:
+def test_proposal_bound_to_an_old_term_is_refused_and_not_applied() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()

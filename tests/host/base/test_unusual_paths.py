@@ -14,14 +14,14 @@ from pyraft.host.snapshots.files import DiskFiles
 from pyraft.io import SqliteStorage
 
 
-def test_the_server_of_a_share_stays_in_the_path():
+def test_database_uri_keeps_the_server_of_a_unc_path_in_the_uri_path():
     path = PureWindowsPath(r"\\server\share\raft.db")
     uri = urlsplit(database_uri(SimpleNamespace(absolute=lambda: path)))
     assert (uri.netloc, unquote(uri.path)) == ("", str(path))
 
 
 @pytest.mark.parametrize("name", ["file:log", "/{}/log", "log?x#%41"])
-def test_a_log_is_in_the_file_that_was_named(name, tmp_path, monkeypatch):
+def test_sqlite_storage_treats_a_uri_like_path_as_a_file_name(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     path = Path(name.format(tmp_path))
     for _ in range(2):
@@ -29,7 +29,7 @@ def test_a_log_is_in_the_file_that_was_named(name, tmp_path, monkeypatch):
     assert path.stat().st_size
 
 
-def test_a_walk_up_ends_at_a_missing_root(tmp_path, monkeypatch):
+def test_search_for_an_existing_parent_directory_ends_if_the_root_is_missing(tmp_path, monkeypatch):
     files, answers = DiskFiles(tmp_path), [False] * 100
     monkeypatch.chdir(tmp_path)
     with monkeypatch.context() as patch:
@@ -39,6 +39,6 @@ def test_a_walk_up_ends_at_a_missing_root(tmp_path, monkeypatch):
     assert os.path.isdir("a/b")
 
 
-def test_two_leading_slashes_name_no_server(tmp_path):
+def test_database_uri_treats_two_leading_slashes_as_a_local_path(tmp_path):
     sqlite3.connect(database_uri(Path(f"/{tmp_path}/log")), uri=True).close()
     assert os.listdir(tmp_path) == ["log"]

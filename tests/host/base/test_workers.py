@@ -16,7 +16,7 @@ async def fail(after: float) -> None:
     raise ZeroDivisionError
 
 
-def test_an_error_that_nobody_waits_for_is_no_bug_of_the_loop() -> None:
+def test_error_after_the_caller_is_cancelled_does_not_reach_the_loops_exception_handler() -> None:
     """From Python 3.14 on, `asyncio.shield` reports an error of abandoned work to the event loop. `outlive`
     must not.
     """
@@ -36,7 +36,7 @@ def test_an_error_that_nobody_waits_for_is_no_bug_of_the_loop() -> None:
     assert reported == []
 
 
-def test_who_waits_hears_of_the_error_and_of_the_result() -> None:
+def test_outlive_passes_the_result_or_error_to_its_caller() -> None:
     async def scenario() -> None:
         with pytest.raises(ZeroDivisionError):
             await outlive(fail(after=0))

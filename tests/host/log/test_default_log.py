@@ -41,7 +41,7 @@ def nodes(tmp_path: Path) -> Cluster:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("exists", [False, True])
-def test_a_new_directory_gets_segments(nodes: Cluster, tmp_path: Path, exists: bool) -> None:
+def test_a_new_data_directory_gets_a_segment_log(nodes: Cluster, tmp_path: Path, exists: bool) -> None:
     if exists:
         (tmp_path / "1").mkdir()
     add_line(nodes)
@@ -51,14 +51,14 @@ def test_a_new_directory_gets_segments(nodes: Cluster, tmp_path: Path, exists: b
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sqlite", "segments", ROCKSDB])
-def test_a_directory_keeps_its_kind(nodes: Cluster, tmp_path: Path, kind: str) -> None:
+def test_an_existing_data_directory_keeps_its_log_kind(nodes: Cluster, tmp_path: Path, kind: str) -> None:
     add_line(nodes, log=kind)
     assert add_line(nodes) == 2
     assert kind_of(tmp_path / "1") == kind
 
 
 @pytest.mark.slow
-def test_a_kind_that_is_asked_for_must_be_that_of_the_directory(nodes: Cluster) -> None:
+def test_a_log_option_that_differs_from_the_stored_log_kind_is_refused(nodes: Cluster) -> None:
     add_line(nodes)
     with pytest.raises(DataDirectoryError, match="holds a log of the kind segments, and sqlite was asked for"):
         add_line(nodes, log="sqlite")
@@ -66,7 +66,9 @@ def test_a_kind_that_is_asked_for_must_be_that_of_the_directory(nodes: Cluster) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["segments", ROCKSDB])
-def test_the_data_shows_the_kind_if_its_note_is_lost(nodes: Cluster, tmp_path: Path, kind: str) -> None:
+def test_the_log_kind_is_detected_from_the_data_if_the_kind_file_is_lost(
+    nodes: Cluster, tmp_path: Path, kind: str
+) -> None:
     add_line(nodes, log=kind)
     (tmp_path / "1" / "raft.kind").unlink()
     assert add_line(nodes) == 2
@@ -74,7 +76,7 @@ def test_the_data_shows_the_kind_if_its_note_is_lost(nodes: Cluster, tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_directory_that_has_lost_its_database_is_not_new(nodes: Cluster, tmp_path: Path) -> None:
+def test_a_directory_that_lost_its_sqlite_database_is_refused(nodes: Cluster, tmp_path: Path) -> None:
     add_line(nodes, log="sqlite")
     (tmp_path / "1" / "raft.db").unlink()
     with pytest.raises(DataDirectoryError, match=r"raft\.db: is missing or empty"):
@@ -83,7 +85,7 @@ def test_a_directory_that_has_lost_its_database_is_not_new(nodes: Cluster, tmp_p
 
 
 @pytest.mark.slow
-def test_a_directory_that_has_lost_its_segments_is_not_new(nodes: Cluster, tmp_path: Path) -> None:
+def test_a_directory_that_lost_its_segments_is_refused(nodes: Cluster, tmp_path: Path) -> None:
     add_line(nodes)
     shutil.rmtree(tmp_path / "1" / "raft.segments")
     with pytest.raises(DataDirectoryError, match=r"raft\.segments: is missing or empty"):
@@ -97,7 +99,7 @@ def test_a_file_in_place_of_the_directory_is_refused(nodes: Cluster, tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_restore_makes_segments_unless_it_is_told_otherwise(nodes: Cluster, tmp_path: Path, capsys) -> None:
+def test_restore_writes_a_segment_log_unless_another_kind_is_chosen(nodes: Cluster, tmp_path: Path, capsys) -> None:
     add_line(nodes, log="sqlite")
     archive = tmp_path / "backup.tar"
     backup.restore(archive, tmp_path / "called", cluster="new", node=1, founders=FOUNDERS)
@@ -108,7 +110,7 @@ def test_a_restore_makes_segments_unless_it_is_told_otherwise(nodes: Cluster, tm
     assert [kind_of(tmp_path / name) for name in ("called", "typed", "chosen")] == ["segments", "segments", "sqlite"]
 
 
-def test_a_conversion_makes_segments(tmp_path: Path) -> None:
+def test_write_directory_and_write_groups_create_a_segment_log(tmp_path: Path) -> None:
     names = {"cluster": "new", "cluster_id": "0" * 32, "group": "main"}
     write_directory(tmp_path / "one", Notebook(), first_members(FOUNDERS, [1]), **names, node=1, index=5, term=2)
     options = HostOptions(cluster="new", node=1, founders=FOUNDERS, data_dir=tmp_path / "all")
@@ -116,6 +118,6 @@ def test_a_conversion_makes_segments(tmp_path: Path) -> None:
     assert [kind_of(tmp_path / name) for name in ("one", "all")] == ["segments"] * 2
 
 
-def test_a_service_chooses_none_unless_it_is_told_to() -> None:
+def test_service_settings_leave_the_log_kind_unset_unless_the_environment_sets_it() -> None:
     assert Settings.from_env({}).host_options().log == ""
     assert Settings.from_env({"PYRAFT_LOG": "sqlite"}).host_options().log == "sqlite"

@@ -28,7 +28,9 @@ class Lines:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_interleaved", [False, True])
 @pytest.mark.parametrize("log", ["segments", "rocksdb"])
-def test_an_idle_node_frees_the_space_and_keeps_its_other_group(tmp_path, monkeypatch, log, is_interleaved):
+def test_an_idle_node_frees_a_destroyed_groups_disk_space_and_keeps_its_other_group(
+    tmp_path, monkeypatch, log, is_interleaved
+):
     if log == "rocksdb":
         pytest.importorskip("rocksdict")
     monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 64 << 10)

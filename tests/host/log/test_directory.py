@@ -105,7 +105,7 @@ def test_refusing_a_damaged_log_changes_no_file(tmp_path: Path, log: str, spoil)
         assert files(node) == before
 
 
-def test_refusing_another_node_changes_no_file(tmp_path: Path, log: str) -> None:
+def test_refusing_the_directory_of_another_node_changes_no_file(tmp_path: Path, log: str) -> None:
     with closing(filled(log, tmp_path / "live")):
         node = killed(tmp_path / "live", tmp_path / "node")
     before = files(node)
@@ -115,7 +115,7 @@ def test_refusing_another_node_changes_no_file(tmp_path: Path, log: str) -> None
 
 
 @pytest.mark.slow
-def test_refusing_a_state_changes_none_of_its_files(tmp_path: Path, kind: Kind) -> None:
+def test_refusing_a_durable_state_without_its_log_changes_no_state_file(tmp_path: Path, kind: Kind) -> None:
     """The state machine's write-ahead log is damaged in the middle, and the node has lost its Raft log."""
     with closing(kind(tmp_path / "live")) as sums:
 
@@ -153,7 +153,7 @@ def test_a_state_that_lacks_its_main_file_is_refused_and_keeps_the_others(tmp_pa
     assert files(state) == before
 
 
-def test_a_state_that_another_process_has_is_refused_and_keeps_its_files(tmp_path: Path, kind: Kind) -> None:
+def test_a_state_directory_locked_by_another_process_is_refused_and_left_unchanged(tmp_path: Path, kind: Kind) -> None:
     source = (
         "import fcntl, os, sys; fcntl.flock(os.open(sys.argv[1], os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB); "
         "print(flush=True); sys.stdin.read()"
@@ -258,7 +258,7 @@ def change_type(data):
 @pytest.mark.parametrize(
     ("harm", "problem"), [(overwrite, "is damaged"), (change_type, "is damaged"), (remove, "is missing")]
 )
-def test_damage_is_no_failure_of_the_disk(tmp_path, log, harm, problem):
+def test_a_damaged_or_missing_log_is_not_reported_as_a_disk_failure(tmp_path, log, harm, problem):
     with closing(PLACES[log](tmp_path).open()):
         pass
     harm(tmp_path / DATA[log])
@@ -300,7 +300,7 @@ LOSSES: dict[str, Callable[[Path, str], object]] = {
 @pytest.mark.long
 @pytest.mark.parametrize("is_settled", [False, True], ids=["at once", "later"])
 @pytest.mark.parametrize("lose", LOSSES.values(), ids=LOSSES)
-def test_nothing_is_committed_to_a_log_that_a_start_would_not_find(
+def test_a_log_write_fails_after_the_log_files_are_deleted_moved_or_replaced(
     tmp_path: Path, log: str, lose, is_settled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(segments, "MIN_SEGMENT_BYTES", 64)
@@ -334,7 +334,7 @@ def test_an_idle_host_notices_the_loss_of_its_files(tmp_path: Path, log: str, lo
 
 
 @pytest.mark.slow
-def test_an_idle_host_does_not_call_a_method_that_a_users_store_has_added() -> None:
+def test_an_idle_host_does_not_call_check_files_on_a_custom_log_store() -> None:
     class OwnLog(MemoryLog):
         def check_files(self, paths):
             raise NotImplementedError
@@ -349,7 +349,7 @@ def test_an_idle_host_does_not_call_a_method_that_a_users_store_has_added() -> N
     run(scenario())
 
 
-def test_a_copy_that_took_the_place_of_a_running_log_stays_whole(tmp_path: Path, log: str) -> None:
+def test_an_open_log_does_not_write_into_a_copy_that_replaced_its_directory(tmp_path: Path, log: str) -> None:
     node = tmp_path / "node"
     with closing(filled(log, node)):
         killed(node, tmp_path / "copy")
@@ -365,7 +365,7 @@ def test_a_copy_that_took_the_place_of_a_running_log_stays_whole(tmp_path: Path,
     assert reopened(PLACES[log](tmp_path / "moved").kill(tmp_path))[1][1] == 11
 
 
-def test_other_files_may_come_and_go(tmp_path: Path, log: str) -> None:
+def test_creating_and_deleting_unrelated_files_does_not_stop_an_open_log(tmp_path: Path, log: str) -> None:
     with closing(filled(log, tmp_path)) as store:
         for place in {tmp_path, max(tmp_path.glob(NEWEST[log])).parent}:
             (place / "notes").write_text("mine")
@@ -392,7 +392,7 @@ STATE_LOSSES: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.parametrize("is_written", [False, True], ids=["just opened", "written to"])
 @pytest.mark.parametrize("lose", STATE_LOSSES.values(), ids=STATE_LOSSES)
-def test_nothing_is_applied_to_a_state_that_a_start_would_not_find(
+def test_apply_save_and_sync_fail_after_the_state_files_are_deleted_moved_or_replaced(
     tmp_path: Path, kind: Kind, lose, is_written: bool
 ) -> None:
     with closing(kind(tmp_path / "state")) as sums:
@@ -429,7 +429,7 @@ def test_a_host_acknowledges_nothing_after_a_directory_was_deleted(tmp_path: Pat
 
 
 @pytest.mark.parametrize("trace", ["snapshots/7/5-1-ab/manifest.json", "raft.db-wal"])
-def test_a_directory_with_traces_of_a_node_is_not_taken_for_a_new_one(tmp_path: Path, log: str, trace: str) -> None:
+def test_a_directory_with_leftover_node_files_but_no_log_is_refused(tmp_path: Path, log: str, trace: str) -> None:
     (tmp_path / trace).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / trace).write_text("something")
     before = files(tmp_path)
@@ -438,7 +438,7 @@ def test_a_directory_with_traces_of_a_node_is_not_taken_for_a_new_one(tmp_path: 
     assert files(tmp_path) == before
 
 
-def test_a_log_without_its_mark_and_kind_is_not_taken_for_none(tmp_path: Path) -> None:
+def test_segments_without_their_mark_and_kind_files_are_not_opened_as_a_new_sqlite_log(tmp_path: Path) -> None:
     filled("segments", tmp_path).close()
     for name in ("raft.mark", "raft.kind"):
         (tmp_path / name).unlink()
@@ -446,7 +446,7 @@ def test_a_log_without_its_mark_and_kind_is_not_taken_for_none(tmp_path: Path) -
         PLACES["sqlite"](tmp_path).open()
 
 
-def test_a_directory_with_other_files_is_a_new_one(tmp_path: Path, log: str, kind: Kind) -> None:
+def test_a_directory_with_only_unrelated_files_opens_as_an_empty_log(tmp_path: Path, log: str, kind: Kind) -> None:
     for name in ("lost+found", "snapshots"):
         (tmp_path / name).mkdir()
     (tmp_path / "node.pem").write_text("a certificate")
@@ -454,7 +454,7 @@ def test_a_directory_with_other_files_is_a_new_one(tmp_path: Path, log: str, kin
         assert reopened(PLACES[log](tmp_path)) == {}
 
 
-def test_shardkv_refuses_its_map_without_a_log(tmp_path: Path) -> None:
+def test_shardkv_refuses_a_directory_with_a_shard_map_but_no_log(tmp_path: Path) -> None:
     from examples.shardkv.node import Node
 
     (tmp_path / "shardkv-map").write_text("a map")

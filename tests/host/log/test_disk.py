@@ -106,7 +106,9 @@ MOVES = st.tuples(
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", PLACES)
 @given(batches=st.lists(st.lists(MOVES, min_size=1, max_size=3), max_size=12), kill=st.booleans())
-def test_a_log_comes_back_as_it_was_written(kind: str, batches: list[list[tuple[int, str, int]]], kill: bool) -> None:
+def test_a_log_reopened_after_a_close_or_kill_matches_the_writes(
+    kind: str, batches: list[list[tuple[int, str, int]]], kill: bool
+) -> None:
     models = {id: Model(id, MemoryStorage()) for id in GROUPS}
 
     async def run(home: Path) -> Place:
@@ -138,7 +140,7 @@ def test_a_new_directory_is_private_and_empty(tmp_path: Path) -> None:
     [(errno.EINVAL, True), (errno.EACCES, True), (errno.EIO, False)],
     ids=["squashfs", "root's", "EIO"],
 )
-def test_a_directory_may_lie_in_one_whose_names_cannot_be_synced(
+def test_an_unsyncable_parent_directory_is_tolerated_unless_the_sync_gives_an_io_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int, opens: bool
 ) -> None:
     """A data directory's parent may be impossible to sync, such as the root of a read-only file system."""
@@ -154,7 +156,7 @@ def test_a_directory_may_lie_in_one_whose_names_cannot_be_synced(
         directory.DataDirectory(tmp_path, "sqlite").close()
 
 
-def test_a_group_is_empty_until_it_is_written_to_and_loaded_as_it_is_now(place: Place) -> None:
+def test_load_returns_an_independent_copy_of_the_groups_current_log(place: Place) -> None:
     async def run() -> None:
         log = await start(place)
         assert view(await log.load(7)) == view(MemoryStorage())
@@ -208,7 +210,7 @@ def test_a_commit_is_one_transaction(tmp_path: Path) -> None:
     assert len(reopened(tmp_path)) == 50
 
 
-def test_a_write_is_made_though_nobody_waits_for_it_any_more(place: Place) -> None:
+def test_a_write_is_stored_even_if_its_caller_is_cancelled(place: Place) -> None:
     async def run() -> None:
         log = await start(place, 1)
         waiter = asyncio.create_task(log.write(Write(1, entries(1, 3))))
@@ -222,7 +224,7 @@ def test_a_write_is_made_though_nobody_waits_for_it_any_more(place: Place) -> No
     assert reopened(place)[1][1] == 4
 
 
-def test_a_mistake_of_one_who_hears_of_a_write_stops_nobody_else_and_is_reported() -> None:
+def test_an_exception_in_a_write_callback_is_reported_and_does_not_block_other_writes() -> None:
     async def scenario() -> None:
         reported: list[Exception] = []
         writer = LogWriter(MemoryLog(cluster="c", cluster_id="id", node=1), failed=reported.append)
@@ -241,7 +243,7 @@ def test_a_mistake_of_one_who_hears_of_a_write_stops_nobody_else_and_is_reported
     asyncio.run(scenario())
 
 
-def test_a_log_is_loaded_with_what_was_given_up_before(place: Place) -> None:
+def test_load_includes_earlier_writes_whose_callers_were_cancelled(place: Place) -> None:
     async def run() -> None:
         log = await start(place, 1)
         writing = [asyncio.create_task(log.write(Write(1, entries(index, index)))) for index in (1, 2)]
@@ -256,7 +258,7 @@ def test_a_log_is_loaded_with_what_was_given_up_before(place: Place) -> None:
     complete(run())
 
 
-def test_closing_finishes_what_is_being_written(place: Place) -> None:
+def test_close_completes_pending_writes(place: Place) -> None:
     async def run() -> None:
         log = await start(place, 1)
         writing = [asyncio.create_task(log.write(Write(1, entries(index, index)))) for index in (1, 2)]
@@ -269,7 +271,7 @@ def test_closing_finishes_what_is_being_written(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_the_loop_goes_on_while_the_disk_writes(tmp_path: Path) -> None:
+def test_the_event_loop_keeps_running_during_a_large_write(tmp_path: Path) -> None:
     async def run() -> int:
         log = await start(SqlitePlace(tmp_path), 1)
         writing = asyncio.create_task(log.write(Write(1, snapshot=snapshot(1, data=bytes(64 << 20)))))
@@ -315,7 +317,7 @@ def test_a_snapshot_keeps_the_entries_that_it_covers_until_they_are_compacted(pl
     assert storage[5] == snapshot(8)
 
 
-def test_a_snapshot_of_another_log_replaces_it_and_is_a_commit(place: Place) -> None:
+def test_a_conflicting_snapshot_replaces_the_log_and_advances_the_commit_index(place: Place) -> None:
     log = [Write(1, entries(1, 10), HardState(2, 0, 4))]
     with closing(place.open()) as store:
         write_all(store, [*log, Write(1, snapshot=snapshot(8, term=2))])
@@ -355,7 +357,7 @@ def test_the_write_ahead_log_is_overwritten_and_not_made_anew(tmp_path: Path, mo
     assert reopened(again)[1][1] == 200
 
 
-def test_the_space_of_a_large_snapshot_is_given_back(tmp_path: Path) -> None:
+def test_the_write_ahead_log_shrinks_again_after_a_large_snapshot(tmp_path: Path) -> None:
     with closing(open_log(tmp_path)) as log:
         log.commit([group(1), Write(1, snapshot=snapshot(1, data=bytes(20 << 20)))])
         assert (tmp_path / "raft.db-wal").stat().st_size > 20 << 20
@@ -407,7 +409,7 @@ def test_a_write_that_breaks_an_invariant_stops_the_log(place: Place, refused: R
     assert found[1][:2] == (1, 10)
 
 
-def test_a_store_that_failed_does_nothing_more_by_itself(place: Place) -> None:
+def test_a_store_refuses_calls_after_a_failed_commit_until_it_is_reopened(place: Place) -> None:
     store = place.open()
     write_all(store, [LOG])
     for _ in range(2):
@@ -422,7 +424,7 @@ def test_a_store_that_failed_does_nothing_more_by_itself(place: Place) -> None:
     store.close()
 
 
-def test_an_error_while_reading_is_the_last_thing_too(place: Place) -> None:
+def test_the_writer_refuses_writes_after_a_failed_load(place: Place) -> None:
     async def run() -> None:
         log = await start(place, 1)
         await log.write(GroupRecord(1, "group 1", 7, is_destroyed=True))
@@ -443,7 +445,7 @@ class Stuck(MemoryLog):
         raise OSError(5, "no answer")
 
 
-def test_a_log_that_cannot_be_closed_in_order_says_so() -> None:
+def test_a_failed_close_raises_log_error_once() -> None:
     async def run() -> None:
         log = LogWriter(Stuck(cluster="cluster", cluster_id="id", node=1))
         with pytest.raises(LogError, match=r"memory: .*no answer"):
@@ -453,7 +455,7 @@ def test_a_log_that_cannot_be_closed_in_order_says_so() -> None:
     complete(run())
 
 
-def test_those_who_wait_behind_an_error_learn_of_it(place: Place) -> None:
+def test_a_write_queued_behind_a_failed_write_fails_and_is_not_stored(place: Place) -> None:
     async def run() -> list[BaseException | None]:
         log = await start(place, 1)
         bad = asyncio.create_task(log.write(Write(1, compact_to=3)))

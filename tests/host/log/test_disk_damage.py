@@ -70,7 +70,9 @@ def test_a_second_process_is_refused_until_the_first_is_gone(tmp_path: Path) -> 
     ],
     ids=["another node's", "another cluster's"],
 )
-def test_somebody_elses_directory_is_refused(tmp_path: Path, cluster: str, node: int, problem: str) -> None:
+def test_the_directory_of_another_node_or_cluster_is_refused(
+    tmp_path: Path, cluster: str, node: int, problem: str
+) -> None:
     write_and_close(tmp_path, [LOG])
     with pytest.raises(DataDirectoryError) as refused:
         open_log(tmp_path, cluster=cluster, node=node)
@@ -80,7 +82,7 @@ def test_somebody_elses_directory_is_refused(tmp_path: Path, cluster: str, node:
     assert list(reopened(tmp_path)) == [1], "the refusal took nothing"
 
 
-def test_a_directory_that_cannot_be_one_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_path_at_or_below_a_regular_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     for path in (tmp_path / "file", tmp_path / "file" / "below"):
         with pytest.raises(DataDirectoryError, match=f"{path}: cannot be used"):
@@ -220,7 +222,9 @@ def test_a_damaged_directory_is_refused(tmp_path: Path, file: str, problem: str,
 
 
 @pytest.mark.parametrize("torn", [0, 512])
-def test_one_half_of_the_mark_suffices(tmp_path: Path, crashed: Path, torn: int) -> None:
+def test_one_intact_slot_of_the_mark_file_suffices_to_open_the_log_and_detect_lost_writes(
+    tmp_path: Path, crashed: Path, torn: int
+) -> None:
     """The file `raft.mark` has two slots for the number of acknowledged transactions. The test overwrites one."""
     whole = killed(crashed, tmp_path / "whole")
     cut_short = killed(crashed, tmp_path / "cut")
@@ -233,7 +237,7 @@ def test_one_half_of_the_mark_suffices(tmp_path: Path, crashed: Path, torn: int)
     assert outcome(cut_short) is None
 
 
-def test_a_first_start_that_was_cut_short_is_begun_again(tmp_path: Path) -> None:
+def test_a_directory_from_an_interrupted_first_start_opens_as_an_empty_log(tmp_path: Path) -> None:
     write_and_close(tmp_path / "whole", [])
     unmarked = (12).to_bytes(8, "big")
     (tmp_path / "cut").mkdir()
@@ -300,7 +304,7 @@ def outcome(directory: Path) -> tuple[object, ...] | None:
         return contents(log), log.groups, log.nodes, log.identity
 
 
-def test_a_killed_process_leaves_all_that_it_acknowledged(tmp_path: Path, crashed: Path, closed: Path) -> None:
+def test_all_acknowledged_writes_survive_a_killed_process(tmp_path: Path, crashed: Path, closed: Path) -> None:
     found = outcome(killed(crashed, tmp_path / "a"))
     assert found == outcome(killed(closed, tmp_path / "b"))
     assert found is not None
@@ -373,7 +377,7 @@ def test_a_transaction_torn_before_it_was_acknowledged_is_dropped_whole(tmp_path
         ("overwritten", "raft.db"),
     ],
 )
-def test_no_flipped_bit_changes_what_is_read(
+def test_a_flipped_bit_is_either_refused_or_leaves_the_loaded_log_unchanged(
     tmp_path: Path, request: pytest.FixtureRequest, state: str, file: str
 ) -> None:
     source: Path = request.getfixturevalue(state)
@@ -396,7 +400,7 @@ def test_no_flipped_bit_changes_what_is_read(
 # -- what RocksDB cannot read is an error, and not the end of what there is
 
 
-def test_groups_behind_a_damaged_block_are_not_forgotten(tmp_path: Path) -> None:
+def test_a_corrupt_rocksdb_block_of_group_records_is_refused_instead_of_skipped(tmp_path: Path) -> None:
     """The groups are destroyed, so each has only its group record, and no other data would reveal its loss."""
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     place = PLACES["rocksdb"](tmp_path / "node")

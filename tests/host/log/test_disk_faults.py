@@ -120,7 +120,9 @@ LIVES = {
 
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "limit"), LIVES.values(), ids=LIVES)
-def test_no_single_failed_call_loses_anything(library: Path, tmp_path: Path, kind: str, limit: int) -> None:
+def test_no_single_failed_write_or_sync_loses_acknowledged_data(
+    library: Path, tmp_path: Path, kind: str, limit: int
+) -> None:
     """Each write and each sync system call fails in turn, from the log's first opening to its close."""
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else tmp_path) as home:
         faults = FaultyDisk(library, Path(home), Path(home) / "node")
@@ -145,7 +147,7 @@ def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, serve
 
 
 @pytest.mark.slow
-def test_every_write_to_rocksdb_is_synced(faults: FaultyDisk, servers: list[Server]) -> None:
+def test_rocksdb_writes_are_synced_without_blocking_the_event_loop(faults: FaultyDisk, servers: list[Server]) -> None:
     """The log must not leave the sync to rocksdict, which would hold the GIL meanwhile."""
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     server = start(servers, faults, "rocksdb")
@@ -162,7 +164,7 @@ def test_every_write_to_rocksdb_is_synced(faults: FaultyDisk, servers: list[Serv
     assert "Input/output error" in server.write(5)
 
 
-def test_a_database_that_gets_no_write_ahead_log_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sqlite_without_a_write_ahead_log_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a full disk, SQLite silently fails to switch to WAL mode, and its commits are then not durable."""
     others = tuple(setting for setting in sqlite._SETTINGS if setting != "journal_mode=WAL")
     monkeypatch.setattr(sqlite, "_SETTINGS", others)
@@ -182,7 +184,7 @@ def test_every_acknowledged_write_was_synced(faults: FaultyDisk, servers: list[S
 
 
 @pytest.mark.slow
-def test_a_start_syncs_the_name_of_a_directory_that_a_killed_one_may_have_made(
+def test_a_restart_after_a_kill_syncs_the_parent_of_the_data_directory(
     faults: FaultyDisk, servers: list[Server]
 ) -> None:
     start(servers, faults).kill()
@@ -192,7 +194,7 @@ def test_a_start_syncs_the_name_of_a_directory_that_a_killed_one_may_have_made(
 
 
 @pytest.mark.slow
-def test_a_write_that_need_not_be_synced_is_not(faults: FaultyDisk, servers: list[Server]) -> None:
+def test_a_write_with_sync_false_is_not_synced(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults)
     server.write(1)
     faults.synced()
@@ -227,7 +229,7 @@ def open_log(log, directory):
     return closing(find_kind(log).open(directory, cluster="c", cluster_id="f" * 32, node=1))
 
 
-def test_a_first_start_whose_writes_are_cut_short_can_be_repeated(tmp_path, monkeypatch, log):
+def test_a_log_created_with_short_writes_reopens_with_the_same_directory_id(tmp_path, monkeypatch, log):
     write, pwrite = os.write, os.pwrite
     with monkeypatch.context() as patch:
         patch.setattr(os, "write", lambda fd, data: write(fd, data[: len(data) // 2 or 1]))
@@ -239,7 +241,7 @@ def test_a_first_start_whose_writes_are_cut_short_can_be_repeated(tmp_path, monk
 
 
 @pytest.mark.long
-def test_a_start_without_space_ends_with_the_code_for_disks(tmp_path, log):
+def test_raftexample_exits_with_code_74_when_it_starts_without_disk_space(tmp_path, log):
     peer, client = free_addresses(2)
     program = (
         "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (600, 600)); "
@@ -254,7 +256,7 @@ def test_a_start_without_space_ends_with_the_code_for_disks(tmp_path, log):
 @pytest.mark.parametrize(
     "text", ["No space left on device (os error 28)", "IO error: While appending to file: a: No space left on device"]
 )
-def test_rocksdb_on_a_full_disk_is_a_failure_of_the_disk(tmp_path, monkeypatch, text):
+def test_a_rocksdb_no_space_error_sets_is_disk_failure(tmp_path, monkeypatch, text):
     rocksdb = pytest.importorskip("pyraft.host.log.rocksdb")
 
     def fail(*_, **__):
@@ -266,7 +268,7 @@ def test_rocksdb_on_a_full_disk_is_a_failure_of_the_disk(tmp_path, monkeypatch, 
     assert caught.value.is_disk_failure
 
 
-def test_a_commit_on_a_full_disk_raises_the_error_of_the_system(tmp_path, monkeypatch):
+def test_a_sqlite_commit_on_a_full_disk_raises_enospc(tmp_path, monkeypatch):
     connect = sqlite3.connect
 
     def connect_to_a_small_disk(*arguments, **more):

@@ -48,7 +48,7 @@ def dump(path: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("format", [2, 3])
-def test_a_directory_is_read(tmp_path: Path, format: int) -> None:
+def test_directories_of_formats_2_and_3_are_read_completely(tmp_path: Path, format: int) -> None:
     with closing(open_log(written(tmp_path / "node", format), cluster="clüster")) as log:
         assert log.identity == Identity(cluster="clüster", cluster_id="id", node=1, directory=DIRECTORY, incarnation=2)
         assert log.groups == {1: group(1), 2: group(2), 3: DESTROYED}
@@ -59,7 +59,7 @@ def test_a_directory_is_read(tmp_path: Path, format: int) -> None:
         }
 
 
-def test_format_3_is_written_as_it_ever_was(tmp_path: Path) -> None:
+def test_format_3_is_written_exactly_as_in_the_golden_dump(tmp_path: Path) -> None:
     with closing(open_log(tmp_path / "now", cluster="clüster")) as log:
         write_all(log, [LOG, *RECORDS])
         log.commit([DESTROYED, NodesRecord("1 a:1")])
@@ -68,7 +68,7 @@ def test_format_3_is_written_as_it_ever_was(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("format", [2, 3])
 @pytest.mark.parametrize("border", [2**32, 2**63 - 2**32])
-def test_a_log_keeps_its_format_and_takes_any_index(tmp_path: Path, format: int, border: int) -> None:
+def test_a_log_keeps_its_format_version_and_stores_very_large_indexes(tmp_path: Path, format: int, border: int) -> None:
     directory = written(tmp_path / "node", format)
     replacing = [Entry(EntryType.EntryNormal, 2, index, b"new") for index in range(border - 1, border + 3)]
     first = entries(border - 3, border + 5)
@@ -105,7 +105,7 @@ def test_a_directory_of_format_1_is_refused(tmp_path: Path) -> None:
     assert "raftexample convert" in refused.value.way_out
 
 
-def test_a_rocksdb_log_of_another_format_is_refused_by_name(tmp_path: Path) -> None:
+def test_a_rocksdb_log_of_an_unknown_format_is_refused_with_the_format_number(tmp_path: Path) -> None:
     rocksdb = pytest.importorskip("pyraft.host.log.rocksdb")
     names = {"cluster": "c", "cluster_id": "one", "node": 1}
     with closing(rocksdb.open_rocksdb(tmp_path, **names)) as store:

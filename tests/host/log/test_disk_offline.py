@@ -46,7 +46,7 @@ def files(directory: Path) -> dict[str, bytes]:
 # -- describe
 
 
-def test_a_description_says_all_and_changes_nothing(node: Path) -> None:
+def test_describe_reports_identity_nodes_and_groups_and_changes_no_file(node: Path) -> None:
     before = files(node)
     for _ in range(2):
         found = describe(node)
@@ -70,7 +70,9 @@ TOOLS: dict[str, Callable[[Path], object]] = {"describe": describe, "changing": 
 
 
 @pytest.mark.parametrize("tool", TOOLS.values(), ids=TOOLS)
-def test_a_directory_in_use_is_refused_with_the_process(tmp_path: Path, tool: Callable[[Path], object]) -> None:
+def test_a_directory_in_use_is_refused_with_the_pid_of_the_lock_holder(
+    tmp_path: Path, tool: Callable[[Path], object]
+) -> None:
     with closing(open_log(tmp_path)) as log:
         with pytest.raises(DataDirectoryError, match=f"is locked by process {os.getpid()}. This process"):
             tool(tmp_path)
@@ -81,7 +83,9 @@ def test_a_directory_in_use_is_refused_with_the_process(tmp_path: Path, tool: Ca
 
 
 @pytest.mark.parametrize("tool", TOOLS.values(), ids=TOOLS)
-def test_a_directory_that_is_none_is_refused_and_not_made(tmp_path: Path, tool: Callable[[Path], object]) -> None:
+def test_an_empty_or_missing_directory_is_refused_and_nothing_is_created(
+    tmp_path: Path, tool: Callable[[Path], object]
+) -> None:
     for path in (tmp_path, tmp_path / "missing"):
         with pytest.raises(DataDirectoryError, match="holds no data of a node"):
             tool(path)
@@ -89,7 +93,9 @@ def test_a_directory_that_is_none_is_refused_and_not_made(tmp_path: Path, tool: 
 
 
 @pytest.mark.parametrize("tool", TOOLS.values(), ids=TOOLS)
-def test_an_incomplete_directory_is_refused(node: Path, tool: Callable[[Path], object]) -> None:
+def test_a_directory_that_lacks_acknowledged_transactions_is_refused(
+    node: Path, tool: Callable[[Path], object]
+) -> None:
     with (node / "raft.mark").open("r+b") as file:
         number = (99).to_bytes(8, "big")
         file.write(number + zlib.crc32(number).to_bytes(4, "big"))
@@ -98,7 +104,7 @@ def test_an_incomplete_directory_is_refused(node: Path, tool: Callable[[Path], o
 
 
 @pytest.mark.parametrize("tool", TOOLS.values(), ids=TOOLS)
-def test_a_directory_whose_first_start_was_cut_short_holds_nothing(
+def test_a_directory_from_an_interrupted_first_start_is_refused_as_never_written(
     tmp_path: Path, tool: Callable[[Path], object]
 ) -> None:
     with closing(DataDirectory(tmp_path, "sqlite")) as directory:
@@ -112,7 +118,7 @@ def test_a_directory_whose_first_start_was_cut_short_holds_nothing(
 # -- changing
 
 
-def test_a_change_is_no_start(node: Path) -> None:
+def test_an_offline_change_does_not_increment_the_incarnation(node: Path) -> None:
     before = reopened(killed(node, node.with_name("copy")))
     set_nodes(node, "1 b:1")
     assert describe(node).nodes == "1 b:1"
@@ -120,7 +126,7 @@ def test_a_change_is_no_start(node: Path) -> None:
     assert reopened(node) == before
 
 
-def test_a_change_that_cannot_be_written_says_so(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_offline_change_on_a_full_disk_raises_log_error(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     space = iter(["for the opening"])
 
     def set_mark(self: DataDirectory, sequence: int) -> None:

@@ -52,13 +52,13 @@ def identity(incarnation: int, cluster_id: str = "id") -> Identity:
 # -- who
 
 
-def test_each_start_is_another_incarnation_of_the_same_directory(place: Place) -> None:
+def test_each_open_increments_the_incarnation_and_keeps_the_directory_id(place: Place) -> None:
     for start in range(1, 5):
         with closing(place.open()) as store:
             assert store.identity == identity(start)
 
 
-def test_a_start_is_counted_though_the_process_is_killed(tmp_path: Path) -> None:
+def test_the_incarnation_count_survives_a_killed_process(tmp_path: Path) -> None:
     place: Place = SqlitePlace(tmp_path / "node")
     for start in range(1, 5):
         with closing(place.open()) as store:
@@ -66,7 +66,7 @@ def test_a_start_is_counted_though_the_process_is_killed(tmp_path: Path) -> None
             place = place.kill(tmp_path / str(start))
 
 
-def test_the_number_of_a_directory_is_drawn_when_it_is_made(tmp_path: Path) -> None:
+def test_the_random_directory_id_is_chosen_once_at_creation(tmp_path: Path) -> None:
     draws = iter([5, 8, 9])
     numbers = []
     for name in ("a", "b", "a"):
@@ -87,13 +87,13 @@ def test_a_node_that_joins_has_no_cluster_id_until_it_is_let_in(place: Place) ->
 
 
 @pytest.mark.parametrize("admission", [Admission("other"), Admission("")], ids=["another cluster id", "none"])
-def test_a_member_is_not_let_into_another_cluster(place: Place, admission: Admission) -> None:
+def test_an_admission_record_cannot_change_an_existing_cluster_id(place: Place, admission: Admission) -> None:
     problem = f"cluster id '{admission.cluster_id}' cannot take the place of 'id'"
     with closing(place.open()) as store, pytest.raises(ValueError, match=problem):
         store.commit([admission])
 
 
-def test_what_an_old_member_was_founded_with_counts_and_not_what_is_said_now(tmp_path: Path) -> None:
+def test_a_used_directory_keeps_its_stored_cluster_id_over_the_configured_one(tmp_path: Path) -> None:
     with closing(open_log(tmp_path)) as log:
         log.commit([group(1)])
     with closing(open_log(tmp_path, cluster_id="other")) as log:
@@ -103,14 +103,14 @@ def test_what_an_old_member_was_founded_with_counts_and_not_what_is_said_now(tmp
 
 
 @pytest.mark.parametrize("before", ["id", ""], ids=["founded otherwise", "made to join"])
-def test_a_directory_that_has_done_nothing_takes_the_founders_that_are_said_now(tmp_path: Path, before: str) -> None:
+def test_an_unused_directory_adopts_the_configured_cluster_id(tmp_path: Path, before: str) -> None:
     with closing(open_log(tmp_path, cluster_id=before)):
         pass
     with closing(open_log(tmp_path, cluster_id="other")) as log:
         assert log.identity == identity(2, "other")
 
 
-def test_a_joiner_that_waits_does_not_found_a_cluster(tmp_path: Path) -> None:
+def test_a_directory_waiting_to_join_is_refused_for_founding_a_cluster(tmp_path: Path) -> None:
     with closing(open_log(tmp_path, cluster_id="")) as log:
         log.commit([GroupRecord(1, "group 1", 0)])
     with pytest.raises(DataDirectoryError, match="waits to be admitted to a cluster"):
@@ -122,7 +122,7 @@ def test_a_joiner_that_waits_does_not_found_a_cluster(tmp_path: Path) -> None:
 # -- groups
 
 
-def test_groups_are_there_from_their_record_to_the_end(place: Place) -> None:
+def test_group_records_survive_a_reopen_and_recording_a_group_again_keeps_its_log(place: Place) -> None:
     joined = GroupRecord(2, "joined", founding=0)
     with closing(place.open()) as store:
         before = store.groups
@@ -173,7 +173,7 @@ def test_a_record_that_contradicts_an_earlier_one_is_refused(place: Place, recor
     assert reopened(place)[1][:2] == (1, 10)
 
 
-def test_an_undone_end_of_a_group_brings_all_of_it_back(place: Place) -> None:
+def test_a_group_destroyed_in_a_failed_commit_keeps_all_its_data(place: Place) -> None:
     with closing(place.open()) as store:
         write_all(store, [LOG, Write(1, snapshot=snapshot(5, term=2), compact_to=3)])
         before = contents(store)
@@ -197,7 +197,7 @@ def test_the_memory_of_a_destroyed_group_is_free(place: Place) -> None:
     assert left < 1 << 20
 
 
-def test_a_thousand_groups_are_read_together(tmp_path: Path) -> None:
+def test_opening_a_log_with_a_thousand_groups_takes_fewer_than_50_queries(tmp_path: Path) -> None:
     with closing(open_log(tmp_path)) as log:
         log.commit(
             [record for id in range(1000) for record in (group(id), Write(id, entries(1, 3), HardState(1, 0, 2)))]
@@ -221,7 +221,7 @@ def test_a_thousand_groups_are_read_together(tmp_path: Path) -> None:
 # -- where the others are
 
 
-def test_the_last_list_of_nodes_stays(place: Place) -> None:
+def test_the_latest_nodes_record_survives_a_reopen(place: Place) -> None:
     with closing(place.open()) as store:
         assert store.nodes == ""
         store.commit([NodesRecord("1 a:1"), NodesRecord("1 a:1\n2 \u00fc:2")])

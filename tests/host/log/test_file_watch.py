@@ -25,7 +25,7 @@ def settled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[watch.F
         yield files
 
 
-def test_only_the_directory_is_asked_for_its_times(
+def test_check_calls_stat_only_on_the_directory(
     settled: watch.FileWatch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, stat = [], os.stat
@@ -35,7 +35,7 @@ def test_only_the_directory_is_asked_for_its_times(
     assert asked == [tmp_path]
 
 
-def test_a_file_must_keep_the_size_that_it_has_reached(settled: watch.FileWatch, tmp_path: Path) -> None:
+def test_check_reports_a_file_truncated_below_its_expected_size(settled: watch.FileWatch, tmp_path: Path) -> None:
     for size in (5000, 1000):
         os.truncate(tmp_path / "log", size)
         settled.check()
@@ -44,7 +44,7 @@ def test_a_file_must_keep_the_size_that_it_has_reached(settled: watch.FileWatch,
         settled.check()
 
 
-def test_another_file_of_the_same_size_is_noticed(settled: watch.FileWatch, tmp_path: Path) -> None:
+def test_check_reports_a_file_replaced_by_another_of_the_same_size(settled: watch.FileWatch, tmp_path: Path) -> None:
     (tmp_path / "other").write_bytes(bytes(100))
     (tmp_path / "other").rename(tmp_path / "log")
     with pytest.raises(DataDirectoryError, match="was replaced"):

@@ -31,7 +31,7 @@ def test_jobs_run_in_order_also_after_an_error_or_a_cancellation():
     asyncio.run(scenario())
 
 
-def test_the_thread_ends_when_nobody_has_the_executor_any_more():
+def test_the_thread_ends_when_its_executor_is_garbage_collected():
     async def scenario():
         executor = LogThread()
         return await executor.submit(lambda: executor and threading.current_thread())
@@ -43,7 +43,7 @@ def test_the_thread_ends_when_nobody_has_the_executor_any_more():
 
 
 @pytest.mark.slow
-def test_the_exit_waits_for_a_job_and_later_functions_of_atexit_are_served():
+def test_interpreter_exit_waits_for_a_running_job_and_atexit_handlers_can_still_submit():
     program = """
 import asyncio, atexit, time
 

@@ -47,7 +47,9 @@ def found(kind: str, directory: Path) -> tuple[object, ...]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("source", "target"), list(permutations(KINDS, 2)))
-def test_everything_is_in_the_new_log(tmp_path: Path, source: str, target: str) -> None:
+def test_migrate_copies_identity_nodes_groups_and_entries_to_the_new_log(
+    tmp_path: Path, source: str, target: str
+) -> None:
     open_kind(target, tmp_path / "other").close()
     with closing(open_kind(source, tmp_path / "node")) as store:
         write_all(store, WRITES)
@@ -74,7 +76,7 @@ STEPS = {
 
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("step", STEPS)
-def test_whatever_ends_it_leaves_one_whole_log(
+def test_a_migration_interrupted_at_any_step_leaves_a_complete_log_and_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, when: str
 ) -> None:
     with closing(open_kind("sqlite", tmp_path)) as store:
@@ -99,7 +101,9 @@ def test_whatever_ends_it_leaves_one_whole_log(
     assert not [path.name for path in tmp_path.iterdir() if path.name.startswith(("raft.db", "migration"))]
 
 
-def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_migrate_log_command_reports_the_copy_and_refuses_a_second_run(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     with closing(open_kind("sqlite", tmp_path)) as store:
         write_all(store, WRITES)
     arguments = ["migrate-log", "--from", "sqlite", "--to", "segments", str(tmp_path)]
@@ -111,6 +115,6 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
     assert "node 1, started 1 times" in capsys.readouterr().out
 
 
-def test_a_directory_in_use_is_left_alone(tmp_path: Path) -> None:
+def test_migrate_refuses_a_directory_in_use(tmp_path: Path) -> None:
     with closing(open_kind("sqlite", tmp_path)), pytest.raises(DataDirectoryError, match="is locked by process"):
         migrate(tmp_path, "sqlite", "segments")

@@ -55,7 +55,7 @@ def segments(directory: Path) -> list[Path]:
     return sorted((directory / "raft.segments").iterdir())
 
 
-def test_a_long_log_may_be_written_to_and_destroyed_at_once(tmp_path: Path) -> None:
+def test_one_commit_can_append_at_a_huge_index_and_destroy_the_group(tmp_path: Path) -> None:
     last = 1 << 40
     place = SegmentsPlace(tmp_path / "node")
     with closing(place.open()) as log:
@@ -87,7 +87,7 @@ def mirror(storage: MemoryStorage, write: Write) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.usefixtures("short")
-def test_nothing_is_lost_when_segments_go(tmp_path: Path, seed: int) -> None:
+def test_no_data_is_lost_when_old_segments_are_reclaimed(tmp_path: Path, seed: int) -> None:
     """A segment log and a memory log get the same random writes, and are compared after kills and reopenings."""
     chance = random.Random(seed)
     place, expected = SegmentsPlace(tmp_path / "node"), MemoryPlace(tmp_path).open()
@@ -127,7 +127,9 @@ def test_nothing_is_lost_when_segments_go(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.long
-def test_space_is_bounded_while_a_group_rests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_usage_stays_bounded_although_an_idle_group_holds_old_entries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 16 << 10)
     monkeypatch.setattr(files, "ZEROED_BYTES", 4 << 10)
     sizes = []
@@ -182,7 +184,9 @@ def cycles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cycles]:
 
 
 @pytest.mark.slow
-def test_the_files_of_one_cycle_serve_the_next(cycles: Cycles, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segment_files_are_reused_across_compactions_instead_of_deleted(
+    cycles: Cycles, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for _ in range(4):
         cycles.write(1000)
         cycles.compact()
@@ -194,7 +198,7 @@ def test_the_files_of_one_cycle_serve_the_next(cycles: Cycles, monkeypatch: pyte
     assert 1_000_000 < before <= cycles.size() < 2_600_000
 
 
-def test_space_is_given_back_after_a_smaller_cycle(cycles: Cycles) -> None:
+def test_disk_usage_shrinks_when_less_is_written_between_compactions(cycles: Cycles) -> None:
     cycles.write(3000)
     cycles.compact()
     assert cycles.size() > 3_000_000
@@ -221,7 +225,7 @@ def test_the_space_of_a_destroyed_group_is_given_back_at_once(cycles: Cycles) ->
 # -- old entries
 
 
-def test_a_slow_follower_reads_from_the_disk_as_much_as_it_asks_for(tmp_path: Path) -> None:
+def test_entries_read_from_disk_match_memory_storage_for_each_range_and_size_limit(tmp_path: Path) -> None:
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [Write(1, entries(first, first + 9, term=first, size=30)) for first in range(1, 100, 10)])
         storage = log.load(1)
@@ -241,7 +245,7 @@ def test_a_slow_follower_reads_from_the_disk_as_much_as_it_asks_for(tmp_path: Pa
         assert [storage.term(index) for index in range(104)] == [expected.term(index) for index in range(104)]
 
 
-def test_entries_that_were_compacted_meanwhile_are_not_there(tmp_path: Path) -> None:
+def test_reading_entries_compacted_after_load_raises_compacted_error(tmp_path: Path) -> None:
     """The store has compacted the log, but the storage that the event loop reads has not been told yet."""
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [Write(1, entries(index, index), HardState(1, 0, index)) for index in range(1, 11)])
@@ -254,7 +258,7 @@ def test_entries_that_were_compacted_meanwhile_are_not_there(tmp_path: Path) -> 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("short")
-def test_entries_are_read_while_others_are_written(tmp_path: Path) -> None:
+def test_another_thread_reads_correct_entries_while_segments_are_written_and_reclaimed(tmp_path: Path) -> None:
     problems: list[object] = []
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [Write(1, entries(1, 50), HardState(1, 0, 50)), Write(2, [])])
@@ -340,7 +344,7 @@ def test_a_damaged_log_is_refused(node: Path, problem: str, damage: Damage) -> N
         assert "add it again under a new id" in refused.value.way_out
 
 
-def test_old_entries_that_are_damaged_while_the_log_is_open_are_an_error_of_the_log(node: Path) -> None:
+def test_reading_entries_damaged_while_the_log_is_open_raises_log_error(node: Path) -> None:
     """A `LogError` from a read stops the node, as a failed write does."""
     with closing(SegmentsPlace(node).open()) as log:
         storage = log.load(3)
@@ -365,7 +369,7 @@ def test_entries_that_were_replaced_do_not_come_back_when_a_segment_is_lost(tmp_
 
 
 @pytest.mark.long
-def test_no_flipped_bit_changes_what_is_found(node: Path, tmp_path: Path) -> None:
+def test_a_flipped_bit_is_either_refused_or_leaves_the_loaded_log_unchanged(node: Path, tmp_path: Path) -> None:
     with closing(SegmentsPlace(killed(node, tmp_path / "whole")).open()) as log:
         expected = contents(log)
     chance = random.Random(1)
@@ -386,7 +390,7 @@ def test_no_flipped_bit_changes_what_is_found(node: Path, tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_a_torn_end_is_cut_and_overwritten(tmp_path: Path) -> None:
+def test_a_torn_last_write_is_dropped_and_overwritten(tmp_path: Path) -> None:
     with closing(SegmentsPlace(tmp_path / "node").open()) as log:
         write_all(log, [LOG])
         before = log._chain.last.end
@@ -405,7 +409,7 @@ def test_a_torn_end_is_cut_and_overwritten(tmp_path: Path) -> None:
             assert log.load(1).entries(11, 12, 0) == entries(11, 11, term=4)
 
 
-def test_a_write_that_was_never_synced_may_be_gone_though_a_later_one_is_there(tmp_path: Path) -> None:
+def test_a_lost_unsynced_write_also_drops_the_later_unsynced_write(tmp_path: Path) -> None:
     """After a power failure, any subset of the unsynced writes may be on the disk."""
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [LOG])
@@ -421,7 +425,7 @@ def test_a_write_that_was_never_synced_may_be_gone_though_a_later_one_is_there(t
 
 
 @pytest.mark.usefixtures("short")
-def test_old_records_of_a_file_that_is_used_again_are_not_found(tmp_path: Path) -> None:
+def test_stale_records_in_a_reused_segment_file_are_ignored(tmp_path: Path) -> None:
     node, files_used = tmp_path / "node", set()
     with closing(SegmentsPlace(node).open()) as log:
         log.commit([group(1)])
@@ -438,7 +442,7 @@ def test_old_records_of_a_file_that_is_used_again_are_not_found(tmp_path: Path) 
 
 @pytest.mark.parametrize("is_named", [False, True])
 @pytest.mark.usefixtures("short")
-def test_a_segment_that_was_being_prepared_is_not_missed(
+def test_a_crash_while_switching_to_a_new_segment_loses_no_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
 ) -> None:
     """The process ends after it has prepared the next segment, possibly in a reused file, but before it commits
@@ -500,7 +504,7 @@ def test_a_second_process_is_refused_also_without_the_lock_file(tmp_path: Path) 
             SegmentsPlace(tmp_path).open()
 
 
-def test_a_log_of_another_kind_is_refused_with_the_way_out(tmp_path: Path) -> None:
+def test_a_log_of_another_kind_is_refused_with_the_migrate_log_command(tmp_path: Path) -> None:
     SegmentsPlace(tmp_path).open().close()
     way_out = f"migrate-log --from segments --to sqlite {tmp_path}"
     with pytest.raises(DataDirectoryError, match=f"holds a log of the kind segments, .*{way_out}"):
@@ -516,7 +520,7 @@ def test_a_log_of_another_kind_is_refused_with_the_way_out(tmp_path: Path) -> No
         pytest.param(1, b"\x09\0\0\0\1x", id="an unknown type"),
     ],
 )
-def test_entries_that_do_not_fill_their_record_are_damage(tmp_path, count, entries):
+def test_a_malformed_entries_record_is_reported_as_damage(tmp_path, count, entries):
     with pytest.raises(DataDirectoryError, match="is damaged"):
         frames.decode_entries(frames.ENTRIES_HEAD.pack(1, 1, count, 0) + entries, tmp_path)
 
@@ -524,7 +528,7 @@ def test_entries_that_do_not_fill_their_record_are_damage(tmp_path, count, entri
 # -- the format
 
 
-def test_format_1_is_written_and_read_as_it_ever_was(tmp_path: Path) -> None:
+def test_format_1_is_written_and_read_exactly_as_in_the_golden_segment(tmp_path: Path) -> None:
     """The file `segments_1.hex` holds a segment. A released format never changes: a new one gets a new number."""
     with closing(SegmentsPlace(tmp_path / "node").open()) as log:
         write_all(log, [LOG, Write(1, snapshot=snapshot(5, term=2), compact_to=3)])

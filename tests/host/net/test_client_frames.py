@@ -62,34 +62,34 @@ def body(frame: bytes, kind: ClientKind) -> bytes:
         ),
     ],
 )
-def test_the_bytes_of_each_kind(frame: bytes, golden: str) -> None:
+def test_each_frame_kind_encodes_to_its_golden_bytes(frame: bytes, golden: str) -> None:
     assert frame.hex() == golden.replace(" ", "")
 
 
-def test_no_kind_is_one_between_nodes() -> None:
+def test_client_frame_kinds_do_not_overlap_with_peer_frame_kinds() -> None:
     assert set(map(int, ClientKind)).isdisjoint(set(map(int, Kind)))
 
 
 @given(U64, U64, ITEMS)
-def test_requests_survive_the_wire(session: int, low: int, items: list[Numbered]) -> None:
+def test_requests_round_trip(session: int, low: int, items: list[Numbered]) -> None:
     assert decode_requests(body(encode_requests(session, low, items), ClientKind.REQUESTS)) == (session, low, items)
 
 
 @given(ITEMS)
-def test_answers_survive_the_wire(items: list[Numbered]) -> None:
+def test_answers_round_trip(items: list[Numbered]) -> None:
     assert decode_answers(body(encode_answers(items), ClientKind.ANSWERS)) == items
 
 
 @pytest.mark.long
 @given(U64, U32, U32, U32, st.text(max_size=100))
-def test_the_handshake_survives_the_wire(node: int, requests: int, size: int, longest: int, group: str) -> None:
+def test_hello_and_welcome_round_trip(node: int, requests: int, size: int, longest: int, group: str) -> None:
     welcome = Welcome(node, requests, size, longest)
     assert decode_welcome(body(encode_welcome(welcome), ClientKind.WELCOME)) == welcome
     assert decode_client_hello(body(encode_client_hello(group), ClientKind.HELLO)) == group
 
 
 @given(ITEMS, st.data())
-def test_what_is_cut_short_is_refused(items: list[Numbered], data: st.DataObject) -> None:
+def test_a_truncated_requests_frame_raises_frame_error(items: list[Numbered], data: st.DataObject) -> None:
     whole = body(encode_requests(1, 1, items), ClientKind.REQUESTS)
     last = 13 + len(items[-1].data)
     cut = data.draw(st.integers(len(whole) - last + 1, len(whole) - 1))
@@ -98,7 +98,7 @@ def test_what_is_cut_short_is_refused(items: list[Numbered], data: st.DataObject
 
 
 @given(st.binary(max_size=100))
-def test_other_bytes_are_refused_or_are_a_frame(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_frame_error(data: bytes) -> None:
     for decode in (decode_client_hello, decode_welcome, decode_requests, decode_answers, decode_leader):
         with suppress(FrameError):
             decode(data)
@@ -113,17 +113,17 @@ def test_other_bytes_are_refused_or_are_a_frame(data: bytes) -> None:
         pytest.param(b"GET / HTTP/1.1", "the hello of a client", id="HTTP"),
     ],
 )
-def test_a_hello_that_makes_no_sense_is_refused(data: bytes, text: str) -> None:
+def test_a_malformed_client_hello_raises_frame_error(data: bytes, text: str) -> None:
     with pytest.raises(FrameError, match=text):
         decode_client_hello(data)
 
 
-def test_a_welcome_without_a_window_is_refused() -> None:
+def test_a_welcome_with_a_request_limit_of_zero_is_refused() -> None:
     with pytest.raises(FrameError, match="a window for at least one"):
         decode_welcome(body(encode_welcome(Welcome(1, 0, 1, 1)), ClientKind.WELCOME))
 
 
-def test_no_frame_has_more_requests_than_it_may() -> None:
+def test_a_frame_with_more_than_1024_requests_is_refused() -> None:
     items = [Numbered(number, Ask.READ, b"") for number in range(1025)]
     with pytest.raises(FrameError, match="1 to 1024"):
         decode_requests(body(encode_requests(0, 0, items), ClientKind.REQUESTS))

@@ -33,7 +33,7 @@ from pyraft.host.net.limits import Limits
 from raftpb import Entry, Message, MessageType
 
 
-def test_long_messages_of_one_turn_go_into_several_frames() -> None:
+def test_large_messages_sent_together_are_split_into_several_frames() -> None:
     async def test() -> None:
         frames: list[int] = []
 
@@ -54,7 +54,7 @@ def test_long_messages_of_one_turn_go_into_several_frames() -> None:
     run(test())
 
 
-def test_a_peer_that_answers_nonsense_is_still_sent_to(caplog: pytest.LogCaptureFixture) -> None:
+def test_messages_are_still_sent_to_a_peer_that_replies_with_invalid_frames(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
         heard: list[int] = []
 
@@ -74,7 +74,7 @@ def test_a_peer_that_answers_nonsense_is_still_sent_to(caplog: pytest.LogCapture
     run(test())
 
 
-def test_another_node_than_the_one_that_was_called_may_answer() -> None:
+def test_a_handshake_reply_from_the_wrong_node_is_reported_as_a_peer_problem() -> None:
     async def test() -> None:
         async def serve(wire: Wire, _lane: Lane) -> None:
             await wire.frame_of(Kind.HELLO)
@@ -87,7 +87,7 @@ def test_another_node_than_the_one_that_was_called_may_answer() -> None:
     run(test())
 
 
-def test_of_several_addresses_the_first_that_accepts_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_tries_each_resolved_address_until_one_accepts(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
         one, two = Host(1), Host(2)
         async with running(one, two):
@@ -100,7 +100,7 @@ def test_of_several_addresses_the_first_that_accepts_is_taken(monkeypatch: pytes
     run(test())
 
 
-def test_closing_does_not_wait_for_a_stranger_who_was_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_does_not_wait_for_a_refused_connection_to_hang_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "_GOODBYE_SECONDS", 600.0)
 
     async def test() -> None:
@@ -114,7 +114,7 @@ def test_closing_does_not_wait_for_a_stranger_who_was_refused(monkeypatch: pytes
     run(test())
 
 
-def test_nodes_come_and_go_without_a_trace() -> None:
+def test_adding_and_removing_peers_leaks_no_tasks_or_connections() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
             before = (len(asyncio.all_tasks()), len(one.transport._open_ones), len(two.transport._open_ones))
@@ -134,7 +134,7 @@ def test_nodes_come_and_go_without_a_trace() -> None:
     run(test())
 
 
-def test_a_bug_in_what_takes_a_note_reaches_the_loop() -> None:
+def test_an_exception_in_the_note_callback_reaches_the_loop_handler_and_messages_continue() -> None:
     async def test() -> None:
         crashes: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: crashes.append(context["exception"]))
@@ -148,7 +148,7 @@ def test_a_bug_in_what_takes_a_note_reaches_the_loop() -> None:
     run(test())
 
 
-def test_a_message_that_arrives_byte_by_byte() -> None:
+def test_messages_that_arrive_byte_by_byte_are_delivered() -> None:
     async def test() -> None:
         async with alone() as one, intruder(one) as wire:
             messages = [heartbeat(2, 1, term) for term in range(1, 4)]
@@ -181,7 +181,7 @@ def watched(unsent=lambda: 0, is_tls=False):
 
 @pytest.mark.parametrize("is_tls", [False, True])
 @pytest.mark.parametrize("asks", [False, True])
-def test_a_long_message_has_time_to_arrive_over_a_slow_link(asks, is_tls) -> None:
+def test_keep_alive_does_not_close_a_connection_while_a_large_write_makes_progress(asks, is_tls) -> None:
     """A ping queues behind a large message, so on a slow link the pong cannot arrive before that message is sent."""
 
     async def scenario() -> None:
@@ -199,7 +199,7 @@ def test_a_long_message_has_time_to_arrive_over_a_slow_link(asks, is_tls) -> Non
 
 @pytest.mark.parametrize("is_stuck", [False, True])
 @pytest.mark.parametrize(("asks", "seconds"), [(True, 17), (False, 29)])
-def test_a_dead_connection_ends_in_a_fixed_time_whatever_is_written(asks, seconds, is_stuck):
+def test_keep_alive_closes_a_dead_connection_on_time_despite_continued_writes(asks, seconds, is_stuck):
     async def scenario():
         connection, transport = watched(lambda: is_stuck * sum(len(c.args[0]) for c in transport.write.call_args_list))
         connection.keep_alive(asks)
@@ -213,7 +213,7 @@ def test_a_dead_connection_ends_in_a_fixed_time_whatever_is_written(asks, second
 
 
 @pytest.mark.parametrize(("asks", "sign"), [(True, Kind.PING), (False, Kind.PONG)])
-def test_the_sender_of_a_slow_frame_gets_signs_of_life(asks, sign):
+def test_keep_alive_frames_are_sent_while_a_frame_arrives_slowly(asks, sign):
     async def scenario():
         connection, transport = watched()
         connection.keep_alive(asks)
@@ -226,7 +226,7 @@ def test_the_sender_of_a_slow_frame_gets_signs_of_life(asks, sign):
 
 
 @pytest.mark.parametrize("small", ["sender", "receiver"])
-def test_an_append_of_more_than_a_node_takes_is_split(small):
+def test_an_append_over_the_message_size_limit_of_either_node_is_split(small):
     async def test():
         limits = Limits(message_bytes=200_000)
         one = Host(1, limits=limits if small == "sender" else Limits())
@@ -243,7 +243,7 @@ def test_an_append_of_more_than_a_node_takes_is_split(small):
     run(test())
 
 
-def test_finishing_after_a_reset_that_the_loop_has_not_seen() -> None:
+def test_finish_on_a_socket_that_the_peer_has_closed_ends_the_connection_with_os_error() -> None:
     async def test() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listening:
             ours = Connection(Limits(), 100, {})

@@ -111,7 +111,7 @@ DECODERS: dict[str, Callable[[bytes], object]] = {
 
 
 @pytest.mark.parametrize(("frame", "expected"), GOLDEN.values(), ids=GOLDEN)
-def test_the_format_stays(frame: bytes, expected: str) -> None:
+def test_each_frame_kind_encodes_to_its_golden_bytes(frame: bytes, expected: str) -> None:
     assert frame.hex() == expected.replace(" ", "")
 
 
@@ -119,7 +119,7 @@ def test_every_kind_has_its_golden_bytes() -> None:
     assert {frame[8] for frame, _ in GOLDEN.values()} == set(Kind)
 
 
-def test_codes_stay() -> None:
+def test_refusal_codes_keep_their_numbers() -> None:
     assert {code.name: code.value for code in Refusal} == {
         "UNKNOWN": 0,
         "MALFORMED": 1,
@@ -141,21 +141,21 @@ def test_codes_stay() -> None:
 
 class TestSplitting:
     @given(st.sampled_from(Kind), st.binary(max_size=300), st.binary(max_size=20))
-    def test_a_frame_is_found_once_it_is_whole(self, kind: Kind, body: bytes, rest: bytes) -> None:
+    def test_split_frame_returns_a_frame_only_once_it_is_complete(self, kind: Kind, body: bytes, rest: bytes) -> None:
         frame = encode_frame(kind, body)
         for length in range(len(frame)):
             assert split_frame(bytearray(frame[:length]), 1000) is None
         assert split_frame(bytearray(frame + rest), 1000) == (kind, body, len(frame))
 
     @given(st.binary(max_size=60))
-    def test_arbitrary_bytes_are_a_frame_or_an_error(self, data: bytes) -> None:
+    def test_split_frame_raises_only_frame_error_on_arbitrary_bytes(self, data: bytes) -> None:
         try:
             split_frame(bytearray(data), 100)
         except FrameError:
             return
 
     @given(st.binary(min_size=1, max_size=60), st.data())
-    def test_a_changed_bit_is_noticed(self, body: bytes, data: st.DataObject) -> None:
+    def test_a_flipped_bit_fails_the_checksum(self, body: bytes, data: st.DataObject) -> None:
         frame = bytearray(encode_frame(Kind.NOTE, body))
         bit = data.draw(st.integers(32, 8 * len(frame) - 1))
         frame[bit // 8] ^= 1 << bit % 8
@@ -163,7 +163,7 @@ class TestSplitting:
             split_frame(frame, 100)
 
     @pytest.mark.parametrize(("length", "fits"), [(0, False), (1, True), (100, True), (101, False), (2**32 - 1, False)])
-    def test_the_length_is_judged_before_anything_is_kept(self, length: int, fits: bool) -> None:
+    def test_an_invalid_frame_length_is_refused_from_the_header_alone(self, length: int, fits: bool) -> None:
         head = bytearray(length.to_bytes(4, "big") + bytes(5))
         if fits and length > 1:
             assert split_frame(head, 100) is None
@@ -176,7 +176,7 @@ class TestBodies:
     @pytest.mark.long
     @pytest.mark.parametrize("decode", DECODERS.values(), ids=DECODERS)
     @given(data=st.data())
-    def test_arbitrary_bytes_decode_or_raise_one_error(
+    def test_arbitrary_bodies_decode_or_raise_frame_error(
         self, decode: Callable[[bytes], object], data: st.DataObject
     ) -> None:
         sound = [frame[9:] for frame, _ in GOLDEN.values()]
@@ -198,14 +198,14 @@ class TestBodies:
         assert found is not None
         assert decode_hello(found[1]) == (Lane.INTRODUCTION, hello)
 
-    def test_a_table_of_any_length_goes_into_several_frames(self) -> None:
+    def test_a_large_node_table_is_split_into_several_frames(self) -> None:
         nodes = [Node(id=id, address=f"10.0.0.1:{id}") for id in range(1, 2502)]
         frames = list(encode_nodes(nodes))
         assert len(frames) == 3
         assert [node for frame in frames for node in decode_nodes(frame[9:])] == nodes
         assert list(encode_nodes([])) == [encode_frame(Kind.NODES)]
 
-    def test_too_many_nodes_in_a_frame(self) -> None:
+    def test_a_frame_with_more_than_1000_nodes_is_refused(self) -> None:
         """The number of nodes in a frame is limited because all their addresses are parsed in one event loop
         iteration.
         """
@@ -214,7 +214,7 @@ class TestBodies:
         with pytest.raises(FrameError, match="at most 1000 nodes"):
             decode_nodes(one * 1001)
 
-    def test_too_many_messages_in_a_frame(self) -> None:
+    def test_a_frame_with_more_than_1024_messages_is_refused(self) -> None:
         piece = pack_message(0, 0, b"")
         assert len(decode_messages(piece * BATCH_MESSAGES)) == BATCH_MESSAGES
         with pytest.raises(FrameError, match="at most 1024 messages"):

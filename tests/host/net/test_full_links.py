@@ -12,7 +12,7 @@ MIB = 2**20
 
 
 @pytest.mark.slow
-def test_groups_whose_windows_exceed_the_queue_catch_up_with_few_copies():
+def test_a_follower_catches_up_near_link_speed_when_inflight_appends_exceed_the_send_queue():
     names = ["a", "b"]
     settings = {"options": GroupOptions(snapshot_bytes=2**40), "limits": Limits(queued_bytes=12 * MIB)}
 
@@ -63,7 +63,7 @@ def test_an_overflow_stops_the_appends_of_its_group_until_it_is_reported():
     run(scenario())
 
 
-def test_an_overflow_is_reported_if_the_queue_never_leaves():
+def test_an_overflow_is_reported_as_unreachable_when_the_peer_is_removed_before_sending():
     async def scenario():
         one, two = Host(1, Limits(queued_messages=1)), Host(2)
         async with running(one, two):

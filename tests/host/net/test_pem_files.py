@@ -60,7 +60,7 @@ def node(folder, signer, trusted, save=str.encode):
         pytest.param(lambda text: f"subject=Müller\n{text}".encode("cp1252"), id="comment"),
     ],
 )
-def test_files_work_however_they_were_saved(tmp_path, monkeypatch, save, is_in_memory):
+def test_pem_files_load_despite_other_encodings_line_endings_and_indentation(tmp_path, monkeypatch, save, is_in_memory):
     if not is_in_memory:
         monkeypatch.delattr(os, "memfd_create", raising=False)
     root = trustme.CA()
@@ -77,7 +77,7 @@ def test_an_authority_that_is_commented_out_is_not_trusted(tmp_path):
         connect(files, files)
 
 
-def test_an_authority_in_der_form(tmp_path):
+def test_a_ca_certificate_in_der_form_is_accepted(tmp_path):
     root = trustme.CA()
     files = node(tmp_path, root, root)
     files.authority.write_bytes(ssl.PEM_cert_to_DER_cert(root.cert_pem.bytes().decode()))
@@ -118,7 +118,7 @@ def test_an_authority_without_key_usage_works_on_every_python(tmp_path):
 
 
 @pytest.mark.parametrize("form", [serialization.PrivateFormat.PKCS8, serialization.PrivateFormat.TraditionalOpenSSL])
-def test_an_encrypted_key_is_refused_by_name(tmp_path, form):
+def test_an_encrypted_key_is_refused_with_the_file_name_and_a_remedy(tmp_path, form):
     root = trustme.CA()
     files = node(tmp_path, root, root)
     key = serialization.load_pem_private_key(files.key.read_bytes(), None)
@@ -139,7 +139,7 @@ def test_an_encrypted_key_is_refused_by_name(tmp_path, form):
         ("node.pem", lambda files: files.authority.read_bytes(), r"node\.key .* do not match"),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path, name, change, cause):
+def test_the_error_for_an_invalid_pem_file_names_the_file_and_the_cause(tmp_path, name, change, cause):
     root = trustme.CA()
     files = node(tmp_path, root, root)
     (tmp_path / name).write_bytes(change(files))

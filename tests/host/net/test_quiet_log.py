@@ -26,7 +26,9 @@ def quiet(clock: Clock) -> QuietLog:
     return QuietLog(logging.getLogger("pyraft.host.test"), clock)
 
 
-def test_a_text_is_repeated_ever_more_rarely(quiet: QuietLog, clock: Clock, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_repeated_warning_is_logged_at_doubling_intervals_up_to_an_hour(
+    quiet: QuietLog, clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
     times: list[int] = []
     for second in range(24 * 3600):
         clock.now = float(second)
@@ -38,13 +40,13 @@ def test_a_text_is_repeated_ever_more_rarely(quiet: QuietLog, clock: Clock, capl
     assert caplog.records[1].getMessage() == "gone (and 59 more like this)"
 
 
-def test_another_text_and_another_peer_are_logged_at_once(quiet: QuietLog, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_new_warning_text_or_a_new_peer_is_logged_at_once(quiet: QuietLog, caplog: pytest.LogCaptureFixture) -> None:
     for peer, text in [(1, "gone"), (1, "gone"), (1, "refused"), (2, "gone"), (1, "refused")]:
         quiet.warn(peer, text)
     assert [record.getMessage() for record in caplog.records] == ["gone", "refused", "gone"]
 
 
-def test_a_peer_that_finds_new_texts_is_limited_too(
+def test_ever_changing_warnings_about_one_peer_are_rate_limited(
     quiet: QuietLog, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     for second in range(3600):

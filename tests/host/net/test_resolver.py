@@ -42,7 +42,7 @@ def look_ups(monkeypatch: pytest.MonkeyPatch) -> Iterator[LookUps]:
 
 
 @pytest.mark.slow
-def test_a_look_up_that_hangs_holds_up_neither_others_nor_the_end(look_ups: LookUps) -> None:
+def test_a_hanging_dns_lookup_blocks_neither_other_peers_nor_shutdown(look_ups: LookUps) -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
             for id in range(3, 40):  # more than asyncio's own executor has threads
@@ -73,7 +73,9 @@ def test_a_name_is_looked_up_again_for_each_attempt(look_ups: LookUps) -> None:
     run(test())
 
 
-def test_a_look_up_that_gets_no_thread_fails_alone(look_ups: LookUps, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lookup_that_cannot_start_a_thread_raises_os_error_and_the_next_one_works(
+    look_ups: LookUps, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -91,7 +93,9 @@ def test_a_look_up_that_gets_no_thread_fails_alone(look_ups: LookUps, monkeypatc
 @pytest.mark.parametrize(
     ("host", "family"), [("127.0.0.1", socket.AF_INET), ("::1", socket.AF_INET6), ("fe80::1", socket.AF_INET6)]
 )
-def test_a_number_needs_no_look_up(host: str, family: socket.AddressFamily, look_ups: LookUps) -> None:
+def test_an_ip_address_is_resolved_without_a_dns_lookup(
+    host: str, family: socket.AddressFamily, look_ups: LookUps
+) -> None:
     async def test() -> None:
         assert await Resolver(0).resolve(host, 7) == [(family, (host, 7))]
         assert look_ups.asked == []
@@ -111,7 +115,7 @@ def test_a_name_that_binds_loopback_is_logged_with_that_address(look_ups, caplog
 
 
 @pytest.mark.slow
-def test_an_attempt_at_the_old_place_of_a_name_is_given_up_soon_after_the_peer_has_called(monkeypatch):
+def test_a_hanging_connect_to_a_stale_dns_address_is_retried_soon_after_the_peer_connects(monkeypatch):
     async def test():
         places, attempts = [], []
 

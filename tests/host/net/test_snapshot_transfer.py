@@ -77,7 +77,7 @@ async def receive(wire: Wire, blocks: int) -> list[int]:
 
 
 @pytest.mark.slow
-def test_a_transfer_that_was_cut_off_goes_on_where_it_was() -> None:
+def test_an_interrupted_transfer_resumes_with_only_the_missing_blocks() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
             async with intruder(two, Lane.SNAPSHOT, node=3) as wire:
@@ -101,7 +101,7 @@ def test_a_transfer_that_was_cut_off_goes_on_where_it_was() -> None:
 
 
 @pytest.mark.slow
-def test_little_is_sent_in_vain() -> None:
+def test_the_sender_sends_at_most_four_unacknowledged_blocks() -> None:
     async def test() -> None:
         sent: list[list[int]] = []
 
@@ -153,7 +153,7 @@ async def wire_that_changes(target: str, at: int) -> AsyncIterator[str]:
 
 
 @pytest.mark.slow
-def test_a_byte_that_changes_on_its_way_is_found_and_its_block_sent_again() -> None:
+def test_a_bit_flipped_in_transit_fails_the_transfer_and_the_retry_resumes_it() -> None:
     async def test() -> None:
         one, two = Host(1), Host(2)
         async with running(one, two), wire_that_changes(two.address, 3 * BLOCK_BYTES) as address:
@@ -212,7 +212,7 @@ def named(name: str) -> bytes:
         pytest.param([encode_offer(OFFER), pieces(0, state_block(0))[0], pieces(1, state_block(1))[1]], id="a gap"),
     ],
 )
-def test_what_makes_no_sense_is_refused_and_does_no_harm(sent: list[bytes]) -> None:
+def test_an_invalid_offer_or_piece_is_refused_and_a_later_transfer_succeeds(sent: list[bytes]) -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
             async with intruder(one, Lane.SNAPSHOT) as wire:
@@ -232,7 +232,7 @@ def test_what_makes_no_sense_is_refused_and_does_no_harm(sent: list[bytes]) -> N
 
 
 @pytest.mark.slow
-def test_a_snapshot_may_become_unwanted_on_its_way() -> None:
+def test_a_transfer_stops_early_when_the_receiver_no_longer_wants_the_snapshot() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
             two.transport._transfers.rate_in = Rate(8 * BLOCK_BYTES)
@@ -247,7 +247,7 @@ def test_a_snapshot_may_become_unwanted_on_its_way() -> None:
 
 
 @pytest.mark.slow
-def test_a_newer_snapshot_takes_the_place_of_one_that_arrives() -> None:
+def test_a_newer_snapshot_replaces_an_incoming_transfer() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two), intruder(two, Lane.SNAPSHOT, node=3) as wire:
             wire.write(encode_offer(offer_of(3, 2, SIZE)))
@@ -262,7 +262,7 @@ def test_a_newer_snapshot_takes_the_place_of_one_that_arrives() -> None:
 
 
 @pytest.mark.slow
-def test_one_that_is_offered_again_while_it_is_finished_waits_for_that() -> None:
+def test_a_second_offer_of_a_snapshot_waits_while_the_first_is_being_finalized() -> None:
     """Without waiting, a second transfer of the same snapshot would write into files that the first one moves away."""
 
     async def test() -> None:
@@ -291,7 +291,7 @@ def test_one_that_is_offered_again_while_it_is_finished_waits_for_that() -> None
     run(test())
 
 
-def test_no_snapshot_fills_the_disk() -> None:
+def test_a_snapshot_that_would_use_up_the_reserved_free_disk_space_is_refused() -> None:
     async def test() -> None:
         one, two = Host(1), Host(2)
         two.transport._transfers.store = SnapshotStore(free_bytes=PLENTY - SIZE)
@@ -305,7 +305,7 @@ def test_no_snapshot_fills_the_disk() -> None:
     run(test())
 
 
-def test_too_many_at_a_time_wait_or_are_refused() -> None:
+def test_snapshots_wait_at_the_outgoing_limit_and_are_refused_at_the_incoming_limit() -> None:
     async def test() -> None:
         async with hosts(1, 2, limits=replace(QUICK, incoming_snapshots=1, outgoing_snapshots=1)) as (one, two):
             async with intruder(one, Lane.SNAPSHOT, node=3) as wire:
@@ -336,7 +336,7 @@ async def ping(wire: Wire) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("pings", [False, True], ids=["silent", "pings for ever"])
 @pytest.mark.parametrize("taken", [None, 1, 6], ids=["at once", "after a block", "after the last block"])
-def test_a_peer_that_takes_nothing_more_is_given_up(taken: int | None, pings: bool) -> None:
+def test_a_transfer_to_a_stalled_receiver_fails_even_if_the_receiver_pings(taken: int | None, pings: bool) -> None:
     """A stalled transfer would otherwise occupy an outgoing snapshot slot that other peers need."""
 
     async def test() -> None:
@@ -362,7 +362,7 @@ def test_a_peer_that_takes_nothing_more_is_given_up(taken: int | None, pings: bo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sent", [b"", pieces(0, state_block(0))[0]], ids=["nothing", "half a block"])
-def test_a_peer_that_sends_nothing_more_and_pings_is_given_up(sent: bytes) -> None:
+def test_a_transfer_from_a_stalled_sender_is_aborted_even_if_the_sender_pings(sent: bytes) -> None:
     async def test() -> None:
         async with alone(BRIEF) as one, intruder(one, Lane.SNAPSHOT) as wire:
             wire.write(encode_offer(offer_of(2, 1, SIZE)) + sent)
@@ -373,7 +373,7 @@ def test_a_peer_that_sends_nothing_more_and_pings_is_given_up(sent: bytes) -> No
     run(test())
 
 
-def test_a_node_that_has_lost_its_state_asks_for_one() -> None:
+def test_a_snapshot_request_is_answered_with_an_offer_and_the_wanted_block() -> None:
     async def test() -> None:
         async with alone() as one, intruder(one, Lane.SNAPSHOT) as wire:
             wire.write(encode_ask(Ask(7, 70, 12)))
@@ -389,7 +389,7 @@ def test_a_node_that_has_lost_its_state_asks_for_one() -> None:
 
 
 @pytest.mark.long
-def test_snapshots_that_are_asked_for_and_one_that_is_offered_do_not_end_each_other() -> None:
+def test_snapshot_fetches_and_a_send_to_the_same_peer_all_complete_concurrently() -> None:
     """A node may have lost the states of many groups, while it leads other groups whose followers need snapshots."""
 
     async def test() -> None:
@@ -406,7 +406,7 @@ def test_snapshots_that_are_asked_for_and_one_that_is_offered_do_not_end_each_ot
     run(test())
 
 
-def test_a_large_manifest_has_the_time_of_a_block() -> None:
+def test_a_snapshot_offer_may_take_longer_than_the_handshake_timeout() -> None:
     """On a slow link, a large manifest cannot arrive within the handshake timeout, so the transfer would never
     begin.
     """
@@ -424,7 +424,7 @@ def test_a_large_manifest_has_the_time_of_a_block() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_has_lost_its_state_waits_while_another_makes_files_of_it() -> None:
+def test_fetch_snapshot_keeps_waiting_while_the_peer_prepares_the_snapshot() -> None:
     """If the fetching node timed out and asked again, the peer's snapshot files would be outdated and rebuilt
     each time.
     """
@@ -447,7 +447,7 @@ def test_a_node_that_has_lost_its_state_waits_while_another_makes_files_of_it() 
 
 
 @pytest.mark.parametrize(("limit", "expected"), [(10 * 2**20, 10.0), (2**20, 1.0), (0, None)])
-def test_a_rate_is_kept_however_late_the_loop_is(limit: int, expected: float | None) -> None:
+def test_the_rate_limiter_holds_its_rate_despite_delays_between_pieces(limit: int, expected: float | None) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         rate = Rate(limit)
@@ -468,6 +468,6 @@ def test_a_rate_is_kept_however_late_the_loop_is(limit: int, expected: float | N
     run_virtually(scenario())
 
 
-def test_limits_that_cannot_work_are_refused() -> None:
+def test_a_snapshot_rate_limit_that_is_too_low_raises_value_error() -> None:
     with pytest.raises(ValueError, match="snapshot_bytes_per_second_out"):
         Limits(snapshot_bytes_per_second_out=1000)

@@ -83,7 +83,7 @@ def tls(folder):
 @pytest.mark.slow
 @pytest.mark.parametrize("check", [pytest.param(name, marks=[pytest.mark.long] * (name == "hosts")) for name in CHECKS])
 @pytest.mark.parametrize("kind", ["tcp", "tls", "unix"])
-def test_the_suite(kind, check, tls, folder):
+def test_tcp_tls_and_unix_streams_pass_check_streams(kind, check, tls, folder):
     make = {"tcp": lambda _: TcpStreams(), "tls": lambda n: TcpStreams(tls[n]), "unix": lambda _: UnixStreams(folder)}
     checks_nothing = check == "wrong_name" and kind != "tls"
     with pytest.warns(UserWarning, match="nothing was checked") if checks_nothing else nullcontext():
@@ -92,7 +92,7 @@ def test_the_suite(kind, check, tls, folder):
 
 @pytest.mark.long
 @pytest.mark.parametrize("uses_tls", [False, True])
-def test_the_suite_over_grpc(uses_tls, tls, folder):
+def test_grpc_streams_pass_check_streams(uses_tls, tls, folder):
     """The checks run in a subprocess, because gRPC's threads outlive the test, and other tests fork or count
     threads.
     """
@@ -116,7 +116,7 @@ asyncio.run(check_streams(make, authenticated={tls}))
 
 
 @pytest.mark.long
-def test_nodes_with_different_streams_both_say_so():
+def test_a_tcp_node_and_a_grpc_node_both_report_the_mismatch():
     done = subprocess.run([sys.executable, "-c", MIXED], capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode == 0, done.stderr
 
@@ -179,19 +179,19 @@ class BareServer(UnixStreams):
         (UnixStreams, "wrong_name", "was admitted"),
     ],
 )
-def test_the_suite_finds_a_fault(broken, check, text, folder):
+def test_check_streams_detects_each_faulty_implementation(broken, check, text, folder):
     with pytest.raises(AssertionError, match=f"{check}: .*{text}"):
         asyncio.run(check_streams(lambda _: broken(folder), authenticated=True, only=check))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("broken", [LosingBytes, WithoutBackPressure])
-def test_the_suite_finds_a_fault_at_its_default_settings(broken, folder):
+def test_check_streams_detects_faulty_implementations_with_its_default_settings(broken, folder):
     with pytest.raises(AssertionError, match=r"bytes came|reads nothing"):
         asyncio.run(check_streams(lambda _: broken(folder)))
 
 
-def test_streams_that_prove_no_name_are_refused_where_tls_is_asked_for(tls, folder):
+def test_unauthenticated_streams_are_refused_when_tls_is_configured(tls, folder):
     async def run():
         founders = {1: "a:1", 2: "b:2"}
         options = [HostOptions(cluster="c", node=id, founders=founders, tls=tls[id]) for id in founders]
@@ -218,14 +218,14 @@ class Nothing:
 
 
 @pytest.mark.slow
-def test_a_blocking_host_takes_streams(folder):
+def test_a_blocking_host_listens_on_custom_streams(folder):
     options = HostOptions(cluster="c", node=1, founders={1: "alone:1"})
     with BlockingHost(options, streams=UnixStreams(folder)) as host:
         assert host.open_group("g", Nothing()).propose(b"x").result(30) == b"x"
         assert (folder / "alone:1").exists()
 
 
-def test_what_is_no_streams_is_refused_before_anything_is_opened(tmp_path):
+def test_an_invalid_streams_argument_raises_type_error_before_the_directory_is_created(tmp_path):
     options = HostOptions(cluster="c", node=1, founders={1: "alone:1"}, data_dir=tmp_path / "data")
     with pytest.raises(TypeError, match="expected Streams"):
         asyncio.run(Host.open(options, streams="grpc"))
@@ -233,7 +233,7 @@ def test_what_is_no_streams_is_refused_before_anything_is_opened(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_stream_that_fails_with_its_library_s_own_error_is_opened_again(folder):
+def test_a_custom_stream_that_raises_a_non_os_error_is_reconnected(folder):
     class Nothing:
         def apply(self, requests):
             return [b"done" for _ in requests]

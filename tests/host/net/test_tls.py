@@ -69,7 +69,7 @@ def test_a_certificate_of_another_authority_is_refused(
 
 
 @pytest.mark.parametrize("is_called", [True, False], ids=["called", "calls"])
-def test_a_node_without_tls_learns_what_is_missing(
+def test_a_tls_node_and_a_plaintext_node_both_log_the_mismatch(
     is_called: bool, tmp_path: Path, authority: trustme.CA, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def test() -> None:
@@ -90,7 +90,7 @@ def test_a_node_without_tls_learns_what_is_missing(
 
 
 @pytest.mark.parametrize("is_called", [True, False], ids=["called", "calls"])
-def test_the_certificate_of_one_node_does_not_do_for_another(
+def test_a_node_that_presents_the_certificate_of_another_node_is_refused(
     is_called: bool, tmp_path: Path, authority: trustme.CA, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def test() -> None:
@@ -108,9 +108,7 @@ def test_the_certificate_of_one_node_does_not_do_for_another(
     assert "expected a certificate for node-2 from node 2, got one for 'node-3'" in caplog.text
 
 
-def test_a_node_that_has_hung_up_is_judged_by_the_certificate_that_it_showed(
-    tmp_path: Path, authority: trustme.CA
-) -> None:
+def test_certificate_names_remain_available_after_the_peer_disconnects(tmp_path: Path, authority: trustme.CA) -> None:
     """A peer's hello may be read, and checked against its certificate, after the peer has disconnected."""
 
     async def test() -> None:
@@ -128,7 +126,7 @@ def test_a_node_that_has_hung_up_is_judged_by_the_certificate_that_it_showed(
     run(test())
 
 
-def test_names_of_certificates_are_a_matter_of_choice(tmp_path: Path, authority: trustme.CA) -> None:
+def test_node_name_sets_the_name_required_in_peer_certificates(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
         shop = "raft-{id}.shop.example"
         one = Host(1, tls=replace(files(tmp_path, "raft-1.shop.example", authority), node_name=shop))
@@ -146,7 +144,7 @@ def test_names_of_certificates_are_a_matter_of_choice(tmp_path: Path, authority:
     run(test())
 
 
-def test_whoever_shows_no_certificate_is_refused(tmp_path: Path, authority: trustme.CA) -> None:
+def test_a_connection_without_a_client_certificate_is_refused(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
         limits = Limits(handshake_seconds=600)  # Only the refusal may end the connection, not a timeout.
         one = Host(1, limits, tls=files(tmp_path, "node-1", authority))
@@ -164,7 +162,7 @@ def test_whoever_shows_no_certificate_is_refused(tmp_path: Path, authority: trus
 
 
 @pytest.mark.slow
-def test_one_who_begins_no_handshake_is_put_out(tmp_path: Path, authority: trustme.CA) -> None:
+def test_a_connection_that_starts_no_tls_handshake_is_closed(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
         one = Host(1, tls=files(tmp_path, "node-1", authority))
         async with running(one), stranger(one.address) as silent:
@@ -173,7 +171,7 @@ def test_one_who_begins_no_handshake_is_put_out(tmp_path: Path, authority: trust
     run(test())
 
 
-def test_files_that_do_not_fit_are_an_error_at_the_start(tmp_path: Path, authority: trustme.CA) -> None:
+def test_a_mismatched_key_or_a_missing_ca_file_fails_the_start(tmp_path: Path, authority: trustme.CA) -> None:
     sound = files(tmp_path, "node-1", authority)
     other = files(tmp_path, "node-2", authority)
     with pytest.raises(OSError, match="KEY_VALUES_MISMATCH"):

@@ -52,13 +52,15 @@ def incoming(me: Host) -> Incoming:
 class TestFrames:
     @pytest.mark.slow
     @given(st.integers(0, 2**63 - 1), st.integers(0, 2**32 - 1), messages)
-    def test_decoding_gives_back_what_was_encoded(self, group: int, founding: int, message: Message) -> None:
+    def test_a_message_round_trips_with_its_group_and_founding_number(
+        self, group: int, founding: int, message: Message
+    ) -> None:
         frame = b"".join(encode_messages([pack_message(group, founding, encode_message(message))]))
         [(group_read, founding_read, data)] = decode_messages(body(frame))
         assert (group_read, founding_read, decode_message(data)) == (group, founding, message)
 
     @given(st.binary(max_size=40))
-    def test_arbitrary_bytes_decode_or_raise_decode_error(self, data: bytes) -> None:
+    def test_arbitrary_bytes_decode_or_raise_frame_error(self, data: bytes) -> None:
         try:
             found = decode_messages(data)
         except FrameError:
@@ -66,7 +68,7 @@ class TestFrames:
         assert b"".join(pack_message(*piece) for piece in found) == data
 
     @pytest.mark.parametrize("kind", [MessageType.MsgProp, MessageType.MsgReadIndex, MessageType.MsgTransferLeader])
-    def test_what_is_passed_on_keeps_its_sender(self, kind: MessageType) -> None:
+    def test_a_forwarded_message_keeps_its_original_sender(self, kind: MessageType) -> None:
         message = Message(kind, to=1, from_=3)
         assert incoming(Host(1)).read_message(2, encode_message(message)) == message
 
@@ -78,11 +80,13 @@ class TestFrames:
             pytest.param(Message(MessageType.MsgProp, to=3, from_=2), id="a proposal for another"),
         ],
     )
-    def test_addresses_are_those_of_the_connection(self, message: Message) -> None:
+    def test_a_message_whose_sender_or_recipient_does_not_match_the_connection_is_refused(
+        self, message: Message
+    ) -> None:
         with pytest.raises(FrameError, match="expected a message"):
             incoming(Host(1)).read_message(2, encode_message(message))
 
-    def test_a_message_without_snapshot_is_none_to_send(self) -> None:
+    def test_a_msg_snap_without_a_snapshot_is_reported_as_failed_and_not_sent(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.send(0, Message(MessageType.MsgSnap, to=2, from_=1))
@@ -101,7 +105,7 @@ class TestFrames:
 class TestHello:
     @pytest.mark.slow
     @given(st.text(max_size=30), st.integers(1, 2**63 - 1), st.integers(0, 2**63 - 1), st.sampled_from(Lane))
-    def test_parsing_gives_back_what_was_said(self, cluster: str, node: int, to: int, lane: Lane) -> None:
+    def test_a_hello_round_trips(self, cluster: str, node: int, to: int, lane: Lane) -> None:
         hello = changed(said_by(1, to), cluster=cluster, id=node)
         assert decode_hello(body(encode_hello(Kind.HELLO, lane, hello))) == (lane, hello)
 
@@ -116,13 +120,13 @@ class TestHello:
             pytest.param(21, b"\xff", "UTF-8", id="text"),
         ],
     )
-    def test_nonsense_is_refused(self, at: int, data: bytes, reason: str) -> None:
+    def test_a_hello_with_an_invalid_field_raises_frame_error(self, at: int, data: bytes, reason: str) -> None:
         said = bytearray(body(encode_hello(Kind.HELLO, Lane.MESSAGES, said_by(1, 2))))
         said[at : at + len(data)] = data
         with pytest.raises(FrameError, match=reason):
             decode_hello(bytes(said))
 
-    def test_every_field_is_needed(self) -> None:
+    def test_a_truncated_or_overlong_hello_raises_frame_error(self) -> None:
         said = body(encode_hello(Kind.HELLO, Lane.MESSAGES, said_by(1, 2)))
         for length in range(len(said)):
             with pytest.raises(FrameError):
@@ -141,7 +145,7 @@ class TestPeerUrl:
             ("localhost:1", "127.0.0.1:1"),
         ],
     )
-    def test_host_and_port(self, said: str, meant: str) -> None:
+    def test_normalize_address_returns_the_canonical_host_and_port(self, said: str, meant: str) -> None:
         assert normalize_address(said) == meant
 
     @pytest.mark.parametrize(
@@ -158,7 +162,7 @@ class TestPeerUrl:
             "0.0.0.0:9021",
         ],
     )
-    def test_anything_else_is_refused(self, address: str) -> None:
+    def test_normalize_address_refuses_an_invalid_address(self, address: str) -> None:
         with pytest.raises(ValueError, match="expected an address"):
             normalize_address(address)
 
@@ -197,7 +201,7 @@ class TestDelivery:
         run(test())
 
     @pytest.mark.long
-    def test_a_snapshot_on_its_way_holds_nothing_up(self) -> None:
+    def test_a_stalled_snapshot_transfer_does_not_delay_heartbeats(self) -> None:
         async def test() -> None:
             heard: list[Message] = []
 
@@ -230,7 +234,9 @@ class TestDelivery:
             pytest.param(Kind.REFUSED, b"\x00\x0blater", False, id="refused"),
         ],
     )
-    def test_the_answer_to_a_snapshot_decides(self, answer: Kind, data: bytes, ok: bool) -> None:
+    def test_a_snapshot_is_reported_successful_only_after_a_valid_taken_reply(
+        self, answer: Kind, data: bytes, ok: bool
+    ) -> None:
         async def test() -> None:
             async def serve(wire: Wire, lane: Lane) -> None:
                 if lane is Lane.SNAPSHOT:
@@ -246,7 +252,7 @@ class TestDelivery:
 
         run(test())
 
-    def test_a_snapshot_that_the_node_refuses_has_failed(self) -> None:
+    def test_a_snapshot_that_the_receiver_refuses_is_reported_as_failed(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 two.raises = StepError("no")
@@ -259,7 +265,7 @@ class TestDelivery:
 
 class TestLoss:
     @pytest.mark.slow
-    def test_a_dead_peer_is_reported_and_holds_nobody_up(self) -> None:
+    def test_a_dead_peer_is_reported_unreachable_and_does_not_delay_other_peers(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.meet(3, NOBODY)
@@ -279,7 +285,7 @@ class TestLoss:
 
         run(test())
 
-    def test_nothing_is_told_from_within_send(self) -> None:
+    def test_send_reports_losses_only_on_the_next_event_loop_iteration(self) -> None:
         async def test() -> None:
             one = Host(1)
             async with running(one):
@@ -324,7 +330,7 @@ class TestLoss:
 
         run(test())
 
-    def test_more_snapshots_than_the_queue_takes_have_failed(self) -> None:
+    def test_snapshots_over_the_queue_limit_are_reported_as_failed(self) -> None:
         async def test() -> None:
             async def serve(_wire: Wire, _lane: Lane) -> None:
                 await asyncio.sleep(20)
@@ -344,7 +350,7 @@ class TestLoss:
         run(test())
 
     @pytest.mark.parametrize("message", [append(1, 2, 70_000), Message(MessageType.MsgApp, to=2, from_=1, index=-1)])
-    def test_what_cannot_travel_is_dropped_and_reported(self, message: Message) -> None:
+    def test_an_oversized_or_unencodable_message_is_dropped_and_reported(self, message: Message) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.send(0, message)
@@ -356,7 +362,7 @@ class TestLoss:
         run(test())
 
     @pytest.mark.slow
-    def test_a_snapshot_over_the_limit_has_failed(self) -> None:
+    def test_a_snapshot_over_the_size_limit_is_reported_as_failed(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.send(0, one.snap(2, QUICK.snapshot_bytes + 1))
@@ -366,7 +372,7 @@ class TestLoss:
         run(test())
 
 
-def test_messages_with_patience_leave_with_the_next_one_or_by_themselves() -> None:
+def test_delayed_messages_are_sent_with_the_next_message_or_when_the_delay_ends() -> None:
     async def scenario() -> None:
         async with hosts(1, 2) as (one, two):
             for number in range(3):

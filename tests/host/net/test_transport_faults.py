@@ -59,7 +59,7 @@ async def peer_that_starts_again(one: Host) -> AsyncIterator[Host]:
     await old[0].close()
 
 
-def test_a_peer_that_has_started_again_is_called_anew() -> None:
+def test_a_stale_connection_is_replaced_when_the_restarted_peer_connects() -> None:
     async def test() -> None:
         one = Host(1, Limits(ping_seconds=60))
         async with running(one), peer_that_starts_again(one) as again:
@@ -70,7 +70,7 @@ def test_a_peer_that_has_started_again_is_called_anew() -> None:
     run(test())
 
 
-def test_a_peer_that_has_started_again_may_come_while_this_node_stops(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restarted_peer_connecting_during_close_causes_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
         one = Host(1, Limits(ping_seconds=60))
         closing: list[Coroutine[Any, Any, None]] = []
@@ -94,7 +94,7 @@ def test_a_peer_that_has_started_again_may_come_while_this_node_stops(monkeypatc
 
 
 class TestReconnecting:
-    def test_a_peer_that_comes_back_is_found_again(self) -> None:
+    def test_the_transport_reconnects_to_a_restarted_peer(self) -> None:
         async def test() -> None:
             one, two, again = Host(1), Host(2), Host(identity(2, start=2))
             async with running(one):
@@ -114,7 +114,7 @@ class TestReconnecting:
 
         run(test())
 
-    def test_a_peer_that_calls_is_called_back_at_once(self) -> None:
+    def test_an_incoming_connection_from_a_peer_skips_the_reconnect_backoff(self) -> None:
         async def test() -> None:
             patient = Limits(first_retry_seconds=60, last_retry_seconds=60)
             one, two = Host(1, patient), Host(2)
@@ -131,7 +131,7 @@ class TestReconnecting:
         run(test())
 
     @pytest.mark.slow
-    def test_a_peer_that_answers_no_ping_is_given_up(self) -> None:
+    def test_a_peer_that_answers_no_ping_is_disconnected(self) -> None:
         async def test() -> None:
             async def serve(_wire: Wire, _lane: Lane) -> None:
                 await asyncio.sleep(20)  # a stopped process: its system accepts, it does not answer
@@ -145,7 +145,7 @@ class TestReconnecting:
 
         run(test())
 
-    def test_a_new_url_replaces_the_old(self) -> None:
+    def test_messages_go_to_the_new_address_of_a_peer_that_moved(self) -> None:
         async def test() -> None:
             moved = Host(identity(2, start=2))
             async with hosts(1, 2) as (one, two), running(moved):
@@ -158,7 +158,7 @@ class TestReconnecting:
 
         run(test())
 
-    def test_the_same_url_keeps_the_connection(self) -> None:
+    def test_setting_the_same_peer_address_again_keeps_the_connection(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.meet(2, "node-2.example:1")
@@ -197,7 +197,7 @@ class TestRefusing:
             pytest.param({"id": 9}, Refusal.REMOVED, "node 9 has been removed", id="a removed member"),
         ],
     )
-    def test_a_handshake_that_does_not_fit(
+    def test_a_hello_with_a_wrong_cluster_or_node_id_is_refused_logged_and_counted(
         self, changes: dict[str, object], code: Refusal, reason: str, caplog: pytest.LogCaptureFixture
     ) -> None:
         async def test() -> None:
@@ -212,7 +212,9 @@ class TestRefusing:
 
         run(test())
 
-    def test_the_one_who_calls_learns_why(self, caplog: pytest.LogCaptureFixture) -> None:
+    def test_the_connecting_node_reports_the_refusal_reason_and_logs_it_once(
+        self, caplog: pytest.LogCaptureFixture
+    ) -> None:
         async def test() -> None:
             one, other = Host(1), Host(identity(2, cluster="other\n"))
             async with running(one, other):
@@ -225,7 +227,7 @@ class TestRefusing:
         assert sum("trying again" in record.getMessage() for record in caplog.records) == 1
         assert sum("no connection with" in record.getMessage() for record in caplog.records) == 1
 
-    def test_too_many_connections(self) -> None:
+    def test_a_connection_over_the_limit_is_refused_as_busy(self) -> None:
         async def test() -> None:
             async with alone(Limits(connections=1)) as one, intruder(one), stranger(one.address) as wire:
                 wire.write(encode_hello(Kind.HELLO, Lane.MESSAGES, said_by(3, 1)))
@@ -242,7 +244,7 @@ class TestRefusing:
 
         run(test())
 
-    def test_nonsense_is_counted_and_the_next_message_arrives(self, caplog: pytest.LogCaptureFixture) -> None:
+    def test_invalid_frames_are_counted_and_the_next_message_arrives(self, caplog: pytest.LogCaptureFixture) -> None:
         async def test() -> None:
             async with alone() as one, intruder(one) as wire:
                 wire.send(Kind.TAKEN, b"hello")
@@ -256,7 +258,7 @@ class TestRefusing:
         assert "refused what node 2 sent: expected a message of node 2" in caplog.text
 
     @pytest.mark.long
-    def test_a_flood_of_nonsense_leaves_the_loop_to_others(self) -> None:
+    def test_a_flood_of_invalid_frames_does_not_starve_other_peers(self) -> None:
         async def test() -> None:
             async with hosts(1, 3, limits=Limits()) as (one, three), intruder(one) as wire:
                 one.transport.set_peer(2)
@@ -276,7 +278,7 @@ class TestRefusing:
 
         run(test())
 
-    def test_what_the_node_refuses_is_counted(self) -> None:
+    def test_messages_that_raise_step_error_are_counted_and_the_connection_stays_open(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 two.raises = StepError("no")
@@ -298,7 +300,7 @@ class TestRefusing:
 
         run(test())
 
-    def test_the_longest_frame_arrives(self) -> None:
+    def test_a_message_of_exactly_the_size_limit_is_delivered(self) -> None:
         async def test() -> None:
             limits = Limits(message_bytes=3 * 2**20)
             overhead = len(encode_message(append(2, 1, 2**21))) - 2**21
@@ -310,7 +312,7 @@ class TestRefusing:
         run(test())
 
     @pytest.mark.slow
-    def test_one_who_connects_and_says_nothing_is_put_out(self) -> None:
+    def test_a_connection_without_a_complete_hello_is_closed(self) -> None:
         async def test() -> None:
             async with alone() as one, stranger(one.address) as silent, stranger(one.address) as slow:
                 slow.write(encode_hello(Kind.HELLO, Lane.MESSAGES, said_by(2, 1))[:20])
@@ -320,14 +322,14 @@ class TestRefusing:
         run(test())
 
     @pytest.mark.slow
-    def test_one_who_shakes_hands_and_says_nothing_is_put_out(self) -> None:
+    def test_a_connection_that_stays_silent_after_the_handshake_is_closed(self) -> None:
         async def test() -> None:
             async with alone(Limits(ping_seconds=0.1)) as one, intruder(one) as wire:
                 assert await wire.ended()
 
         run(test())
 
-    def test_a_crash_of_the_host_reaches_the_loop(self) -> None:
+    def test_an_exception_in_the_receive_callback_reaches_the_loop_exception_handler(self) -> None:
         async def test() -> None:
             crashes: list[object] = []
             asyncio.get_running_loop().set_exception_handler(lambda _, context: crashes.append(context["exception"]))
@@ -340,7 +342,7 @@ class TestRefusing:
 
 
 class TestMembers:
-    def test_a_removed_member_is_cut_off_until_it_is_one_again(self) -> None:
+    def test_a_removed_peer_is_refused_until_it_is_added_again(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.transport.forget_peer(2)
@@ -356,7 +358,7 @@ class TestMembers:
 
         run(test())
 
-    def test_a_node_is_no_peer_of_its_own(self) -> None:
+    def test_a_node_does_not_add_itself_as_a_peer(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, _):
                 one.meet(1, one.address)
@@ -375,7 +377,7 @@ class TestMembers:
 
         run(test())
 
-    def test_a_bad_url_from_the_log_is_a_problem_and_no_error(self) -> None:
+    def test_an_invalid_peer_address_shows_in_the_peer_status_and_raises_nothing(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 one.meet(3, "http://user@127.0.0.1:1\n/../x")
@@ -390,7 +392,7 @@ class TestStarting:
     @pytest.mark.parametrize(
         "address", ["127.0.0.1", "http://127.0.0.1:9021", "127.0.0.1:raft", ":1", "127.0.0.1:65536"]
     )
-    def test_what_is_no_url_is_refused(self, address: str) -> None:
+    def test_a_listen_address_that_is_not_host_and_port_is_refused(self, address: str) -> None:
         with pytest.raises(ValueError, match="host:port"):
             asyncio.run(Host(1).start(address))
 
@@ -402,7 +404,7 @@ class TestStarting:
 
         run(test())
 
-    def test_every_address_of_the_machine_needs_one_to_tell_others(self) -> None:
+    def test_listening_on_a_wildcard_address_requires_an_advertised_address(self) -> None:
         async def test() -> None:
             with pytest.raises(ValueError, match="other nodes can reach"):
                 await Host(1).start("0.0.0.0:0")

@@ -64,7 +64,7 @@ class Observer:
 
 
 @pytest.mark.slow
-def test_every_order_of_events():
+def test_state_machine_jobs_run_one_at_a_time_and_in_order_for_every_event_sequence():
     modes = set()
     for events in product(EVENTS, repeat=6):
         observer = Observer()

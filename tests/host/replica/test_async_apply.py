@@ -77,7 +77,7 @@ async def steady_writes(hosts):
 
 
 @pytest.mark.slow
-def test_long_calls_cost_no_election_and_other_groups_go_on():
+def test_a_slow_apply_causes_no_election_and_does_not_block_other_groups():
     async def scenario(hosts):
         await start(hosts, make=lambda: Waiting(4))
         hosts.make_notebook = Notebook
@@ -123,7 +123,7 @@ def test_waiting_batches_are_joined_in_order_up_to_a_size(size, count, calls):
         lambda group: group.propose_all([b"a", b"b"]),
     ],
 )
-def test_under_steady_writes_a_caller_is_served_between_two_calls(call, id):
+def test_under_steady_writes_reads_and_proposals_return_between_two_apply_calls(call, id):
     async def scenario(hosts):
         async def look():
             await call(hosts.group(id))
@@ -150,7 +150,7 @@ def test_under_steady_writes_a_caller_is_served_between_two_calls(call, id):
     ],
     ids=["wait_for", "gather", "wait_for and shield"],
 )
-def test_a_wrapped_read_that_comes_just_before_a_call_does_not_see_half_of_it(wrap, max_age, id):
+def test_a_read_wrapped_in_wait_for_or_gather_never_returns_during_an_apply_call(wrap, max_age, id):
     async def scenario(hosts):
         await start(hosts)
         group, machine = hosts.group(id), hosts.notebooks[id, "main"]
@@ -214,7 +214,7 @@ def test_entries_that_waited_for_a_capture_count_toward_the_next_snapshot(in_thr
 
 
 @pytest.mark.slow
-def test_an_install_waits_for_the_running_call():
+def test_a_snapshot_install_waits_for_the_running_apply_call():
     async def scenario(hosts):
         await start(hosts, GroupOptions(catch_up_entries=0, slow_follower_bytes=0))
         machine = await hold_in_a_call(hosts, 3)
@@ -233,7 +233,7 @@ def test_an_install_waits_for_the_running_call():
     play(scenario)
 
 
-def test_closing_waits_for_the_running_call_and_begins_no_other():
+def test_close_waits_for_the_running_apply_call_and_starts_no_other():
     async def scenario(hosts):
         await start(hosts)
         machine = await hold_in_a_call(hosts, 2)
@@ -251,7 +251,7 @@ def test_closing_waits_for_the_running_call_and_begins_no_other():
 
 
 @pytest.mark.slow
-def test_the_leader_learns_that_a_member_in_a_long_call_is_behind():
+def test_the_leader_learns_that_a_member_in_a_long_apply_call_is_behind():
     async def scenario(hosts):
         await start(hosts)
         await asyncio.sleep(2)
@@ -282,7 +282,7 @@ def test_a_preferred_voter_does_not_get_the_leadership_while_it_is_behind():
     play(scenario)
 
 
-def test_a_call_that_hangs_is_named_by_errors_and_by_the_status():
+def test_a_hanging_apply_is_named_in_request_errors_and_in_the_health_reason():
     async def scenario(hosts):
         await start(hosts)
         await hosts.propose(1)
@@ -349,7 +349,7 @@ def test_an_exception_during_closing_is_logged(caplog):
     assert "KeyError: 'late'" in caplog.text
 
 
-def test_a_long_poll_that_is_woken_during_a_call_is_answered_after_it():
+def test_a_long_poll_woken_during_apply_is_answered_after_apply_returns():
     machine, wakers = Waiting(0), []
 
     def hold(data, wake):
@@ -376,7 +376,7 @@ def test_a_long_poll_that_is_woken_during_a_call_is_answered_after_it():
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # The exit ends the thread.
-def test_an_exit_in_a_call_fails_the_host_and_is_the_cause():
+def test_system_exit_in_apply_stops_the_host_and_is_the_cause_of_the_proposals_error():
     class Exiting(Notebook):
         async def apply(self, requests):
             raise SystemExit(3)

@@ -47,7 +47,7 @@ def test_followers_apply_the_last_write_without_waiting_for_a_heartbeat():
     play(scenario)
 
 
-def test_a_write_on_a_follower_takes_two_round_trips_and_a_read_after_a_write_no_longer():
+def test_a_write_or_a_read_on_a_follower_takes_at_most_two_round_trips():
     async def scenario(hosts):
         await led_by_one(hosts)
         assert max([await timed(hosts, 2, 0.037) for _ in range(20)]) < 0.0045
@@ -71,7 +71,7 @@ def test_a_leader_that_closes_the_group_tells_the_others_of_its_last_commit():
 
 
 @pytest.mark.parametrize(("batch_seconds", "entries"), [(GroupOptions().batch_seconds, 2), (0.0, 10)])
-def test_requests_that_come_while_one_is_on_its_way_share_an_entry(batch_seconds, entries):
+def test_requests_made_while_an_entry_is_in_flight_share_the_next_entry(batch_seconds, entries):
     async def scenario(hosts):
         await led_by_one(hosts, GroupOptions(batch_seconds=batch_seconds))
         before = hosts.group(1).status().applied
@@ -91,7 +91,7 @@ def test_requests_that_fill_an_entry_do_not_wait():
     play(scenario)
 
 
-def test_a_request_does_not_wait_for_one_that_takes_long():
+def test_a_request_waits_only_briefly_for_an_earlier_uncommitted_entry():
     async def scenario(hosts):
         await led_by_one(hosts)
         hosts.cut_off(1)

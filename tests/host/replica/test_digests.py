@@ -59,7 +59,9 @@ def test_a_difference_is_forgotten_once_a_later_digest_is_equal():
         ),
     ],
 )
-def test_digests_of_one_index_are_compared(events: list[tuple[int, int, bytes]], differing: dict[int, int]) -> None:
+def test_a_member_is_reported_once_if_its_digest_differs_at_the_same_index(
+    events: list[tuple[int, int, bytes]], differing: dict[int, int]
+) -> None:
     digests = Digests()
     new: list[int] = []
     for member, index, digest in events:
@@ -84,7 +86,7 @@ def test_digests_of_one_index_are_compared(events: list[tuple[int, int, bytes]],
         pytest.param(lambda state: state.machine.lines.append(b"x"), id="the state machine"),
     ],
 )
-def test_whatever_differs_shows_in_the_digest(change: Callable[[ReplicaState], None]) -> None:
+def test_the_digest_covers_members_sessions_and_the_state_machine(change: Callable[[ReplicaState], None]) -> None:
     one, other = ReplicaState(Digested()), ReplicaState(Digested())
     assert one.digest() == other.digest()
     change(other)
@@ -92,7 +94,7 @@ def test_whatever_differs_shows_in_the_digest(change: Callable[[ReplicaState], N
 
 
 @pytest.mark.parametrize(("kind", "is_equal"), [(Digested, True), (Notebook, False)])
-def test_replies_count_only_for_a_state_machine_without_a_digest(kind, is_equal):
+def test_replies_affect_the_digest_only_if_the_state_machine_has_no_digest_method(kind, is_equal):
     one, other = ReplicaState(kind()), ReplicaState(kind())
     other.replies_crc = 1
     assert (one.digest() == other.digest()) == is_equal
@@ -100,7 +102,7 @@ def test_replies_count_only_for_a_state_machine_without_a_digest(kind, is_equal)
 
 @pytest.mark.parametrize("at", ["a membership change", "so many entries"])
 @pytest.mark.parametrize("kind", [Digested, Counting], ids=["its state", "its replies"])
-def test_a_state_machine_that_is_not_deterministic_is_named(
+def test_a_member_with_a_nondeterministic_state_machine_is_reported_as_differing(
     at: str, kind: type[Notebook], caplog: pytest.LogCaptureFixture
 ) -> None:
     def machine(id: int) -> Notebook:
@@ -179,7 +181,9 @@ async def restart_after_writes(hosts, machine, *, loses_power=False):
 @pytest.mark.slow
 @pytest.mark.parametrize("loses_power", [False, True])
 @pytest.mark.parametrize("every", [1, EVERY])
-def test_a_database_that_is_ahead_of_the_replay_is_no_difference(every, loses_power, monkeypatch, caplog):
+def test_an_external_database_ahead_of_the_log_replay_is_not_reported_as_differing(
+    every, loses_power, monkeypatch, caplog
+):
     monkeypatch.setattr("pyraft.host.replica.applier.EVERY", every)
 
     async def scenario(hosts):
@@ -193,7 +197,7 @@ def test_a_database_that_is_ahead_of_the_replay_is_no_difference(every, loses_po
 
 
 @pytest.mark.slow
-def test_a_state_that_differs_after_the_replay_is_named():
+def test_a_state_that_diverges_during_log_replay_is_reported_as_differing():
     async def scenario(hosts):
         hosts.make_notebook = Digested
         await hosts.start_all("main")
@@ -204,7 +208,7 @@ def test_a_state_that_differs_after_the_replay_is_named():
 
 
 @pytest.mark.slow
-def test_a_replay_ends_a_difference_of_partial_digests_at_its_index(monkeypatch):
+def test_a_correct_log_replay_clears_a_reported_difference_of_partial_digests(monkeypatch):
     monkeypatch.setattr("pyraft.host.replica.applier.EVERY", 4)
 
     class Partial(Outside):

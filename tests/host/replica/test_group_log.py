@@ -70,7 +70,7 @@ ENTRY = Entry(EntryType.EntryNormal, 3, 8, b"x")
         pytest.param(None, (), False, id="nothing"),
     ],
 )
-def test_what_the_node_relies_on_is_written_at_once(
+def test_term_vote_and_entries_are_synced_at_once_but_a_commit_index_alone_is_not(
     state: HardState | None, entries: tuple[Entry, ...], is_written: bool
 ) -> None:
     async def scenario() -> None:
@@ -86,7 +86,7 @@ def test_what_the_node_relies_on_is_written_at_once(
     run(scenario())
 
 
-def test_a_commit_index_leaves_with_the_next_write_or_after_a_while() -> None:
+def test_a_commit_index_is_stored_with_the_next_write_or_after_commit_ticks() -> None:
     async def scenario() -> None:
         group = Group()
         group.persist(HardState(3, 1, 8))
@@ -102,7 +102,7 @@ def test_a_commit_index_leaves_with_the_next_write_or_after_a_while() -> None:
     run(scenario())
 
 
-def test_a_membership_change_takes_back_no_commit_index() -> None:
+def test_a_membership_change_does_not_lower_the_stored_commit_index() -> None:
     async def scenario() -> None:
         group = Group()
         ended: list[object] = []
@@ -116,7 +116,7 @@ def test_a_membership_change_takes_back_no_commit_index() -> None:
     run(scenario())
 
 
-def test_a_write_that_fails_is_the_end() -> None:
+def test_a_failed_write_is_reported_and_never_marked_finished() -> None:
     async def scenario() -> None:
         group = Group()
         write = group.persist(None, ENTRY)

@@ -53,7 +53,7 @@ class Process:
 
 
 @pytest.mark.parametrize("stage", ["unasked", "asked", "deferred"])
-def test_the_end_of_the_group_fails_a_reader_at_any_stage(stage: str) -> None:
+def test_closing_the_group_fails_a_pending_read_at_any_stage(stage: str) -> None:
     async def scenario() -> None:
         process = Process()
         reader = process.reads.defer() if stage == "deferred" else process.reads.add()
@@ -65,7 +65,7 @@ def test_the_end_of_the_group_fails_a_reader_at_any_stage(stage: str) -> None:
     run(scenario())
 
 
-def test_a_reader_gives_up_after_its_time() -> None:
+def test_a_read_fails_after_its_timeout_ticks() -> None:
     async def scenario() -> None:
         process = Process()
         first = process.reads.add()
@@ -81,7 +81,7 @@ def test_a_reader_gives_up_after_its_time() -> None:
     run(scenario())
 
 
-def test_who_comes_later_waits_for_the_next_question() -> None:
+def test_a_read_added_during_a_read_index_round_waits_for_the_next_round() -> None:
     async def scenario() -> None:
         process = Process()
         first = process.reads.add()
@@ -98,7 +98,7 @@ def test_who_comes_later_waits_for_the_next_question() -> None:
 
 
 @pytest.mark.parametrize("loss", ["silence", "another leader", "aborted"])
-def test_an_old_answer_does_not_pass_for_a_new_one(loss: str) -> None:
+def test_a_late_read_index_response_completes_only_reads_from_before_its_request(loss: str) -> None:
     async def scenario() -> None:
         process = Process()
         reader = process.reads.add()
@@ -123,7 +123,7 @@ def test_an_old_answer_does_not_pass_for_a_new_one(loss: str) -> None:
     run(scenario())
 
 
-def test_an_answer_to_an_earlier_process_of_this_node_serves_nobody() -> None:
+def test_a_read_index_response_with_another_process_nonce_completes_no_read() -> None:
     async def scenario() -> None:
         earlier, now = Process(nonce=7), Process(nonce=8)
         readers = [earlier.reads.add(), now.reads.add()]
@@ -135,7 +135,7 @@ def test_an_answer_to_an_earlier_process_of_this_node_serves_nobody() -> None:
     run(scenario())
 
 
-def test_the_age_of_a_state_counts_from_the_question() -> None:
+def test_state_freshness_counts_from_when_the_read_index_request_was_sent() -> None:
     async def scenario() -> None:
         process = Process()
         process.node.seconds = 5.0
@@ -150,7 +150,7 @@ def test_the_age_of_a_state_counts_from_the_question() -> None:
     run(scenario())
 
 
-def test_nobody_asks_for_those_who_have_gone() -> None:
+def test_no_read_index_is_sent_for_a_cancelled_read() -> None:
     async def scenario() -> None:
         process = Process()
         process.reads.add().cancel()
@@ -173,7 +173,7 @@ def test_nobody_asks_for_those_who_have_gone() -> None:
 # -- in a group
 
 
-def test_a_read_sees_what_was_acknowledged_on_every_node() -> None:
+def test_a_read_on_any_node_sees_all_acknowledged_writes() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -187,7 +187,7 @@ def test_a_read_sees_what_was_acknowledged_on_every_node() -> None:
     simulate(scenario())
 
 
-def test_readers_that_come_together_share_a_question() -> None:
+def test_concurrent_reads_share_read_index_requests() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -201,7 +201,7 @@ def test_readers_that_come_together_share_a_question() -> None:
 
 
 @pytest.mark.parametrize("kind", [MessageType.MsgReadIndex, MessageType.MsgReadIndexResp], ids=str)
-def test_a_lost_question_is_asked_again_in_other_words(kind: MessageType) -> None:
+def test_a_lost_read_index_is_retried_with_a_new_context(kind: MessageType) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -240,7 +240,7 @@ def test_a_leader_that_is_cut_off_answers_no_reads() -> None:
     simulate(scenario())
 
 
-def test_a_read_that_cannot_be_answered_ends() -> None:
+def test_a_read_on_a_partitioned_follower_raises_not_served_error() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -255,7 +255,7 @@ def test_a_read_that_cannot_be_answered_ends() -> None:
     simulate(scenario())
 
 
-def test_a_follower_that_lags_by_one_entry_does_not_read() -> None:
+def test_a_read_on_a_lagging_follower_waits_for_the_missing_entry() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -275,7 +275,7 @@ def test_a_follower_that_lags_by_one_entry_does_not_read() -> None:
     simulate(scenario())
 
 
-def test_an_answer_from_before_a_restart_serves_nobody() -> None:
+def test_a_read_index_response_from_before_a_restart_completes_no_read() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -306,7 +306,7 @@ def test_an_answer_from_before_a_restart_serves_nobody() -> None:
 
 
 @pytest.mark.slow
-def test_a_state_that_was_confirmed_lately_may_be_read_without_a_question() -> None:
+def test_read_within_max_age_sends_no_read_index() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -334,7 +334,7 @@ def test_a_state_that_was_confirmed_lately_may_be_read_without_a_question() -> N
     simulate(scenario())
 
 
-def test_a_leader_with_a_lease_asks_nobody() -> None:
+def test_a_leader_reads_without_a_round_trip_until_its_lease_expires() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
         leader = await cluster.leader()
@@ -354,7 +354,7 @@ def test_a_leader_with_a_lease_asks_nobody() -> None:
 
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
 @pytest.mark.parametrize("has_write_in_flight", [False, True])
-def test_a_leader_that_stood_still_has_no_lease(asks: str, has_write_in_flight: bool) -> None:
+def test_a_leader_paused_beyond_its_lease_serves_no_lease_read(asks: str, has_write_in_flight: bool) -> None:
     """A paused leader must process all the ticks that it missed before it serves reads (see `pyraft.core.lease`)."""
 
     async def scenario() -> None:
@@ -392,7 +392,7 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str, has_write_in_flight: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps", ["lease_reads", "promise_lease"])
-def test_a_follower_that_stood_still_keeps_its_promise(keeps: str) -> None:
+def test_a_paused_follower_still_withholds_its_vote_for_the_whole_lease(keeps: str) -> None:
     """The follower's missed ticks were due before it last heard the leader, so they must not shorten its
     promise not to vote.
     """
@@ -428,7 +428,7 @@ def test_a_follower_that_stood_still_keeps_its_promise(keeps: str) -> None:
     simulate(scenario())
 
 
-def test_a_tick_that_is_taken_late_makes_no_lease_longer() -> None:
+def test_a_late_tick_does_not_extend_the_lease() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         cluster = await Cluster.open(1, GroupOptions(lease_reads=True))
@@ -445,7 +445,7 @@ def test_a_tick_that_is_taken_late_makes_no_lease_longer() -> None:
     simulate(scenario())
 
 
-def test_ticks_of_a_promise_do_not_pass_more_quickly_after_late_ones() -> None:
+def test_late_ticks_do_not_speed_up_a_followers_lease_clock() -> None:
     """A late tick is followed almost at once by the next. Uncorrected, ten ticks would last little more than eight."""
 
     class Follower:
@@ -471,7 +471,7 @@ def test_ticks_of_a_promise_do_not_pass_more_quickly_after_late_ones() -> None:
     run(scenario())
 
 
-def test_who_does_not_want_to_be_forwarded_is_told_who_leads() -> None:
+def test_forward_false_on_a_follower_raises_not_leader_error_naming_the_leader() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()

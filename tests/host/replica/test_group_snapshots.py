@@ -39,7 +39,7 @@ async def snapshot_of(leader: Node, to: Node) -> Message:
     return Message(MessageType.MsgSnap, to.id, leader.id, leader.group.term, snapshot=kept)
 
 
-def test_a_snapshot_comes_while_another_is_being_decoded() -> None:
+def test_a_newer_snapshot_that_arrives_while_an_older_one_is_decoded_ends_up_installed() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         cluster = await Cluster.open(options=FEW)
@@ -99,7 +99,7 @@ def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
     simulate(scenario())
 
 
-def test_a_snapshot_is_taken_from_a_leader_that_counts_and_if_it_is_newer() -> None:
+def test_a_snapshot_offer_with_a_stale_term_or_index_is_refused() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -120,7 +120,7 @@ def test_a_snapshot_is_taken_from_a_leader_that_counts_and_if_it_is_newer() -> N
     simulate(scenario())
 
 
-def test_a_leader_that_does_not_know_that_its_snapshot_arrived_hears_of_it() -> None:
+def test_a_repeated_offer_of_an_installed_snapshot_is_answered_with_msg_app_resp() -> None:
     """The group is idle, so the leader will have no newer snapshot that the follower could accept instead."""
 
     async def scenario() -> None:
@@ -143,7 +143,7 @@ def test_a_leader_that_does_not_know_that_its_snapshot_arrived_hears_of_it() -> 
     simulate(scenario())
 
 
-def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
+def test_an_offer_of_the_snapshot_being_installed_is_refused() -> None:
     """Receiving the same snapshot again would remove the files that the running install reads."""
 
     async def scenario() -> None:
@@ -165,7 +165,7 @@ def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
 
 
 @pytest.mark.slow
-def test_a_follower_that_makes_no_snapshots_removes_those_that_came_before() -> None:
+def test_a_follower_prunes_received_snapshots_to_keep_snapshots() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -182,7 +182,7 @@ def test_a_follower_that_makes_no_snapshots_removes_those_that_came_before() -> 
     simulate(scenario())
 
 
-def test_a_state_machine_is_left_alone_while_its_state_is_replaced() -> None:
+def test_save_is_not_called_during_a_snapshot_install() -> None:
     """A save during an install would commit the old index into the new state, or fail between two statements."""
 
     async def scenario() -> None:
@@ -214,7 +214,7 @@ def test_a_state_machine_is_left_alone_while_its_state_is_replaced() -> None:
     simulate(scenario())
 
 
-def test_a_snapshot_that_the_disk_did_not_take_is_made_later_though_nothing_else_happens(
+def test_a_failed_snapshot_write_is_retried_in_an_idle_group(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -235,7 +235,7 @@ def test_a_snapshot_that_the_disk_did_not_take_is_made_later_though_nothing_else
     simulate(scenario())
 
 
-def test_nobody_reads_while_a_snapshot_is_installed() -> None:
+def test_reads_wait_while_a_snapshot_is_installed() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         cluster = await Cluster.open(options=FEW)
@@ -281,7 +281,7 @@ def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
 
 
 @pytest.mark.slow
-def test_a_member_whose_first_request_is_overtaken_by_snapshots_is_served():
+def test_a_followers_first_proposal_completes_while_it_catches_up_by_snapshots():
     """The follower's session registration reaches it inside a snapshot. Each retry of the registration would
     make one more snapshot necessary.
     """

@@ -13,7 +13,7 @@ from pyraft.host import GroupOptions
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("at_start", [True, False])
 @pytest.mark.parametrize("latency", [0.5, 0.75, 1.0, 2.0])
-def test_the_term_settles(latency, at_start, size):
+def test_the_term_stays_stable_when_round_trips_reach_or_exceed_the_election_timeout(latency, at_start, size):
     async def scenario(hosts):
         hosts.latency = latency if at_start else 0.001
         await hosts.start_all("main", options=GroupOptions(request_seconds=240))
@@ -35,7 +35,7 @@ def test_the_term_settles(latency, at_start, size):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("latency", [1.9, 2.1, 2.4])
-def test_links_with_long_round_trips_are_made_and_stay(latency, caplog):
+def test_connections_with_long_round_trips_are_established_and_do_not_time_out(latency, caplog):
     async def scenario(hosts):
         hosts.latency = latency
         await hosts.start_all("main")
@@ -50,7 +50,7 @@ def test_links_with_long_round_trips_are_made_and_stay(latency, caplog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_terms_without_a_winner_slow_the_clock_though_each_pre_vote_takes_four_timeouts(seed):
+def test_a_leader_is_elected_although_each_pre_vote_takes_four_election_timeouts(seed):
     async def scenario(hosts):
         hosts._random.seed(seed)
         hosts.latency = 2.0

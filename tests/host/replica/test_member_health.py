@@ -37,7 +37,7 @@ async def return_far_behind(hosts: Hosts, *names: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, len(NAMES)])
-def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
+def test_a_node_that_lacks_committed_entries_fails_readiness_and_the_status_check(count):
     async def scenario(hosts: Hosts) -> None:
         await return_far_behind(hosts, *NAMES[:count])
         assert await hosts.on(3, Health(hosts.hosts[3]).problem())
@@ -54,9 +54,7 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
 @pytest.mark.slow
 @pytest.mark.parametrize("election_ticks", [10, 100], ids=["longer than an election timeout", "shorter"])
 @pytest.mark.parametrize("snapshot_seconds", [4, 8], ids=["a read outlasts it", "no read outlasts it"])
-def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_meanwhile(
-    snapshot_seconds, election_ticks
-):
+def test_a_node_restored_by_snapshot_is_unhealthy_until_it_has_the_later_commits(snapshot_seconds, election_ticks):
     async def scenario(hosts: Hosts) -> None:
         options = GroupOptions(snapshot_entries=10, catch_up_entries=1, slow_follower_bytes=0)
         await hosts.start_all("main", options=options)
@@ -78,7 +76,7 @@ def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_mea
 
 
 @pytest.mark.slow
-def test_a_transfer_waits_for_its_target_and_the_group_goes_on():
+def test_a_leader_transfer_waits_for_its_target_to_catch_up_while_writes_continue():
     async def scenario(hosts: Hosts) -> None:
         await return_far_behind(hosts, "main")
         with pytest.raises(NotServedError, match="node 3 has not caught up") as caught:
@@ -98,7 +96,7 @@ def test_a_transfer_waits_for_its_target_and_the_group_goes_on():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2, 3])
-def test_groups_of_any_size_become_green_and_a_check_wakes_none(size):
+def test_idle_groups_pass_the_health_check_and_are_not_woken_by_it(size):
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all(*NAMES)
         groups = [group for host in hosts.hosts.values() for group in host.groups.values()]
@@ -109,7 +107,7 @@ def test_groups_of_any_size_become_green_and_a_check_wakes_none(size):
     play(scenario, size)
 
 
-def test_a_group_that_is_opened_again_without_news_becomes_fit():
+def test_a_member_that_reopens_its_group_becomes_healthy_without_new_writes():
     async def scenario(hosts: Hosts) -> None:
         options = GroupOptions(idle_ticks=0)
         await hosts.start_all("main", options=options)
@@ -150,7 +148,7 @@ def test_a_node_that_has_the_log_and_has_not_applied_it_is_not_made_leader():
 
 
 @pytest.mark.parametrize(("slow", "other"), [(2, 3), (3, 2)])
-def test_a_node_that_is_behind_lets_another_follow_a_dead_leader(slow, other):
+def test_a_follower_behind_on_applying_lets_the_other_follower_win_the_election(slow, other):
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -180,7 +178,7 @@ def test_two_nodes_that_know_of_their_removal_do_not_pass_the_leadership_back_an
     play(scenario)
 
 
-def test_a_node_that_has_started_and_opened_no_group_is_not_fit():
+def test_a_node_that_has_not_opened_the_group_is_unhealthy():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -196,7 +194,7 @@ def test_a_node_that_has_started_and_opened_no_group_is_not_fit():
 
 
 @pytest.mark.slow
-def test_a_node_that_catches_up_by_one_slow_append_is_not_fit_while_it_lacks_what_was_committed_meanwhile():
+def test_a_node_catching_up_by_a_slow_append_is_unhealthy_until_it_has_the_later_commits():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -214,7 +212,7 @@ def test_a_node_that_catches_up_by_one_slow_append_is_not_fit_while_it_lacks_wha
 
 
 @pytest.mark.parametrize("size", [1, 100_000], ids=["one append", "several appends"])
-def test_a_restarted_node_is_not_fit_by_the_stale_commit_index_of_a_new_leader(size):
+def test_a_new_leaders_stale_commit_index_does_not_make_a_restarted_node_healthy(size):
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)

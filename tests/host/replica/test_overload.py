@@ -46,7 +46,7 @@ async def offer(group, rate: int, seconds: int, size: int = 8) -> Counter[str]:
 
 
 @pytest.mark.slow
-def test_a_slow_state_machine_refuses_what_it_cannot_apply_in_time(caplog) -> None:
+def test_requests_beyond_a_slow_state_machines_capacity_are_refused_and_never_applied(caplog) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(1, make_machine=lambda _: SlowNotebook())
         node = await cluster.leader()
@@ -159,7 +159,7 @@ def test_entries_go_once_to_a_follower_that_is_slow_to_answer_a_probe() -> None:
 
 
 @pytest.mark.slow
-def test_a_leader_that_is_to_leave_serves_while_the_disk_of_its_heir_hangs() -> None:
+def test_a_leader_being_removed_keeps_serving_while_its_successors_disk_hangs() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, heir = await cluster.leader(), await cluster.follower()
@@ -177,7 +177,7 @@ def test_a_leader_that_is_to_leave_serves_while_the_disk_of_its_heir_hangs() -> 
 
 
 @pytest.mark.slow
-def test_a_membership_change_on_slow_disks_costs_no_term() -> None:
+def test_a_membership_change_on_slow_disks_causes_no_election() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(request_seconds=60))
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -192,7 +192,7 @@ def test_a_membership_change_on_slow_disks_costs_no_term() -> None:
 
 
 @pytest.mark.slow
-def test_a_client_stays_with_a_node_that_is_only_busy() -> None:
+def test_a_client_keeps_its_connection_to_a_busy_node() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", options=GroupOptions(max_requests=4))
         await hosts.lead(1)
@@ -241,7 +241,7 @@ async def overload_and_lose(hosts: Hosts):
 
 
 @pytest.mark.slow
-def test_a_group_that_was_overloaded_takes_a_batch_after_its_rest() -> None:
+def test_an_overloaded_group_accepts_a_batch_again_after_going_idle() -> None:
     async def scenario(hosts: Hosts) -> None:
         group = await overload_and_lose(hosts)
         await hosts.until(lambda: group.status().is_resting)
@@ -251,7 +251,7 @@ def test_a_group_that_was_overloaded_takes_a_batch_after_its_rest() -> None:
 
 
 @pytest.mark.slow
-def test_requests_that_were_lost_take_no_room_once_later_ones_are_answered() -> None:
+def test_lost_requests_stop_counting_toward_overload_once_later_ones_are_answered() -> None:
     async def scenario(hosts: Hosts) -> None:
         group = await overload_and_lose(hosts)
         for _ in range(5):
@@ -263,7 +263,7 @@ def test_requests_that_were_lost_take_no_room_once_later_ones_are_answered() -> 
 
 
 @pytest.mark.slow
-def test_data_of_another_group_is_no_heartbeat_of_a_leader_that_has_closed_this_one() -> None:
+def test_traffic_of_another_group_does_not_prevent_replacing_a_leader_that_closed_its_group() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", "bulk")
         await hosts.lead(1, "bulk")

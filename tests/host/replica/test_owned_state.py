@@ -66,7 +66,7 @@ def node(request: pytest.FixtureRequest) -> Iterator[Node]:
 
 
 @pytest.mark.slow
-def test_a_state_of_another_log_is_refused(node: Node) -> None:
+def test_a_durable_state_from_another_data_directory_is_refused(node: Node) -> None:
     node.add("real", "state", 1, 2, 3, 4)
     node.add("unmounted", "other", 100)
     with pytest.raises(ValueError, match=FOREIGN):
@@ -85,7 +85,7 @@ def test_a_state_of_another_group_is_refused(node: Node) -> None:
 
 
 @pytest.mark.slow
-def test_a_state_without_an_owner_opens_and_gets_one(node: Node) -> None:
+def test_a_legacy_state_without_an_owner_record_opens_and_gets_one(node: Node) -> None:
     node.add("real", "state", 1, 2)
     node.remove_owner("state")
     assert node.add("real", "state") == 3
@@ -94,7 +94,7 @@ def test_a_state_without_an_owner_opens_and_gets_one(node: Node) -> None:
 
 
 @pytest.mark.slow
-def test_a_state_stays_with_its_log_through_migration_and_recovery(node: Node) -> None:
+def test_a_durable_state_still_opens_after_log_migration_and_recovery(node: Node) -> None:
     node.add("real", "state", 1, 2, log="sqlite")
     migrate(node.home / "real", "sqlite", "segments")
     recover(node.home / "real")
@@ -102,7 +102,7 @@ def test_a_state_stays_with_its_log_through_migration_and_recovery(node: Node) -
 
 
 @pytest.mark.slow
-def test_a_restored_backup_does_not_take_up_a_later_state_of_the_old_cluster(node: Node) -> None:
+def test_a_restored_node_refuses_a_newer_durable_state_of_the_old_cluster(node: Node) -> None:
     node.add("backed up", "state", 1)
     node.restore()
     assert node.add("restored", "new", 2, 2, 2, 2, 2) == 11

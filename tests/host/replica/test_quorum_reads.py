@@ -30,7 +30,7 @@ def test_without_a_quorum_the_lease_answers_only_an_ordinary_read(reader):
 
 
 @pytest.mark.parametrize("reader", [1, 2])
-def test_it_writes_nothing_and_the_lease_returns(reader):
+def test_a_quorum_read_appends_no_entry_and_lease_reads_still_work_afterwards(reader):
     async def scenario(hosts):
         await start_with_a_lease(hosts)
         await hosts.propose(3, b"new")
@@ -44,7 +44,7 @@ def test_it_writes_nothing_and_the_lease_returns(reader):
     play(scenario)
 
 
-def test_it_cannot_be_combined_with_an_age():
+def test_a_quorum_read_with_max_age_raises_value_error():
     async def scenario(hosts):
         await hosts.start_all("main")
         with pytest.raises(ValueError, match="pass only one"):

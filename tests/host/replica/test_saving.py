@@ -59,7 +59,7 @@ async def open_alone(directory: Path, sums: Sums) -> tuple[Host, Group]:
 
 
 @pytest.mark.slow
-def test_nothing_is_applied_while_the_state_is_committed(tmp_path: Path) -> None:
+def test_nothing_is_applied_while_the_state_machine_saves(tmp_path: Path) -> None:
     """During a save, requests are still committed to the Raft log. They are applied and answered after the save."""
 
     async def scenario() -> None:
@@ -85,7 +85,7 @@ def test_nothing_is_applied_while_the_state_is_committed(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_the_log_is_shortened_after_the_commit(tmp_path: Path) -> None:
+def test_the_log_is_compacted_only_after_the_state_machine_has_saved(tmp_path: Path) -> None:
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
         host, group = await open_alone(tmp_path, sums)
@@ -105,7 +105,7 @@ def test_the_log_is_shortened_after_the_commit(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_commit_that_fails_ends_the_host(tmp_path: Path) -> None:
+def test_a_failed_save_stops_the_host_before_more_is_applied(tmp_path: Path) -> None:
     """After a failed save, the state on disk is unknown, so no later request may be answered from that state."""
 
     async def scenario() -> None:
@@ -138,7 +138,7 @@ def test_a_commit_that_fails_ends_the_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_commit_that_fails_for_a_backup_ends_the_host_too(tmp_path: Path) -> None:
+def test_a_failed_save_during_a_backup_stops_the_host_and_loses_no_write(tmp_path: Path) -> None:
     """SQLite has rolled back the applied requests. A later save would succeed, and store an index ahead of the
     state.
     """
@@ -173,7 +173,7 @@ def test_a_commit_that_fails_for_a_backup_ends_the_host_too(tmp_path: Path) -> N
     run(scenario())
 
 
-def test_half_of_a_run_of_requests_is_never_committed(tmp_path: Path) -> None:
+def test_save_is_refused_after_apply_failed_midway_through_a_batch(tmp_path: Path) -> None:
     sums = Sums(tmp_path / "sums")
     state = ReplicaState(sums)
     state.apply_requests([Entry(EntryType.EntryNormal, 1, 1, Registration(1, 5, 8).encode())])
@@ -185,7 +185,7 @@ def test_half_of_a_run_of_requests_is_never_committed(tmp_path: Path) -> None:
     sums.close()
 
 
-def test_a_commit_that_has_failed_is_not_forgotten_when_more_is_applied(tmp_path: Path) -> None:
+def test_save_is_refused_after_an_earlier_failed_save_even_if_more_was_applied(tmp_path: Path) -> None:
     sums = Sums(tmp_path / "sums")
     state = ReplicaState(sums)
     save = sums.save
@@ -213,7 +213,7 @@ class AtOnce:
         return done
 
 
-def test_whoever_was_answered_reads_before_the_commit(tmp_path: Path) -> None:
+def test_an_answered_caller_reads_the_state_before_the_next_save_starts(tmp_path: Path) -> None:
     """A read of SQLite during a save would block the event loop until the save ends."""
 
     async def scenario() -> None:
@@ -245,7 +245,7 @@ def test_whoever_was_answered_reads_before_the_commit(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> None:
+def test_a_captured_snapshot_excludes_requests_applied_after_the_capture(tmp_path: Path) -> None:
     async def scenario() -> None:
         sums = Sums(tmp_path / "sums")
         state = ReplicaState(sums)
@@ -277,7 +277,7 @@ def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_a_read_that_accepts_an_old_state_waits_for_the_commit(tmp_path: Path) -> None:
+def test_a_read_with_unlimited_max_age_waits_for_a_running_save(tmp_path: Path) -> None:
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
         host, group = await open_alone(tmp_path, sums)

@@ -118,13 +118,13 @@ def test_a_request_that_has_run_anywhere_is_never_skipped(size, restarts):
 
 
 @pytest.mark.parametrize("programs", [*itertools.combinations_with_replacement((False, True), 3)], ids=str)
-def test_without_a_crash_it_is_skipped_if_all_fail_and_otherwise_those_that_fail_stop(programs):
+def test_without_crashes_a_request_is_skipped_if_all_members_fail_else_failing_members_stop(programs):
     _, ends = explore(programs, 0)
     expected = ("skipped",) * 3 if all(programs) else tuple("stopped" if fails else "ran" for fails in programs)
     assert {tuple(one.phase for one in world.members) for world in ends} == {expected}
 
 
-def test_once_all_programs_are_corrected_nobody_waits_or_stops():
+def test_once_apply_is_fixed_everywhere_all_members_run_the_request_or_all_skip_it():
     _, ends = explore((True, True), 2)
     corrected = [world for world in ends if not any(one.fails for one in world.members)]
     phases = {tuple(one.phase for one in world.members) for world in corrected}
@@ -147,11 +147,11 @@ class ForgetsMarks(Rules):
 
 
 @pytest.mark.parametrize("kind", [MarksOldEntries, TakesAMajority, ForgetsMarks])
-def test_each_rule_is_needed(kind):
+def test_dropping_any_rule_lets_a_request_be_both_applied_and_skipped(kind):
     assert any(is_split(world) for programs in ((True, False), (True, True)) for world in explore(programs, 1, kind)[0])
 
 
-def test_the_bytes_of_a_verdict():
+def test_a_skip_verdict_round_trips_through_its_golden_bytes():
     data = bytes.fromhex("0202 0000000000070001 01")
     assert (Verdict(KEY, True).encode(), decode_verdict(data)) == (data, Verdict(KEY, True))
     assert decode_verdict(data[:-1]) is None

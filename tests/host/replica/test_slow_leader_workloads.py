@@ -1,7 +1,7 @@
 """Elections and failed writes under many workloads in which the leader applies slowly, with the default options.
 
-test_stall.py checks the rule itself. Here each workload has the outcome that the rule gives it, whether good or bad.
-A rule that helps one workload usually hurts another, so compare all of them before you change it.
+test_leader_apply_stall.py checks the rule itself. Here each workload has the outcome that the rule gives it, whether
+good or bad. A rule that helps one workload usually hurts another, so compare all of them before you change it.
 """
 
 import asyncio
@@ -291,7 +291,7 @@ WORKLOADS = {
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_a_workload_keeps_its_outcome(name):
+def test_each_workload_gives_its_recorded_elections_failed_writes_and_join_time(name):
     """Failed writes and join times are compared with a tolerance, because they depend on the order of messages."""
     workload, expected = WORKLOADS[name]
 

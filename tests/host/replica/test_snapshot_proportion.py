@@ -85,7 +85,7 @@ def counts(directory: Path | None, options: GroupOptions, machine: object = None
     return asyncio.run(scenario())
 
 
-def test_the_defaults_read_as_numbers_and_are_told_from_the_same_numbers() -> None:
+def test_default_snapshot_limits_are_distinguishable_from_equal_explicit_values() -> None:
     options = GroupOptions()
     assert (options.snapshot_entries, options.snapshot_bytes) == (10_000, 16 << 20)
     assert "snapshot_entries=10000," in repr(options)
@@ -95,7 +95,7 @@ def test_the_defaults_read_as_numbers_and_are_told_from_the_same_numbers() -> No
     assert are_unset(GroupOptions(snapshot_bytes=16 << 20)) == (True, False)
 
 
-def test_raftexample_tells_a_count_that_is_set() -> None:
+def test_raftexample_snapshot_count_is_none_unless_the_flag_is_given() -> None:
     assert parse([], {}).snapshot_count is None
     assert parse(["--snapshot-count", "10000"], {}).snapshot_count == 10_000
 
@@ -108,14 +108,14 @@ def test_the_log_grows_to_four_times_the_last_snapshot(tmp_path: Path, options: 
 
 
 @pytest.mark.slow
-def test_a_small_state_waits_for_the_minimum(tmp_path: Path) -> None:
+def test_a_small_state_is_snapshotted_at_the_default_entry_limit(tmp_path: Path) -> None:
     machine = Large()
     machine.size = 10
     assert counts(tmp_path, BY_ENTRIES, machine) == [5, 5]
 
 
 @pytest.mark.slow
-def test_only_the_last_snapshot_counts(tmp_path: Path) -> None:
+def test_the_snapshot_threshold_follows_the_size_of_the_latest_snapshot(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path, BY_ENTRIES, machine := Large()) as group:
             machine.size = STATE // 2
@@ -134,17 +134,21 @@ def test_only_the_last_snapshot_counts(tmp_path: Path) -> None:
         (GroupOptions(snapshot_entries=60), 60),
     ],
 )
-def test_a_limit_that_is_set_is_exact(tmp_path: Path, options: GroupOptions, count: int) -> None:
+def test_an_explicit_limit_triggers_a_snapshot_regardless_of_the_state_size(
+    tmp_path: Path, options: GroupOptions, count: int
+) -> None:
     assert counts(tmp_path, options) == [count] * 2
 
 
 @pytest.mark.slow
-def test_a_log_that_is_in_memory_does_not_grow(tmp_path: Path) -> None:
+def test_a_log_held_in_memory_is_snapshotted_at_the_default_entry_limit(tmp_path: Path) -> None:
     assert counts(tmp_path, BY_ENTRIES, log="sqlite") == counts(None, BY_ENTRIES) == [5, 5]
 
 
 @pytest.mark.slow
-def test_the_log_of_a_durable_state_machine_does_not_grow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_durable_state_machine_is_snapshotted_at_the_default_entry_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(policy, "LOG_PER_SNAPSHOT", 1 << 30)
 
     async def scenario() -> None:
@@ -160,7 +164,7 @@ def test_the_log_of_a_durable_state_machine_does_not_grow(tmp_path: Path, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "value"), [("_READ_SECONDS_PER_ENTRY", 0.51), ("_READ_BYTES_PER_SECOND", 20_000)])
-def test_a_log_that_takes_long_to_read_ends_earlier(
+def test_a_log_that_is_slow_to_read_is_snapshotted_earlier(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: float
 ) -> None:
     monkeypatch.setattr(policy, name, value)
@@ -168,7 +172,7 @@ def test_a_log_that_takes_long_to_read_ends_earlier(
 
 
 @pytest.mark.slow
-def test_a_log_that_takes_long_to_apply_ends_earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_that_is_slow_to_apply_is_snapshotted_earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(policy, "REPLAY_SECONDS", 0.4)
     machine = Large()
     machine.seconds = 0.02
@@ -176,7 +180,7 @@ def test_a_log_that_takes_long_to_apply_ends_earlier(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.slow
-def test_a_snapshot_by_time_does_not_wait(tmp_path: Path) -> None:
+def test_snapshot_seconds_triggers_a_snapshot_regardless_of_the_log_size(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path, replace(BY_ENTRIES, snapshot_seconds=0.05)) as group:
             before = group.status().snapshot_index
@@ -187,7 +191,7 @@ def test_a_snapshot_by_time_does_not_wait(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_restart_forgets_neither_the_size_nor_the_log(tmp_path: Path) -> None:
+def test_progress_toward_the_next_snapshot_survives_a_restart(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path, BY_ENTRIES) as group:
             before = group.status().snapshot_index
@@ -200,7 +204,7 @@ def test_a_restart_forgets_neither_the_size_nor_the_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_size_of_a_snapshot_of_the_leader_counts(tmp_path: Path) -> None:
+def test_a_snapshot_received_from_the_leader_sets_the_followers_snapshot_threshold(tmp_path: Path) -> None:
     async def open_group(nodes: Cluster, id: int) -> Group:
         return await nodes.hosts[id].open_group("main", Large(), options=replace(BY_ENTRIES, request_seconds=20))
 

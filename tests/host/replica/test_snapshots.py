@@ -53,7 +53,9 @@ NUMBERS = st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9)))
 
 
 @given(NUMBERS, NUMBERS, st.integers(0, 2**64 - 1))
-def test_what_was_saved_is_read(processes: list[tuple[int, int]], clients: list[tuple[int, int]], made: int) -> None:
+def test_saved_index_members_and_sessions_round_trip(
+    processes: list[tuple[int, int]], clients: list[tuple[int, int]], made: int
+) -> None:
     tables = sessions_with(processes), sessions_with(clients)
     state = decode_saved(encode_saved(5, MEMBERS, encode_host(made, 6, *tables)))
     assert (state.index, state.members, state.sessions_made, state.replies_crc) == (5, MEMBERS, made, 6)
@@ -71,7 +73,7 @@ def test_what_was_saved_is_read(processes: list[tuple[int, int]], clients: list[
         pytest.param(encode_saved(5, MEMBERS, HOST + b"x"), "longer", id="more than sessions"),
     ],
 )
-def test_what_was_not_saved_is_refused(data: bytes, problem: str) -> None:
+def test_malformed_saved_state_raises_value_error(data: bytes, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         decode_saved(data)
 
@@ -83,7 +85,7 @@ def restored(store: SnapshotStore, snapshot: Snapshot) -> tuple[SavedState, list
         return ReplicaState(notebook).restore(reader), notebook.lines
 
 
-def test_the_state_is_that_of_the_moment() -> None:
+def test_a_snapshot_holds_the_state_at_the_time_of_its_capture() -> None:
     state = ReplicaState(Notebook())
     store = SnapshotStore()
     captured = state.capture(1)
@@ -186,7 +188,9 @@ class Made:
         pytest.param(GroupOptions(catch_up_entries=0, slow_follower_bytes=50), 5, 8, id="it gets so many bytes"),
     ],
 )
-def test_what_is_kept_of_the_log(options: GroupOptions, needed: int, first: int) -> None:
+def test_compaction_keeps_the_entries_that_the_catch_up_and_slow_follower_limits_allow(
+    options: GroupOptions, needed: int, first: int
+) -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         made = Made(stored_copy(disk, 20), disk, options, needed)
@@ -221,7 +225,7 @@ class Watched:
         return self._log.entries(lo, hi, max_size)
 
 
-def test_others_are_served_while_a_long_log_is_looked_at() -> None:
+def test_scanning_a_long_log_for_compaction_yields_to_the_event_loop() -> None:
     """A slow follower needs 10,000 entries, and each snapshot has to find out how many of them are kept."""
 
     async def scenario() -> None:
@@ -251,7 +255,7 @@ class WatchedDisk(FakeDisk):
         super()._store(write)
 
 
-def test_entries_go_when_the_core_has_the_snapshot_that_covers_them() -> None:
+def test_the_disk_log_is_compacted_only_after_the_core_has_the_covering_snapshot() -> None:
     """Old entries may be read from the disk. Once they are gone, the core must have a snapshot to send instead."""
 
     async def scenario() -> None:
@@ -264,7 +268,7 @@ def test_entries_go_when_the_core_has_the_snapshot_that_covers_them() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["before it is written", "while it is written"])
-def test_the_snapshot_of_the_leader_wins(late: bool) -> None:
+def test_the_leaders_snapshot_supersedes_a_concurrent_local_snapshot(late: bool) -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         made = Made(stored_copy(disk, 20), disk, GroupOptions())
@@ -294,7 +298,9 @@ def test_the_snapshot_of_the_leader_wins(late: bool) -> None:
         pytest.param(GroupOptions(), True, id="because somebody needs it"),
     ],
 )
-def test_when_one_is_due(options: GroupOptions, is_wanted: bool) -> None:
+def test_a_snapshot_is_due_by_entries_bytes_or_request_until_one_is_installed(
+    options: GroupOptions, is_wanted: bool
+) -> None:
     snapshots = Made(log_of(3), FakeDisk(), options).snapshots
     assert not snapshots.is_due()
     for entry in log_of(3).entries(1, 4, 10**9):
@@ -306,7 +312,7 @@ def test_when_one_is_due(options: GroupOptions, is_wanted: bool) -> None:
     assert not snapshots.is_due()
 
 
-def test_what_goes_wrong_is_told() -> None:
+def test_a_log_write_error_during_a_snapshot_is_raised_by_end() -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         disk.is_broken = True
@@ -321,7 +327,7 @@ def test_what_goes_wrong_is_told() -> None:
     run(scenario())
 
 
-def test_closing_gives_up() -> None:
+def test_closing_the_group_abandons_a_snapshot_without_writing_to_the_log() -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         made = Made(stored_copy(disk, 20), disk, GroupOptions())
@@ -360,7 +366,7 @@ class Slow(Notebook):
         """Nothing is kept."""
 
 
-def test_a_process_that_ends_does_not_wait_for_a_snapshot() -> None:
+def test_closing_aborts_a_running_snapshot_write_and_removes_its_files() -> None:
     """Python waits for worker threads at exit, and writing a large snapshot may take hours."""
 
     async def scenario() -> None:
@@ -380,7 +386,7 @@ def test_a_process_that_ends_does_not_wait_for_a_snapshot() -> None:
     asyncio.run(scenario())
 
 
-def test_files_for_others_are_not_removed_before_they_are_opened() -> None:
+def test_snapshot_files_made_for_a_peer_survive_a_cleanup_before_they_are_opened() -> None:
     """The log records a newer snapshot while the files are being made, and the only worker thread is busy."""
 
     async def scenario() -> None:
@@ -407,7 +413,7 @@ def test_files_for_others_are_not_removed_before_they_are_opened() -> None:
     asyncio.run(scenario())
 
 
-def test_copies_for_others_are_shared_and_removed() -> None:
+def test_snapshot_files_made_for_peers_are_shared_and_old_ones_are_removed() -> None:
     async def scenario() -> None:
         disk, workers = FakeDisk(), Workers(threads=1)
         state = ReplicaState(Notebook())
@@ -458,7 +464,7 @@ def test_a_follower_behind_a_slow_link_catches_up_with_one_snapshot() -> None:
 
 
 @pytest.mark.slow
-def test_a_follower_goes_on_with_the_snapshot_that_it_has_in_part() -> None:
+def test_an_interrupted_transfer_resends_the_same_snapshot_although_newer_ones_exist() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(snapshot_entries=20, catch_up_entries=5))
         follower, leader = await cluster.follower(), await cluster.leader()
@@ -490,7 +496,7 @@ def test_a_follower_goes_on_with_the_snapshot_that_it_has_in_part() -> None:
     simulate(scenario())
 
 
-def test_a_follower_that_stays_away_is_forgotten() -> None:
+def test_a_snapshot_kept_for_an_absent_follower_is_released_after_kept_ticks() -> None:
     store = SnapshotStore()
     begun = BegunSnapshots()
     snapshot = ReplicaState(Notebook()).capture(1).write(store, GROUP)

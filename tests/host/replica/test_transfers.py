@@ -26,7 +26,7 @@ def lose_invitations(hosts: Hosts) -> list[tuple[float, int]]:
 
 
 @pytest.mark.slow
-def test_a_transfer_that_fails_is_repeated_later_and_later():
+def test_a_failed_leader_transfer_is_retried_with_exponential_backoff():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -39,7 +39,7 @@ def test_a_transfer_that_fails_is_repeated_later_and_later():
     play(scenario, size=2)
 
 
-def test_a_leader_that_must_go_does_not_wait_for_transfers_that_have_succeeded():
+def test_successful_leader_transfers_add_no_backoff_to_the_next_drain():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         for _ in range(4):
@@ -52,7 +52,7 @@ def test_a_leader_that_must_go_does_not_wait_for_transfers_that_have_succeeded()
 
 
 @pytest.mark.slow
-def test_an_operator_does_not_wait_for_the_back_off():
+def test_an_explicit_transfer_ignores_the_backoff():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -87,7 +87,7 @@ def test_a_transfer_without_a_target_succeeds_just_after_a_quorum_check(seconds)
 
 
 @pytest.mark.parametrize("how", ["drain", "remove"])
-def test_a_leader_that_must_go_hands_over_just_after_a_quorum_check(how):
+def test_a_drained_or_removed_leader_hands_over_just_after_a_quorum_check(how):
     async def scenario(hosts: Hosts) -> None:
         await lead_until_quorum_check(hosts)
         term, group = hosts.group(1).term, hosts.group(1)
@@ -99,7 +99,7 @@ def test_a_leader_that_must_go_hands_over_just_after_a_quorum_check(how):
 
 
 @pytest.mark.parametrize(("seconds", "waited"), [(2.0, 0.5), (0.2, 0.2)])
-def test_a_transfer_is_refused_if_no_voter_answers_in_half_an_election_timeout_or_the_callers_time(seconds, waited):
+def test_a_transfer_is_refused_if_no_voter_answers_in_time(seconds, waited):
     async def scenario(hosts: Hosts) -> None:
         await lead_until_quorum_check(hosts)
         hosts.cut_off(1)
@@ -112,7 +112,7 @@ def test_a_transfer_is_refused_if_no_voter_answers_in_half_an_election_timeout_o
 
 
 @pytest.mark.parametrize("to", [0, 2])
-def test_a_transfer_that_fails_takes_the_callers_time_including_the_search_for_a_voter(to):
+def test_the_transfer_timeout_includes_the_search_for_a_target(to):
     async def scenario(hosts: Hosts) -> None:
         await lead_until_quorum_check(hosts)
         lose_invitations(hosts)

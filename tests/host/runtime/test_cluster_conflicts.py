@@ -44,7 +44,7 @@ def test_new_founders_wait_while_a_listed_node_refuses_them():
 
 
 @pytest.mark.slow
-def test_nodes_that_have_had_a_leader_only_fail_the_check():
+def test_nodes_that_have_had_a_leader_report_a_cluster_conflict_but_keep_serving():
     async def scenario(hosts: Hosts):
         await lengthen_list(hosts)
         for id in (2, 3):

@@ -17,7 +17,7 @@ from pyraft.host.support import open_store
 ALONE = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
 
 
-def test_groups_is_a_copy_with_the_open_and_failed_groups_in_the_order_of_the_calls():
+def test_host_groups_is_a_copy_that_lists_open_and_failed_groups_in_opening_order():
     async def scenario():
         async with await Host.open(ALONE) as host:
             group = await host.open_group("slow", Notebook())
@@ -47,7 +47,7 @@ def test_groups_is_a_copy_with_the_open_and_failed_groups_in_the_order_of_the_ca
     run(scenario())
 
 
-def test_a_look_up_runs_as_many_lines_with_many_groups_as_with_one():
+def test_group_lookup_cost_does_not_grow_with_the_number_of_groups():
     def count_lines(host):
         events, before = [], sys.gettrace()
 
@@ -73,7 +73,7 @@ def test_a_look_up_runs_as_many_lines_with_many_groups_as_with_one():
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_destroyed_group_leaves_no_promise_but_a_closed_one_does(restarts, tmp_path):
+def test_stored_lease_promise_is_dropped_for_a_destroyed_group_and_kept_for_a_closed_one(restarts, tmp_path):
     options, leases = replace(ALONE, data_dir=tmp_path), GroupOptions(lease_reads=True)
 
     async def scenario():

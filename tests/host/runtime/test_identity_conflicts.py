@@ -74,7 +74,7 @@ def test_a_quorum_with_empty_directories_serves_nothing(
     play(scenario, size)
 
 
-def test_they_stop_when_the_third_comes_back_and_go_on_when_it_is_emptied_too() -> None:
+def test_emptied_majority_stops_when_the_node_with_data_returns_until_that_is_emptied() -> None:
     """While node 3 is down, the two emptied nodes cannot tell that their cluster is not new."""
 
     async def scenario(hosts: Hosts) -> None:
@@ -94,7 +94,7 @@ def test_they_stop_when_the_third_comes_back_and_go_on_when_it_is_emptied_too() 
     play(scenario)
 
 
-def test_the_way_out_when_the_accuser_is_wrong() -> None:
+def test_emptied_nodes_serve_after_a_restart_without_the_node_that_refused_them() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         await start_empty(hosts, 1, 2)
@@ -110,7 +110,7 @@ def test_the_way_out_when_the_accuser_is_wrong() -> None:
 
 
 @pytest.mark.slow
-def test_a_directory_of_an_earlier_cluster_does_not_stop_those_who_know_its_successor() -> None:
+def test_directory_of_an_earlier_cluster_does_not_stop_the_current_cluster() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         earlier = hosts.disks[3]
@@ -127,7 +127,7 @@ def test_a_directory_of_an_earlier_cluster_does_not_stop_those_who_know_its_succ
     play(scenario)
 
 
-def test_a_member_that_joined_later_is_believed() -> None:
+def test_emptied_founder_stops_when_refused_by_a_member_that_joined_later() -> None:
     """The emptied founders have no record of node 4, which was added after the cluster was bootstrapped."""
 
     async def scenario(hosts: Hosts) -> None:
@@ -143,7 +143,7 @@ def test_a_member_that_joined_later_is_believed() -> None:
 
 
 @pytest.mark.slow
-def test_a_quorum_with_old_copies_serves_nothing() -> None:
+def test_quorum_started_from_old_directory_copies_serves_nothing() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         copies = {id: hosts.disks[id].copy() for id in (1, 2)}
@@ -201,7 +201,7 @@ def test_an_old_copy_stays_refused_and_the_real_directory_is_admitted() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["readmit", "recover"])
-def test_the_ways_out_when_a_copy_was_taken_for_newer(
+def test_readmit_or_recover_revives_a_directory_wrongly_refused_as_an_old_copy(
     tmp_path: Path, command: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     real, aside = tmp_path / "3", tmp_path / "aside"

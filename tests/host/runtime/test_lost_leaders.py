@@ -63,7 +63,7 @@ def test_the_groups_of_a_dead_node_spread_over_the_survivors(idle_seconds):
 
 
 @pytest.mark.parametrize("lease_reads", [False, True])
-def test_who_has_promised_not_to_vote_waits(lease_reads):
+def test_followers_with_a_lease_promise_do_not_replace_a_dead_leader_early(lease_reads):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", options=GroupOptions(promise_lease=True, lease_reads=lease_reads))
         await hosts.lead(3)

@@ -47,7 +47,7 @@ async def until_rest(hosts, names=NAMES):
 
 
 @pytest.mark.slow
-def test_groups_start_spread_and_rest_without_a_dead_node(small_limits, ticked, caplog):
+def test_groups_of_a_dead_leader_spread_over_the_survivors_and_quiesce_again(small_limits, ticked, caplog):
     async def scenario(hosts: Hosts):
         await hosts.start_all(*NAMES)
         await until_rest(hosts)
@@ -74,7 +74,7 @@ def test_groups_start_spread_and_rest_without_a_dead_node(small_limits, ticked, 
 
 
 @pytest.mark.slow
-def test_groups_without_a_quorum_take_turns_and_keep_no_other_from_its_election(small_limits, ticked):
+def test_groups_without_a_quorum_are_ticked_in_turns_and_block_no_other_election(small_limits, ticked):
     async def scenario(hosts: Hosts):
         await hosts.start(1, *NAMES, options=GroupOptions(request_seconds=1))
         await asyncio.sleep(1)
@@ -94,7 +94,7 @@ def test_groups_without_a_quorum_take_turns_and_keep_no_other_from_its_election(
 
 
 @pytest.mark.slow
-def test_groups_at_rest_elect_when_their_leader_loses_power(small_limits):
+def test_quiescent_groups_elect_a_new_leader_when_theirs_loses_power(small_limits):
     async def scenario(hosts: Hosts):
         names = NAMES[:15]
         await hosts.start_all(*names)
@@ -106,7 +106,7 @@ def test_groups_at_rest_elect_when_their_leader_loses_power(small_limits):
     play(scenario)
 
 
-def test_a_learner_that_returns_catches_up_with_a_group_at_rest():
+def test_restarted_learner_catches_up_with_a_quiescent_group():
     """A learner never campaigns, so the leader has to notice that the learner is back."""
 
     async def scenario(hosts: Hosts):
@@ -123,7 +123,7 @@ def test_a_learner_that_returns_catches_up_with_a_group_at_rest():
     play(scenario, size=1)
 
 
-def test_groups_that_are_opened_together_write_their_promises_together(monkeypatch):
+def test_groups_opened_together_persist_their_lease_promises_in_few_writes(monkeypatch):
     async def scenario(hosts: Hosts):
         host = await hosts.start(1)
         written, commit = [], host._store.commit
@@ -137,7 +137,7 @@ def test_groups_that_are_opened_together_write_their_promises_together(monkeypat
     play(scenario, size=1)
 
 
-def test_a_promise_is_written_though_its_opening_was_cancelled():
+def test_lease_promise_is_persisted_even_if_its_caller_is_cancelled():
     async def scenario(hosts: Hosts):
         host = await hosts.start(1, "main")
         number = hosts.group(1).driver.group

@@ -71,7 +71,7 @@ async def outcomes(openings):
     ("event", "expected"),
     [("cancel", [asyncio.CancelledError] + [Group] * 7), ("close", [GroupError] * 8), ("fail", [LogError] * 8)],
 )
-def test_each_caller_is_answered_whatever_happens_while_the_logs_are_read(event, expected):
+def test_every_open_group_call_ends_after_a_cancel_close_or_error_during_log_loading(event, expected):
     async def scenario():
         log = HeldLog()
         async with await Host.open(OPTIONS, store=log) as host, asyncio.TaskGroup() as tasks:
@@ -107,7 +107,7 @@ def test_groups_that_cannot_be_opened_keep_no_other_from_opening():
 
 
 @pytest.mark.parametrize("unreadable", [None, ""])
-def test_only_groups_that_may_have_files_look_for_leftovers(unreadable):
+def test_only_groups_that_may_have_snapshot_files_are_scanned_for_leftovers(unreadable):
     async def scenario():
         files = ListedFiles(unreadable)
         places = [str(group_number(name)) for name in NAMES]
@@ -124,7 +124,7 @@ def test_only_groups_that_may_have_files_look_for_leftovers(unreadable):
 
 
 @pytest.mark.slow
-def test_during_a_backlog_of_openings_only_awaited_groups_elect(monkeypatch):
+def test_only_groups_with_pending_calls_elect_while_other_groups_wait_to_open(monkeypatch):
     monkeypatch.setattr("pyraft.host.host._LOADS", 1)
 
     async def scenario(hosts):
@@ -154,7 +154,7 @@ async def start_with_backlog(hosts, id, monkeypatch):
 
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("call", [Client.propose, Client.read])
-def test_a_client_is_served_during_a_backlog(call, size, monkeypatch):
+def test_client_is_served_while_other_groups_wait_to_open(call, size, monkeypatch):
     async def scenario(hosts):
         async def ask():
             async with Client(list(map(client_address, hosts.founders))) as client:
@@ -183,7 +183,7 @@ def test_a_client_is_served_during_a_backlog(call, size, monkeypatch):
     ],
     ids=["propose", "read", "transfer"],
 )
-def test_a_call_that_finds_no_leader_starts_an_election_during_a_backlog(call, monkeypatch):
+def test_call_without_a_leader_starts_an_election_while_other_groups_wait_to_open(call, monkeypatch):
     async def scenario(hosts):
         others = await start_with_backlog(hosts, 1, monkeypatch)
         await asyncio.sleep(1)
@@ -196,7 +196,7 @@ def test_a_call_that_finds_no_leader_starts_an_election_during_a_backlog(call, m
     play(scenario, size=1)
 
 
-def test_a_campaign_whose_first_attempt_fails_finds_a_leader_during_a_backlog(monkeypatch):
+def test_campaign_retries_until_there_is_a_leader_while_other_groups_wait_to_open(monkeypatch):
     async def scenario(hosts):
         others = await start_with_backlog(hosts, 1, monkeypatch)
         await asyncio.sleep(1)
@@ -212,7 +212,7 @@ def test_a_campaign_whose_first_attempt_fails_finds_a_leader_during_a_backlog(mo
 
 
 @pytest.mark.slow
-def test_a_running_group_replaces_its_leader_during_a_backlog(monkeypatch):
+def test_running_group_replaces_its_leader_while_other_groups_wait_to_open(monkeypatch):
     monkeypatch.setattr("pyraft.host.host._LOADS", 1)
 
     async def scenario(hosts):

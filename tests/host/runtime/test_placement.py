@@ -54,7 +54,7 @@ def test_the_preferred_node_leads_and_transfers_cease():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("loses_power", [False, True])
-def test_the_next_priority_follows_and_the_favourite_gets_a_resting_group_back(loses_power):
+def test_second_priority_node_leads_until_the_preferred_node_returns(loses_power):
     async def scenario(hosts: Hosts):
         names = NAMES[:6]
         await hosts.start_all(*names)
@@ -92,7 +92,7 @@ def test_the_lowest_priority_wins_if_it_alone_has_the_log(loses_power):
 
 
 @pytest.mark.slow
-def test_a_flapping_favourite_gets_the_leadership_a_few_times():
+def test_flapping_preferred_node_gets_the_leadership_only_a_few_times():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -111,7 +111,7 @@ def test_a_flapping_favourite_gets_the_leadership_a_few_times():
 
 
 @pytest.mark.slow
-def test_no_transfer_during_a_membership_change_and_priorities_leave_with_their_nodes():
+def test_priority_transfer_waits_for_a_membership_change_and_removal_drops_the_priority():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -154,7 +154,7 @@ def test_wrong_priorities_are_refused(priorities):
     play(scenario, size=1)
 
 
-def test_members_without_priorities_are_stored_as_before():
+def test_members_encoding_omits_priorities_until_they_are_set():
     members = Members(ConfState((1, 2)), version=2)
     assert b"priorities" not in members.encode()
     assert Goal(frozenset({1})).encode() == b"[[1], [], {}, null, 0]"
@@ -164,7 +164,7 @@ def test_members_without_priorities_are_stored_as_before():
         assert Members.decode(after.encode(), after.conf_state) == after
 
 
-def test_a_node_that_does_not_know_priorities_prevents_them_or_is_refused(caplog):
+def test_node_without_priority_support_blocks_setting_priorities_or_gets_no_entries(caplog):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", "other")
         await hosts.lead(1)
@@ -207,7 +207,7 @@ def test_a_newcomer_that_does_not_know_priorities_gets_no_snapshot():
 
 
 @pytest.mark.slow
-def test_balancing_undoes_a_rolling_restart():
+def test_balance_leaders_restores_the_distribution_after_a_rolling_restart():
     async def scenario(hosts: Hosts):
         for id in hosts.founders:
             await hosts.start(id, *NAMES, balance_leaders=True)
@@ -247,7 +247,7 @@ def test_a_drained_node_leads_nothing_until_the_drain_ends():
     play(scenario)
 
 
-def test_a_drain_that_finds_no_target_says_so_and_goes_on():
+def test_drain_without_a_target_times_out_and_hands_over_once_a_target_returns():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -308,7 +308,7 @@ def test_the_only_voter_campaigns_right_after_its_founding():
 
 
 @pytest.mark.slow
-def test_snapshots_by_time_are_made_at_rest_and_only_after_a_change():
+def test_snapshot_seconds_snapshots_a_quiescent_group_only_after_a_write():
     async def scenario(hosts: Hosts):
         def indexes():
             return {hosts.group(id).status().snapshot_index for id in hosts.hosts}
@@ -330,7 +330,7 @@ def test_snapshots_by_time_are_made_at_rest_and_only_after_a_change():
 
 
 @pytest.mark.slow
-def test_a_blocking_host_has_the_same_calls():
+def test_blocking_host_supports_campaign_priorities_and_drain():
     with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
         group = host.open_group("main", Notebook(), options=GroupOptions(election_ticks=10**6, request_seconds=60))
         assert group.campaign(seconds=60).result() == 1

@@ -34,7 +34,7 @@ def rests(nodes: Cluster, name: str = "main") -> bool:
     return all(group.driver.is_resting for group in nodes.groups(name).values())
 
 
-def test_a_group_at_rest_sends_nothing() -> None:
+def test_quiescent_group_sends_no_raft_messages() -> None:
     """The test uses virtual time, because on a real clock a process that stalls for a few ticks wakes its groups."""
 
     async def scenario(hosts: Hosts) -> None:
@@ -58,7 +58,7 @@ def test_a_group_at_rest_sends_nothing() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
-def test_it_serves_at_once_and_comes_to_rest_again(tmp_path: Path, size: int) -> None:
+def test_quiescent_group_serves_without_an_election_and_quiesces_again(tmp_path: Path, size: int) -> None:
     async def scenario() -> None:
         async with at_rest(tmp_path, "main", size=size) as nodes:
             for id, group in nodes.groups().items():
@@ -74,7 +74,7 @@ def test_it_serves_at_once_and_comes_to_rest_again(tmp_path: Path, size: int) ->
 
 
 @pytest.mark.slow
-def test_a_leader_that_has_got_a_request_meanwhile_does_not_rest(tmp_path: Path) -> None:
+def test_leader_that_gets_a_request_while_quiescing_stays_awake(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as nodes:
             await asyncio.gather(*(nodes.open_group(id, options=SOON) for id in nodes.hosts))
@@ -98,7 +98,7 @@ def test_a_leader_that_has_got_a_request_meanwhile_does_not_rest(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_members_notice_that_the_leader_has_gone(tmp_path: Path) -> None:
+def test_quiescent_followers_replace_a_stopped_leader(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with at_rest(tmp_path, "main") as nodes:
             before = await nodes.leader()
@@ -109,7 +109,7 @@ def test_members_notice_that_the_leader_has_gone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_members_notice_that_a_host_hangs(tmp_path: Path) -> None:
+def test_quiescent_followers_replace_a_leader_whose_host_hangs(tmp_path: Path) -> None:
     """The leader's host keeps its connections open, but sends no host heartbeats."""
 
     async def scenario() -> None:
@@ -132,7 +132,7 @@ async def one_leads_both(nodes: Cluster) -> int:
 
 
 @pytest.mark.slow
-def test_members_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -> None:
+def test_quiescent_followers_replace_a_leader_that_closes_the_group(tmp_path: Path) -> None:
     """The leader's host leads a second quiescent group, so the followers keep getting its host heartbeats."""
 
     async def scenario() -> None:
@@ -146,7 +146,7 @@ def test_members_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_members_that_were_just_asked_to_rest_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -> None:
+def test_followers_replace_a_leader_that_closes_the_group_while_quiescing(tmp_path: Path) -> None:
     """The followers are already quiescent, but the leader has not received their acknowledgements."""
 
     async def scenario() -> None:
@@ -183,7 +183,7 @@ def test_members_that_were_just_asked_to_rest_notice_that_their_leader_has_close
     ],
     ids=["switched off", "with promises", "with leases"],
 )
-def test_some_groups_never_rest(tmp_path: Path, options: GroupOptions) -> None:
+def test_groups_with_leases_or_zero_idle_ticks_never_quiesce(tmp_path: Path, options: GroupOptions) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as nodes:
             await asyncio.gather(*(nodes.open_group(id, options=options) for id in nodes.hosts))
@@ -195,7 +195,7 @@ def test_some_groups_never_rest(tmp_path: Path, options: GroupOptions) -> None:
 
 
 @pytest.mark.slow
-def test_only_who_has_everything_rests(tmp_path: Path) -> None:
+def test_follower_quiesces_only_if_it_is_caught_up_and_asked_by_its_current_leader(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as nodes:
             await asyncio.gather(*(nodes.open_group(id, options=replace(SOON, idle_ticks=10**6)) for id in nodes.hosts))
@@ -273,7 +273,7 @@ def test_followers_at_rest_elect_when_a_follower_and_the_leader_close_within_a_t
     play(scenario, size=5)
 
 
-def test_a_client_that_is_sent_to_the_leader_wakes_the_group() -> None:
+def test_redirecting_a_client_to_the_leader_wakes_a_quiescent_follower() -> None:
     """The leader imitates an earlier release, whose host heartbeats lack the checksum that would wake the followers."""
 
     async def scenario(hosts: Hosts) -> None:

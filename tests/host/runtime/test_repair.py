@@ -68,7 +68,7 @@ def test_a_repair_that_waits_says_why_once_and_can_be_ended(call, caplog):
 
 
 @pytest.mark.parametrize("options", [GroupOptions(), GroupOptions(lease_reads=True)], ids=["plain", "leases"])
-def test_one_of_two_gets_its_state_from_the_other_that_has_not_heard_of_the_last_commit(
+def test_damaged_member_of_two_is_repaired_by_a_peer_that_missed_the_last_commit(
     options: GroupOptions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(hosts: Hosts) -> None:

@@ -35,7 +35,7 @@ def header(name, type, size=0):
         pytest.param(header("name", tarfile.GNUTYPE_LONGNAME) * 2000, id="names without end"),
     ],
 )
-def test_a_header_that_no_archive_has_is_refused(samples, inserted):
+def test_unsupported_or_oversized_tar_header_is_refused_early(samples, inserted):
     (archive,) = samples["archives"][1]
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         at = tar.getmember("host").offset

@@ -12,7 +12,7 @@ PIECES = 64
 
 
 @pytest.mark.long
-def test_a_snapshot_survives_the_follower_and_the_sender(tmp_path: Path) -> None:
+def test_snapshot_transfer_completes_after_the_follower_and_the_sender_are_killed(tmp_path: Path) -> None:
     addresses = dict(enumerate(free_addresses(3), 1))
     nodes = Nodes(tmp_path, addresses, pieces=PIECES, entries=20, rate=8 << 20, writers=1)
     try:

@@ -52,7 +52,7 @@ def indexes(files: Files) -> list[str]:
     return sorted(name.rpartition("-")[0] for name in files.names(str(GROUP)))
 
 
-def test_what_was_written_is_read(files: Files, tmp_path: Path) -> None:
+def test_snapshot_reads_back_its_files_members_and_sessions(files: Files, tmp_path: Path) -> None:
     store = SnapshotStore(files)
     writer = store.begin(GROUP)
     with writer.open("pairs") as file:
@@ -97,7 +97,7 @@ def test_equal_states_make_equal_snapshots(files: Files) -> None:
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "../a", "a" * 101, "ä", ".hidden", "state"])
-def test_a_name_that_could_lie_elsewhere_is_refused(name: str) -> None:
+def test_unsafe_or_duplicate_file_name_is_refused(name: str) -> None:
     writer = begin(SnapshotStore())
     with pytest.raises(ValueError, match="name"):
         writer.open(name)
@@ -118,7 +118,7 @@ def test_a_file_may_be_closed_twice_and_is_complete_then() -> None:
         assert reader.read("state") == STATE
 
 
-def test_no_snapshot_is_made_that_lacks_a_file() -> None:
+def test_finish_refuses_a_snapshot_with_a_file_still_open() -> None:
     """The log would be compacted up to an incomplete snapshot, and the state would be lost at the next start."""
     writer = (store := SnapshotStore()).begin(GROUP)
     writer.open("state").write(STATE)
@@ -129,7 +129,7 @@ def test_no_snapshot_is_made_that_lacks_a_file() -> None:
 
 @pytest.mark.parametrize("first", ["open", "move"])
 @pytest.mark.parametrize("second", ["open", "move"])
-def test_no_two_files_have_one_name(tmp_path: Path, first: str, second: str) -> None:
+def test_file_names_that_differ_only_in_case_are_refused(tmp_path: Path, first: str, second: str) -> None:
     writer = SnapshotStore().begin(GROUP)
     add: dict[str, Callable[[str], object]] = {
         "open": writer.open,
@@ -167,7 +167,7 @@ class FilesThatEnd:
 
 
 @pytest.mark.long
-def test_an_end_between_any_two_steps_leaves_a_snapshot_or_nothing() -> None:
+def test_crash_at_any_step_leaves_the_new_snapshot_complete_or_absent() -> None:
     whole = 0
     later = make(SnapshotStore(), index=9)
     for steps in range(100):
@@ -188,7 +188,7 @@ def test_an_end_between_any_two_steps_leaves_a_snapshot_or_nothing() -> None:
     assert 0 < whole < steps
 
 
-def test_a_snapshot_that_is_made_again_is_never_missing() -> None:
+def test_power_loss_while_rewriting_a_snapshot_leaves_it_readable() -> None:
     """A restarted node may reach the same state at the same index, and rewrite the snapshot that its log refers to."""
     for steps in range(100):
         files = VirtualFiles()
@@ -204,7 +204,7 @@ def test_a_snapshot_that_is_made_again_is_never_missing() -> None:
     assert 5 < steps < 99
 
 
-def test_the_name_of_a_group_is_durable_although_the_process_that_made_it_was_killed(
+def test_parent_directory_is_synced_even_if_the_groups_directory_already_exists(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = tmp_path / "snapshots"
@@ -232,7 +232,7 @@ def spoil(files: Files, name: str, offset: int, data: bytes) -> None:
     ("name", "offset"),
     [("machine/state", BLOCK_BYTES + 1), ("host", 0), ("manifest.json", 30), ("manifest.json", 9999)],
 )
-def test_a_changed_byte_is_found(files: Files, name: str, offset: int) -> None:
+def test_corrupted_byte_raises_snapshot_damaged_error(files: Files, name: str, offset: int) -> None:
     store = SnapshotStore(files)
     snapshot = make(store)
     spoil(files, name, offset, b"?")
@@ -252,7 +252,7 @@ def arriving(source: SnapshotStore, snapshot: Snapshot) -> tuple[SnapshotReader,
 
 
 @pytest.mark.long
-def test_what_has_arrived_survives_a_restart_and_what_is_damaged_comes_again(files: Files) -> None:
+def test_received_blocks_survive_a_restart_and_damaged_blocks_count_as_missing(files: Files) -> None:
     reader, blocks = arriving(source := SnapshotStore(), snapshot := make(source, state=4 * STATE))
     partial = SnapshotStore(files).receive(GROUP, reader.manifest)
     for _ in range(5):
@@ -275,7 +275,7 @@ def test_what_has_arrived_survives_a_restart_and_what_is_damaged_comes_again(fil
 
 
 @pytest.mark.parametrize("when", ["on its way", "at the end"])
-def test_what_could_not_be_synced_comes_again(monkeypatch: pytest.MonkeyPatch, when: str) -> None:
+def test_received_blocks_count_as_missing_after_a_failed_sync(monkeypatch: pytest.MonkeyPatch, when: str) -> None:
     """After a failed sync, the page cache may still show data that is not on the disk, and the next sync succeeds."""
     reader, blocks = arriving(source := SnapshotStore(), make(source, state=8 * STATE))
     files = MemoryFiles()
@@ -301,7 +301,7 @@ def test_what_could_not_be_synced_comes_again(monkeypatch: pytest.MonkeyPatch, w
     assert len(again.missing) == Blocks(reader.manifest).count
 
 
-def test_a_damaged_snapshot_is_mended_by_the_blocks_that_are_wrong(files: Files) -> None:
+def test_repairing_a_snapshot_needs_only_its_damaged_blocks(files: Files) -> None:
     store = SnapshotStore(files)
     snapshot = make(store)
     with store.open(GROUP, snapshot) as reader:
@@ -317,7 +317,7 @@ def test_a_damaged_snapshot_is_mended_by_the_blocks_that_are_wrong(files: Files)
         assert (reader.read("state"), reader.host()) == (STATE, b"sessions")
 
 
-def test_what_nobody_needs_is_removed(files: Files) -> None:
+def test_sweep_removes_outdated_snapshots_unless_they_are_in_use(files: Files) -> None:
     store = SnapshotStore(files)
     made = {index: make(store, index, b"%d" % index) for index in (1, 2, 3, 4, 9)}
     with store.open(GROUP, made[9]) as reader:
@@ -342,7 +342,7 @@ def test_what_nobody_needs_is_removed(files: Files) -> None:
     assert indexes(files) == []
 
 
-def test_a_follower_that_is_offered_another_snapshot_each_time_keeps_one(files: Files) -> None:
+def test_only_the_latest_partly_received_snapshot_is_kept(files: Files) -> None:
     store = SnapshotStore(files)
     with store.open(GROUP, make(store, 1)) as reader:
         files_of_it = reader.manifest.files
@@ -353,7 +353,7 @@ def test_a_follower_that_is_offered_another_snapshot_each_time_keeps_one(files: 
     assert indexes(files) == ["1-1", "incoming-8-1"]
 
 
-def test_a_manifest_stays_readable() -> None:
+def test_manifest_is_written_in_the_format_of_version_3() -> None:
     store = SnapshotStore()
     with store.open(GROUP, make(store, state=b"x")) as reader:
         text = json.loads(reader.manifest.encode())
@@ -393,7 +393,7 @@ def test_a_manifest_stays_readable() -> None:
         pytest.param("{", "[" * 100_000, id="deep"),
     ],
 )
-def test_a_manifest_that_cannot_be_is_refused(old: str, new: str) -> None:
+def test_invalid_manifest_raises_value_error(old: str, new: str) -> None:
     store = SnapshotStore()
     with store.open(GROUP, make(store, state=b"x")) as reader:
         text = reader.manifest.encode().decode()
@@ -421,7 +421,7 @@ def test_a_state_that_is_too_large_for_a_snapshot_ends_no_host(
 
 
 @pytest.mark.parametrize("is_durable", [False, True])
-def test_a_durable_state_machine_needs_space_for_a_copy(is_durable: bool) -> None:
+def test_receiving_a_snapshot_of_a_durable_state_needs_space_for_a_second_copy(is_durable: bool) -> None:
     """A durable state machine copies a snapshot to install it. Without space for the copy, every start would
     fill the disk.
     """
@@ -440,7 +440,7 @@ def test_a_durable_state_machine_needs_space_for_a_copy(is_durable: bool) -> Non
         store.receive(GROUP, manifest).close()
 
 
-def test_the_space_for_a_copy_is_kept_until_it_is_made() -> None:
+def test_space_for_installing_a_received_snapshot_stays_reserved_until_the_copy_ends() -> None:
     made = SnapshotStore()
     with made.open(GROUP, make(made)) as reader:
         manifest = reader.manifest
@@ -489,7 +489,7 @@ def test_a_snapshot_that_does_not_fit_leaves_space_to_the_log(blocks: int, fits:
         assert look() > BLOCK_BYTES
 
 
-def test_a_reference_is_small_and_nothing_else_is_one() -> None:
+def test_snapshot_reference_is_small_and_round_trips_and_other_bytes_are_refused() -> None:
     reference = Reference(bytes(16), 2**40, has_machine=True)
     assert len(reference.encode()) < 64
     assert Reference.decode(reference.encode()) == reference

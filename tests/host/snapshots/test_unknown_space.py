@@ -31,7 +31,7 @@ def silent_disk(request, monkeypatch):
 
 
 @pytest.mark.usefixtures("silent_disk")
-def test_a_host_makes_snapshots_and_reports_no_low_space(tmp_path):
+def test_host_makes_snapshots_and_reports_no_low_space_if_free_space_is_unknown(tmp_path):
     async def scenario():
         options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir=tmp_path, tick_seconds=0.01)
         async with await Host.open(options) as host:
@@ -44,7 +44,7 @@ def test_a_host_makes_snapshots_and_reports_no_low_space(tmp_path):
 
 
 @pytest.mark.usefixtures("silent_disk")
-def test_a_storage_keeps_a_snapshot_in_a_file(tmp_path):
+def test_sqlite_storage_keeps_a_large_snapshot_if_free_space_is_unknown(tmp_path):
     data = bytes(INLINE_BYTES + 1)
     with SqliteStorage(tmp_path / "log") as storage:
         storage.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, 1, b"")], hard_state=HardState(1, 0, 1)))
@@ -52,6 +52,6 @@ def test_a_storage_keeps_a_snapshot_in_a_file(tmp_path):
         assert storage.snapshot().data == data
 
 
-def test_a_full_disk_is_still_full(tmp_path, monkeypatch):
+def test_disk_of_known_size_without_free_blocks_reports_zero_free_bytes(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "statvfs", reporting(512, 100))
     assert DiskFiles(tmp_path).free() == 0

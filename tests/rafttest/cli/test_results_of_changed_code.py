@@ -57,7 +57,9 @@ def simulate(home, *arguments):
     ],
     ids=["imported by name", "installed library", "imported in a run", "installed target"],
 )
-def test_a_changed_helper_runs_the_seed_again_and_an_unused_file_does_not(folder, top, inside, helper, tmp_path):
+def test_stored_seed_is_rerun_after_a_change_to_an_imported_module_but_not_an_unused_file(
+    folder, top, inside, helper, tmp_path
+):
     write(tmp_path / folder / "mine.py", MACHINE.format(top=top, inside=inside))
     write(tmp_path / helper, "LIMIT = 1")
     command = (tmp_path, "sim-host", "--machine", "app.mine:Mine")
@@ -68,7 +70,7 @@ def test_a_changed_helper_runs_the_seed_again_and_an_unused_file_does_not(folder
     assert "not run" not in simulate(*command)[1]
 
 
-def test_a_renamed_helper_runs_the_seed_again(tmp_path):
+def test_stored_seed_is_rerun_after_an_imported_module_is_renamed(tmp_path):
     write(tmp_path / "mine.py", MACHINE.format(top="", inside="import helper"))
     write(tmp_path / "helper.py", "")
     assert simulate(tmp_path, "sim-host", "--machine", "mine:Mine")[0] == 0
@@ -76,7 +78,7 @@ def test_a_renamed_helper_runs_the_seed_again(tmp_path):
     assert simulate(tmp_path, "sim-host", "--machine", "mine:Mine")[0] != 0
 
 
-def test_a_stored_failure_is_named_until_the_program_changes(tmp_path, monkeypatch):
+def test_stored_failure_is_reported_without_a_rerun_until_the_program_changes(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     write(tmp_path / "mine.py", PROGRAM.format("first bug"))
     assert simulate(tmp_path, "sim-loop", "mine:Mine")[0] == 1

@@ -61,7 +61,7 @@ def test_view_cost_grows_at_most_linearly_with_trace_length(tmp_path):
     assert work(60) < 4.2 * work(15)
 
 
-def test_of_long_outputs_the_first_difference_is_shown():
+def test_diff_of_long_outputs_is_truncated_around_the_first_difference():
     lines = [f"line {number}" for number in range(50_000)]
     found = unified_diff("\n".join(lines), "\n".join(lines[:20_000] + lines[20_001::50]))
     assert "-line 20000" in found

@@ -19,7 +19,7 @@ class Bank(Ledger):
 
 
 @pytest.mark.long
-def test_a_module_of_the_current_directory_is_found(tmp_path):
+def test_command_imports_a_users_module_from_the_current_directory(tmp_path):
     (tmp_path / "bank.py").write_text(BANK)
     script = "import sys; from rafttest.__main__ import cli; sys.exit(cli())"
     command = [sys.executable, "-P", "-c", script, "sim-host", "--machine", "bank:Bank", "--seed", "1", "--until", "1"]

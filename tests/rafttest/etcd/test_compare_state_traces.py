@@ -69,7 +69,7 @@ class Recorder(StateTraceWriter):
         self.kept.append(event)
 
 
-def test_a_file_has_a_line_an_event_and_is_in_order_also_when_sorted(tmp_path: Path) -> None:
+def test_state_trace_has_one_line_per_event_and_keeps_its_order_when_sorted(tmp_path: Path) -> None:
     """The trace validator of etcd raft sorts lines by the text after their second colon."""
     path = tmp_path / "run.ndjson"
     with path.open("w", encoding="utf-8") as stream:
@@ -86,7 +86,9 @@ def test_a_file_has_a_line_an_event_and_is_in_order_also_when_sorted(tmp_path: P
     assert sorted(lines, key=lambda line: line.split(":", 2)[2]) == lines
 
 
-def test_replaying_a_trace_can_write_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_replay_with_the_state_trace_flag_writes_the_events_of_the_nodes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     out = tmp_path / "run.ndjson"
     assert main(["replay", str(JOINT_QUORUM), "--state-trace", str(out)]) == 0
     assert capsys.readouterr().out.startswith("1 of 1 traces match")
@@ -103,7 +105,7 @@ def test_replaying_a_trace_can_write_one(tmp_path: Path, capsys: pytest.CaptureF
         pytest.param(OWN_TRACES / "no_such.txt", "there is no such file or folder", id="no trace"),
     ],
 )
-def test_writing_one_takes_one_trace(
+def test_state_trace_flag_requires_exactly_one_input_trace(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], path: Path, complaint: str
 ) -> None:
     out = tmp_path / "run.ndjson"
@@ -112,13 +114,13 @@ def test_writing_one_takes_one_trace(
     assert not out.exists()
 
 
-def test_arithmetic_has_no_nodes_to_tell_of(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_state_trace_flag_refuses_a_trace_without_nodes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     trace = write(tmp_path, ARITHMETIC)
     assert main(["replay", str(trace), "--state-trace", str(tmp_path / "run.ndjson")]) == 2
     assert capsys.readouterr().err.startswith(f"{trace}:1: ")
 
 
-def test_a_file_that_cannot_be_written_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unwritable_state_trace_path_exits_2_and_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     out = tmp_path / "nowhere" / "run.ndjson"
     assert main(["replay", str(JOINT_QUORUM), "--state-trace", str(out)]) == 2
     assert f"No such file or directory: '{out}'" in capsys.readouterr().err
@@ -151,7 +153,7 @@ def go(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.long
 @pytest.mark.usefixtures("has_go")
-def test_the_reference_tells_the_same_of_all_traces(capfd: pytest.CaptureFixture[str]) -> None:
+def test_etcd_emits_the_same_state_events_for_every_interaction_trace(capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["compare", "--state-traces", str(OWN_TRACES)]) == 0, capfd.readouterr().out
     files = len(list(OWN_TRACES.glob("interaction/**/*.txt")))
     events, _, said = capfd.readouterr().out.partition(" ")
@@ -161,7 +163,7 @@ def test_the_reference_tells_the_same_of_all_traces(capfd: pytest.CaptureFixture
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_differing_state_event_is_printed_with_file_and_line(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, APPLIED_TWICE)
     assert compare_state_traces([str(path)]) == 1
     place, event, counts = capfd.readouterr().out.splitlines()
@@ -174,7 +176,7 @@ def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.Capt
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_where_the_reference_panics_the_comparison_ends(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_etcd_panic_is_reported_and_ends_the_comparison(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, "add-nodes 1\n----\nok\n\ncampaign 2\n----\nok\n\ncampaign 1\n----\nok\n")
     assert compare_state_traces([str(path)]) == 1
     assert capfd.readouterr().out.splitlines() == [
@@ -185,13 +187,13 @@ def test_where_the_reference_panics_the_comparison_ends(tmp_path: Path, capfd: p
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_what_is_no_trace_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_unparsable_trace_exits_2_with_file_and_line(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, "propose 1 =x\n----\n")
     assert compare_state_traces([str(path)]) == 2
     assert f"{path}:1: cannot parse directive at column 11" in capfd.readouterr().err
 
 
-def test_a_missing_file_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_missing_file_exits_2_and_is_named(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert compare_state_traces([str(tmp_path / "nowhere.txt")]) == 2
     assert "nowhere.txt: there is no such file or folder" in capfd.readouterr().err
 
@@ -204,6 +206,6 @@ def test_without_go_nothing_is_compared(
     assert capfd.readouterr().out.startswith("skipped: comparing with the reference needs Go")
 
 
-def test_outputs_are_not_recorded_along_the_way(capfd: pytest.CaptureFixture[str]) -> None:
+def test_rewrite_flag_is_refused_together_with_state_traces(capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["compare", "--rewrite", "--state-traces", str(JOINT_QUORUM)]) == 2
     assert "--rewrite records outputs" in capfd.readouterr().err

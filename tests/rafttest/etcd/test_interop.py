@@ -65,7 +65,7 @@ def process(request: pytest.FixtureRequest, programs: dict[str, str]) -> Iterato
 
 @pytest.mark.long
 @needs_go
-def test_groups_of_both_break_no_law(process: GoProcess) -> None:
+def test_mixed_pyraft_and_etcd_groups_violate_no_invariant(process: GoProcess) -> None:
     results = [run(process, seed) for seed in range(1, 6)]
     assert [result.broken for result in results] == [""] * 5
     won = {name for result in results for name in result.counts if name.startswith("elections won by")}
@@ -83,7 +83,7 @@ def test_the_same_seed_gives_the_same_run(process: GoProcess, programs: dict[str
 
 @pytest.mark.long
 @needs_go
-def test_another_python_hash_seed_changes_nothing() -> None:
+def test_mixed_runs_do_not_depend_on_the_python_hash_seed() -> None:
     line = [sys.executable, "-m", "rafttest", "mixed", "--library", "v3.7.0", "--runs", "2", "--jobs", "1"]
     root = Path(__file__).parents[3]
     told = [
@@ -101,7 +101,7 @@ def _path() -> dict[str, str]:
 
 @pytest.mark.long
 @needs_go
-def test_a_panic_of_the_other_library_is_told(process: GoProcess) -> None:
+def test_panic_of_an_etcd_node_is_returned_with_its_message(process: GoProcess) -> None:
     node = GoNode(process)
     node.start(1, SETTINGS, START)
     assert "index out of range" in node.append().panic  # there is no such work
@@ -109,7 +109,7 @@ def test_a_panic_of_the_other_library_is_told(process: GoProcess) -> None:
 
 @pytest.mark.long
 @needs_go
-def test_a_program_that_ends_is_an_error_with_its_last_words(process: GoProcess) -> None:
+def test_killed_go_process_raises_an_error_that_names_the_call_or_seed(process: GoProcess) -> None:
     process._process.kill()
     with pytest.raises(GoProcessError, match=r"ended at tick|gone"):
         GoNode(process).tick()
@@ -122,7 +122,7 @@ def test_a_program_that_ends_is_an_error_with_its_last_words(process: GoProcess)
 
 @pytest.mark.long
 @needs_go
-def test_the_command_tells_what_was_reached(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mixed_command_prints_the_number_of_groups_and_failures(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mixed", "--library", "v3.7.0", "--runs", "3", "--jobs", "1"]) == 0
     told = capsys.readouterr().out
     assert "v3.7.0: 3 groups" in told
@@ -131,7 +131,7 @@ def test_the_command_tells_what_was_reached(capsys: pytest.CaptureFixture[str]) 
 
 @pytest.mark.long
 @needs_go
-def test_a_law_that_falls_is_shown_with_the_way_to_see_it_again(
+def test_violation_is_printed_with_the_command_that_reproduces_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, programs: dict[str, str]
 ) -> None:
     with GoProcess(programs["v3.7.0"], "v3.7.0") as process:
@@ -146,7 +146,7 @@ def test_a_law_that_falls_is_shown_with_the_way_to_see_it_again(
 
 @pytest.mark.long
 @needs_go
-def test_groups_that_miss_what_they_should_see_fail(
+def test_mixed_command_exits_1_if_many_runs_miss_a_coverage_point(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, programs: dict[str, str]
 ) -> None:
     with GoProcess(programs["v3.7.0"], "v3.7.0") as process:
@@ -157,7 +157,7 @@ def test_groups_that_miss_what_they_should_see_fail(
     assert "v3.7.0: not reached: " in capsys.readouterr().out
 
 
-def test_coverage_names_what_one_library_has_not_done() -> None:
+def test_unreached_coverage_points_are_listed_per_library() -> None:
     missing = unseen({"elections won by pyraft": 3}, ("pyraft", "the other"))
     assert "elections won by pyraft" not in missing
     assert {"elections won by the other", "MsgSnap to pyraft from the other"} <= {*missing}
@@ -181,7 +181,7 @@ class _InThisProcess:
         pass
 
 
-def test_without_go_it_is_skipped_with_a_line(
+def test_mixed_command_is_skipped_with_a_message_without_go(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutil, "which", lambda _: None)
@@ -189,7 +189,9 @@ def test_without_go_it_is_skipped_with_a_line(
     assert capsys.readouterr().out.startswith("skipped: a mixed group needs Go")
 
 
-def test_without_its_program_it_is_skipped(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_build_without_the_go_sources_raises_no_reference_error(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(shutil, "which", lambda _: "go")
     monkeypatch.setattr(go_process, "SOURCES", tmp_path)
     with pytest.raises(NoReferenceError, match="only a source checkout has"):
@@ -205,7 +207,7 @@ def three() -> Group:
     return made
 
 
-def test_a_group_without_faults_comes_to_rest() -> None:
+def test_group_without_faults_converges_and_answers_a_read_on_every_node() -> None:
     made = three()
     come_to_rest(made)
     assert {record.applied for record in made.checker.records.values()} == {made.checker.highest}
@@ -213,7 +215,7 @@ def test_a_group_without_faults_comes_to_rest() -> None:
 
 
 @pytest.mark.parametrize("what", ["write", "read_at", "deliver"])
-def test_a_group_that_does_not_write_read_or_hear_breaks_the_law_of_liveness(
+def test_group_that_drops_writes_reads_or_messages_violates_liveness(
     what: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = three()
@@ -223,7 +225,7 @@ def test_a_group_that_does_not_write_read_or_hear_breaks_the_law_of_liveness(
     assert caught.value.invariant == "liveness"
 
 
-def test_an_error_of_this_library_breaks_the_law_of_health_and_names_the_event(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_a_pyraft_node_is_a_violation_that_names_the_event(monkeypatch: pytest.MonkeyPatch) -> None:
     made = three()
 
     def dies() -> Answer:
@@ -389,13 +391,15 @@ def a_panic(made: Checker) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else value,
 )
-def test_a_history_that_breaks_a_law_is_seen(law: str, history: Callable[[Checker], None]) -> None:
+def test_checker_reports_each_invalid_history_under_the_expected_invariant(
+    law: str, history: Callable[[Checker], None]
+) -> None:
     with pytest.raises(ViolationError) as caught:
         history(checker())
     assert caught.value.invariant == law
 
 
-def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:
+def test_checker_allows_an_old_leader_to_lack_entries_committed_in_a_later_term() -> None:
     """Node 2 was elected before the commit in term 3, and writes its first entry late."""
     made = checker()
     made.check(2, Answer(term=2, role=LEADER))
@@ -404,7 +408,7 @@ def test_a_leader_without_what_was_committed_later_breaks_no_law() -> None:
 
 
 @pytest.mark.parametrize("error", ["", "dropped: NO_LEADER", "peer not found: ...", "raft proposal dropped"])
-def test_what_a_healthy_group_shows_breaks_none(error: str) -> None:
+def test_checker_accepts_a_valid_history_with_ordinary_raft_errors(error: str) -> None:
     made = checker()
     made.check(1, Answer(error=error, role=LEADER, term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
     made.asks(1, b"r")

@@ -136,7 +136,7 @@ def test_a_go_leader_confirms_reads_through_a_follower_of_this_library(process: 
         assert group.reads.pop() == (reader, 3, context)
 
 
-def test_a_longer_context_of_raft_3_6_costs_its_leader_the_followers_of_this_library(older: GoProcess) -> None:
+def test_etcd_3_6_leader_loses_its_pyraft_followers_with_a_read_context_over_256_bytes(older: GoProcess) -> None:
     group = Three(older, "gpg")
     group.away = {3}
     group.elect(1)
@@ -151,7 +151,7 @@ def test_a_longer_context_of_raft_3_6_costs_its_leader_the_followers_of_this_lib
     assert caught.value.reason is InvalidReason.BAD_CONTEXT
 
 
-def test_a_longer_context_passes_where_the_other_library_is_asked_and_has_enough_followers(older: GoProcess) -> None:
+def test_read_context_over_256_bytes_works_with_a_quorum_of_etcd_3_6_nodes(older: GoProcess) -> None:
     group = Three(older, "ggp")
     group.elect(1)
     group.take(1, group.nodes[1].read(bytes(257)))
@@ -162,7 +162,9 @@ def test_a_longer_context_passes_where_the_other_library_is_asked_and_has_enough
 
 
 @pytest.mark.parametrize("length", [0, 257])
-def test_a_leader_of_this_library_refuses_such_a_read_of_a_go_follower(process: GoProcess, length: int) -> None:
+def test_pyraft_leader_refuses_an_etcd_followers_read_with_an_empty_or_oversized_context(
+    process: GoProcess, length: int
+) -> None:
     group = Three(process, "pgg")
     group.elect(1)
     group.take(2, group.nodes[2].read(bytes(length)))
@@ -172,7 +174,7 @@ def test_a_leader_of_this_library_refuses_such_a_read_of_a_go_follower(process: 
 
 
 @pytest.mark.parametrize("libraries", ["gpg", "ggg"])
-def test_an_empty_context_is_answered_by_raft_3_7_and_never_by_raft_3_6(process: GoProcess, libraries: str) -> None:
+def test_read_with_an_empty_context_is_answered_by_etcd_3_7_but_not_by_3_6(process: GoProcess, libraries: str) -> None:
     group = Three(process, libraries)
     group.elect(1)
     group.take(1, group.nodes[1].read(b""))
@@ -185,7 +187,9 @@ def test_an_empty_context_is_answered_by_raft_3_7_and_never_by_raft_3_6(process:
 
 
 @pytest.mark.parametrize("libraries", ["ppg", "ggp"])
-def test_a_node_that_alone_lacks_the_guards_cannot_come_back(process: GoProcess, libraries: str) -> None:
+def test_only_node_without_pre_vote_and_check_quorum_cannot_rejoin_after_a_partition(
+    process: GoProcess, libraries: str
+) -> None:
     """Node 3 has raised its term and ignores the leader. The other nodes deny it votes while the leader is alive."""
     group = Three(process, libraries, {3: UNGUARDED})
     group.elect(1)
@@ -202,7 +206,7 @@ def test_a_node_that_alone_lacks_the_guards_cannot_come_back(process: GoProcess,
 
 
 @pytest.mark.parametrize("libraries", ["ppg", "ggp", "gpg", "pgp"])
-def test_with_the_guards_on_every_member_a_node_comes_back_and_disturbs_nobody(
+def test_node_rejoins_without_an_election_if_all_use_pre_vote_and_check_quorum(
     process: GoProcess, libraries: str
 ) -> None:
     group = Three(process, libraries)
@@ -217,7 +221,7 @@ def test_with_the_guards_on_every_member_a_node_comes_back_and_disturbs_nobody(
 
 
 @pytest.mark.parametrize("libraries", ["ppg", "ggp"])
-def test_a_leader_without_check_quorum_leads_on_where_others_have_elected_another(
+def test_partitioned_leader_without_check_quorum_stays_leader_after_a_new_election(
     process: GoProcess, libraries: str
 ) -> None:
     group = Three(process, libraries, {1: UNGUARDED})
@@ -251,14 +255,14 @@ def votes_elsewhere(group: Three) -> None:
     group.settle()
 
 
-def test_a_lease_holds_while_nodes_of_the_other_library_remember(process: GoProcess) -> None:
+def test_etcd_followers_elect_no_new_leader_during_a_lease(process: GoProcess) -> None:
     group = with_leases(process)
     votes_elsewhere(group)
     assert group.shown[2].role != LEADER
     assert group.reads == [(1, 3, b"r")]
 
 
-def test_a_restart_of_the_other_library_forgets_a_promise_and_a_lease_read_is_stale(process: GoProcess) -> None:
+def test_restart_of_etcd_followers_during_a_lease_allows_a_stale_read(process: GoProcess) -> None:
     group = with_leases(process)
     for id in (2, 3):
         group.take(id, group.nodes[id].restart())
@@ -283,7 +287,7 @@ def test_a_message_of_a_node_with_an_id_from_2_63_on_does_not_decode(process: Go
         decode_message(answer)
 
 
-def test_a_go_leader_takes_an_impossible_change_and_dies_of_it(process: GoProcess) -> None:
+def test_etcd_leader_accepts_the_removal_of_all_voters_and_panics(process: GoProcess) -> None:
     group = Three(process, "gpp")
     group.elect(1)
     change = encode_conf_change_v2(ConfChangeV2(parse_changes("r1 r2 r3")))
@@ -292,7 +296,7 @@ def test_a_go_leader_takes_an_impossible_change_and_dies_of_it(process: GoProces
     assert "removed all voters" in group.died[1]
 
 
-def test_a_leader_of_this_library_refuses_it(process: GoProcess) -> None:
+def test_pyraft_leader_refuses_the_removal_of_all_voters_and_keeps_committing(process: GoProcess) -> None:
     group = Three(process, "pgg")
     group.elect(1)
     change = encode_conf_change_v2(ConfChangeV2(parse_changes("r1 r2 r3")))
@@ -308,7 +312,7 @@ def test_a_leader_of_this_library_refuses_it(process: GoProcess) -> None:
 
 
 @pytest.mark.parametrize("libraries", ["pgg", "gpp"])
-def test_a_removed_leader_that_leads_on_answers_no_forwarded_reads(process: GoProcess, libraries: str) -> None:
+def test_follower_refuses_the_read_response_of_a_removed_leader(process: GoProcess, libraries: str) -> None:
     """Both libraries refuse responses from a non-member, which is why `step_down_on_removal` should be on."""
     group = Three(process, libraries, dict.fromkeys((1, 2, 3), replace(SETTINGS, step_down_on_removal=False)))
     group.elect(1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rafttest.host_sim.checker.feature_pairs import PAIRS, Meetings, matrix
 
 
-def test_two_kinds_meet_in_one_group_at_about_the_same_time() -> None:
+def test_features_count_as_a_pair_only_in_the_same_group_at_about_the_same_time() -> None:
     meetings = Meetings()
     meetings.note("drain", "a", 1.0)
     meetings.note("crash", "a", 1.3)
@@ -14,7 +14,7 @@ def test_two_kinds_meet_in_one_group_at_about_the_same_time() -> None:
     assert meetings.pairs() == {"crash met drain"}
 
 
-def test_the_report_names_the_pairs_that_have_not_met() -> None:
+def test_report_names_the_feature_pairs_that_never_occurred_together() -> None:
     lines = list(matrix(dict.fromkeys(PAIRS - {"crash met drain", "lease reads met rest"}, 7)))
     assert lines[4].split() == ["3", "transfer", "7", "7"]
     assert lines[-2:] == [

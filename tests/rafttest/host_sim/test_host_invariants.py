@@ -210,13 +210,13 @@ WRITTEN = {
 
 
 @pytest.mark.parametrize(("tell", "law"), WRITTEN.items(), ids=lambda one: getattr(one, "__name__", one))
-def test_a_history_breaks_a_law(tell: Callable[[Report], None], law: str) -> None:
+def test_invalid_history_violates_exactly_the_expected_invariant(tell: Callable[[Report], None], law: str) -> None:
     broken: list[str] = []
     tell(lambda name, _: broken.append(name))
     assert broken == [law]
 
 
-def test_members_that_had_changed_by_the_index_of_a_snapshot_are_not_its_members() -> None:
+def test_snapshot_whose_membership_is_outdated_at_its_index_is_detected() -> None:
     history, old = MembersHistory(), Members(version=3)
     history.note(3, old)
     history.note(20, Members(version=4))  # from a snapshot
@@ -508,7 +508,7 @@ WRONG = {
 
 @pytest.mark.long
 @pytest.mark.parametrize(("plant", "law"), WRONG.items(), ids=lambda one: getattr(one, "__name__", one))
-def test_a_wrong_host_or_application_breaks_a_law(
+def test_planted_host_or_application_bug_violates_the_expected_invariant(
     plant: Callable[[pytest.MonkeyPatch], tuple[Application, Options]], law: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     application, options = plant(monkeypatch)
@@ -519,10 +519,10 @@ def test_a_wrong_host_or_application_breaks_a_law(
 
 
 @pytest.mark.slow
-def test_nothing_is_wrong_where_nothing_goes_wrong() -> None:
+def test_runs_without_a_planted_bug_violate_no_invariant() -> None:
     assert run(1, options=CALM).violation is None
     assert run(1, options=IN_PROPORTION).violation is None
 
 
-def test_each_law_is_broken_by_something() -> None:
+def test_every_invariant_has_a_test_case_that_violates_it() -> None:
     assert {*WRITTEN.values(), *WRONG.values()} == LAWS.keys()

@@ -38,18 +38,18 @@ def results() -> list[HostResult]:
 
 
 @pytest.mark.slow
-def test_nothing_is_violated(results: list[HostResult]) -> None:
+def test_sample_seeds_violate_no_invariant(results: list[HostResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reached", ["crashes", "elections", "requests acknowledged", "reads checked"])
-def test_every_seed_is_worth_its_time(results: list[HostResult], reached: str) -> None:
+def test_seeds_average_at_least_two_crashes_elections_writes_and_reads(results: list[HostResult], reached: str) -> None:
     assert sum(result.counts.get(reached, 0) for result in results) >= 2 * len(results)
 
 
 @pytest.mark.slow
-def test_processes_die_while_they_make_snapshots() -> None:
+def test_some_seed_crashes_a_process_while_it_makes_a_snapshot() -> None:
     seeds = [seed for seed in range(1, 100) if "interrupt" in draw(seed).faults]
     assert any("crashes while a snapshot was made" in run(seed).counts for seed in seeds)
 
@@ -64,7 +64,7 @@ def test_processes_die_while_they_make_snapshots() -> None:
         ("absence", "snapshots installed"),
     ],
 )
-def test_a_fault_of_a_group_leads_to_its_rare_state(fault: str, reached: str) -> None:
+def test_targeted_fault_reaches_its_coverage_point_without_a_violation(fault: str, reached: str) -> None:
     options = replace(draw(11), founders=3, seconds=4.0, latency=0.002, clients=0, faults={fault: 0.3, "leases": 1.0})
     for seed in range(1, 6):
         result = run(seed, options=replace(options, seed=seed))
@@ -83,7 +83,7 @@ def test_a_client_is_served_while_the_apply_of_the_leader_is_stuck() -> None:
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_seed_is_one_history_in_every_process() -> None:
+def test_seed_gives_the_same_trace_hash_in_every_process() -> None:
     def hashes(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         command = [sys.executable, "-c", PRINT_HASHES]
@@ -92,7 +92,7 @@ def test_a_seed_is_one_history_in_every_process() -> None:
     assert hashes("1") == hashes("2") == f"{[simulate(one).trace_hash for one in HASHED]}\n"
 
 
-def test_every_fault_is_drawn_and_left_out_by_some_seed() -> None:
+def test_every_fault_is_enabled_in_some_seeds_and_disabled_in_others() -> None:
     drawn = [draw(seed) for seed in range(100)]
     for name in FAULTS:
         assert {name in options.faults for options in drawn} == {True, False}
@@ -100,11 +100,11 @@ def test_every_fault_is_drawn_and_left_out_by_some_seed() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("case", HOST_CORPUS, ids=lambda case: case.run.arguments())
-def test_what_once_failed_does_not_fail_again(case: HostCase) -> None:
+def test_regression_seeds_violate_no_invariant(case: HostCase) -> None:
     assert simulate(case.run).violation is None
 
 
-def test_every_coverage_point_is_counted_somewhere() -> None:
+def test_every_coverage_point_appears_in_the_simulator_source() -> None:
     folders = [Path(package.__file__).parent for package in (hosts, virtual)]
     sources = [path for folder in folders for path in folder.rglob("*.py") if path.stem != "coverage_points"]
     text = "".join(path.read_text() for path in sources)
@@ -116,7 +116,9 @@ def test_every_coverage_point_is_counted_somewhere() -> None:
 
 
 @pytest.mark.slow
-def test_the_command_counts_and_goes_on_after_its_results(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_sim_host_stores_results_and_resumes_from_a_truncated_results_file(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "results.jsonl"
     arguments = ["sim-host", "--until", "20", "--results", str(file)]
     assert main([*arguments, "--runs", "2"]) == 0
@@ -189,14 +191,14 @@ def test_an_application_with_an_async_apply_is_refused(capsys: pytest.CaptureFix
     assert "argument --machine: _LedgerMachine.apply" in capsys.readouterr().err
 
 
-def test_what_is_left_out_does_not_happen() -> None:
+def test_leave_out_removes_faults_from_the_options_and_adds_the_without_flag() -> None:
     one = SeededRun(3, until=30).leave_out(["crash", "cut"])
     assert one.options().seconds == 3.0
     assert {"crash", "cut"} & one.options().faults.keys() == set()
     assert one.arguments() == "--seed 3 --without crash,cut --until 30"
 
 
-def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shrinking_keeps_only_the_faults_and_duration_that_a_failure_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     """The fake simulator fails only if crashes are enabled and the run lasts at least two seconds."""
 
     def pretend(one: SeededRun) -> object:
@@ -219,7 +221,7 @@ def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_the_viewer_shows_a_seed_and_does_not_touch_it() -> None:
+def test_timeline_of_a_seed_shows_its_events_without_changing_its_trace_hash() -> None:
     timeline, result = timeline_of_host_seed(SeededRun(3, until=30))
     assert result.trace_hash == simulate(SeededRun(3, until=30)).trace_hash
     assert timeline.nodes[: result.options.founders] == list(range(1, result.options.founders + 1))

@@ -35,7 +35,7 @@ SLOW_LINKS = Plan(bytes_per_second=dict.fromkeys(ALL, 200_000), rounds=1, reques
         pytest.param(Plan(apply_seconds={2: 0.6}, rounds=1), 0, "the state machine is slow", id="long requests"),
     ],
 )
-def test_what_is_slow_causes_no_election_and_no_copies(plan, terms, said, caplog) -> None:
+def test_slow_components_cause_no_needless_elections_or_duplicate_log_entries(plan, terms, said, caplog) -> None:
     outcome = run_plan(plan)
     assert outcome.violation is None
     assert outcome.terms == terms
@@ -45,13 +45,13 @@ def test_what_is_slow_causes_no_election_and_no_copies(plan, terms, said, caplog
 
 
 @pytest.mark.slow
-def test_the_law_notices_copies(monkeypatch) -> None:
+def test_simulator_detects_retries_that_flood_the_log_with_duplicates(monkeypatch) -> None:
     monkeypatch.setattr(retries.Retries, "on_ticks", lambda self, *_: self._send_again())
     assert run_plan(SLOW_DISKS).violation.law == "H21"
 
 
 @pytest.mark.long
-def test_the_law_notices_a_leader_that_always_gives_way(monkeypatch) -> None:
+def test_simulator_detects_endless_leadership_transfers_on_slow_disks(monkeypatch) -> None:
     def give_way(self, *_):
         replica = self._replica
         if replica.leads and replica.log.ticks_under_way >= 5:
@@ -62,7 +62,7 @@ def test_the_law_notices_a_leader_that_always_gives_way(monkeypatch) -> None:
 
 
 @pytest.mark.long
-def test_the_law_notices_an_election_that_never_ends(monkeypatch) -> None:
+def test_simulator_detects_an_election_that_never_ends_on_slow_disks(monkeypatch) -> None:
     monkeypatch.setattr(election_clock.ElectionClock, "pass_on", lambda self, ticks, _: ticks)
     monkeypatch.setattr(run, "_WAIT_SECONDS", 60.0)
     assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True)).violation.law == "H22"
@@ -77,7 +77,7 @@ def test_a_slow_seed_gives_the_same_run_each_time() -> None:
     assert first.trace_hash == second.trace_hash
 
 
-def test_other_slow_seeds_have_faults_and_more_that_is_slow() -> None:
+def test_slow_flag_adds_faults_to_the_ordinary_faults_of_a_seed() -> None:
     plain, slow = SeededRun(18).options(), SeededRun(18, is_slow=True).options()
     assert plain.faults.keys() < slow.faults.keys()
     assert not SeededRun(18, is_slow=True).is_only_slow

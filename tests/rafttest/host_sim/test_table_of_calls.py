@@ -57,20 +57,20 @@ def listed():
     return found | {(OPTIONS[part].__name__, name) for part, named in VALUES.items() for name in ("", *named)}
 
 
-def test_each_public_call_parameter_and_option_has_a_row_or_a_reason():
+def test_every_public_call_parameter_and_option_is_simulated_or_explicitly_exempt():
     """Add a missing name to ROWS or REASONS in rafttest/host_sim/calls/table.py, or to VALUES in settings.py."""
     missing = sorted(public() - listed())
     assert not missing, str(missing)
 
 
-def test_the_table_names_nothing_that_is_gone():
+def test_table_lists_no_call_or_parameter_that_the_api_lacks():
     has_signature = {name for name, parameter in public() if parameter}
     gone = {one for one in listed() - public() if one[0] in has_signature or not one[1]}
     assert sorted(gone - {("ClientServer.served", "")}) == []  # compiled, it is no property
 
 
 @pytest.mark.slow
-def test_every_value_of_every_option_is_accepted_and_drawn():
+def test_random_settings_cover_every_listed_value_of_every_option():
     choose = Choices.of(Random(1))
     drawn = [draw_settings(choose, Settings()) for _ in range(1500)]
     for part, named in VALUES.items():
@@ -80,7 +80,7 @@ def test_every_value_of_every_option_is_accepted_and_drawn():
             assert {2**62 if one == math.inf and one not in seen else one for one in given} <= seen, name
 
 
-def test_an_empty_tape_makes_the_plainest_choices():
+def test_choices_without_recorded_draws_give_first_options_and_default_settings():
     choose = Choices.from_tape([])
     assert (choose.pick("abc"), choose.chance(0.9), choose.rarely(1, 2), choose.some("abc", 2)) == (
         "a",

@@ -45,7 +45,7 @@ def test_replicas_restart_after_each_kind_of_snapshot():
     check_reached((simulate(ReplicasRun(seed, ("careless",), 100)) for seed in SEEDS), reload_points("files"))
 
 
-def test_the_real_values_are_back_after_a_run_that_raises():
+def test_lowered_thresholds_are_restored_after_an_exception():
     values = draw_thresholds(8)
 
     def current():
@@ -59,7 +59,7 @@ def test_the_real_values_are_back_after_a_run_that_raises():
 
 
 @pytest.mark.checkout
-def test_compiled_code_sees_each_small_value():
+def test_thresholds_in_compiled_modules_are_not_declared_final():
     """The compiler puts the value of a `Final` constant into the code, so the builds would have different histories."""
     compiled = set(runpy.run_path(str(ROOT / "setup.py"))["HOST_MODULES"])
     for one in THRESHOLDS:

@@ -73,20 +73,20 @@ def test_a_wrong_snapshot_is_found_even_without_a_digest(machine, seed):
 
 
 @pytest.mark.parametrize("machine", [WithDigest, EncodesAView])
-def test_a_right_machine_passes_and_all_is_compared(machine):
+def test_correct_state_machine_passes_with_nothing_listed_as_unchecked(machine):
     result = run(1, application=Bank(machine))
     assert (result.violation, result.unchecked) == (None, [])
     assert result.counts["snapshots that were encoded late"]
 
 
 @pytest.mark.parametrize(("machine", "named"), [(Account, "digest()"), (AlsoInstallsFiles, "install_files()")])
-def test_what_was_not_compared_is_listed(machine, named):
+def test_missing_digest_or_untried_install_files_is_listed_as_unchecked(machine, named):
     result = run(1, application=Bank(machine))
     assert result
     assert [named in sentence for sentence in result.unchecked] == [True]
 
 
-def test_a_skipped_replay_is_listed():
+def test_replay_check_skipped_for_a_local_class_is_listed_as_unchecked():
     class Local(Bank):
         pass
 
@@ -94,13 +94,13 @@ def test_a_skipped_replay_is_listed():
     assert "top of a file" in sentence
 
 
-def test_a_search_that_gives_up_is_listed(monkeypatch):
+def test_linearizability_search_over_budget_is_listed_as_unchecked(monkeypatch):
     monkeypatch.setattr(Ledger, "budget", 1)
     (sentence,) = run(1).unchecked
     assert "no verdict" in sentence
 
 
-def test_the_command_lists_it_too_and_remembers_it(tmp_path, capsys):
+def test_sim_host_prints_skipped_checks_for_new_and_stored_results(tmp_path, capsys):
     line = ["sim-host", "--machine", f"{__name__}:Bank", "--runs", "2", "--until", "20"]
     line += ["--results", str(tmp_path / "seeds.jsonl")]
     for _ in range(2):
@@ -109,7 +109,7 @@ def test_the_command_lists_it_too_and_remembers_it(tmp_path, capsys):
 
 
 @pytest.mark.parametrize("command", ["sim", "sim-host"])
-def test_a_terminal_gets_the_counters_only_on_request(command, capsys, monkeypatch):
+def test_counters_are_printed_to_a_terminal_only_with_the_counts_flag(command, capsys, monkeypatch):
     def lines(*more):
         assert main([command, "--seed", "1", "--until", "20", *more]) == 0
         return capsys.readouterr().out.splitlines()[:-1]

@@ -39,7 +39,7 @@ def run_calmly(program, seconds=8):
     return run(1, program=program, seconds=seconds, without=list(FAULT_SHARES), pages=None)
 
 
-def test_result_for_a_cancelled_future_is_found_only_on_request():
+def test_set_result_on_a_cancelled_future_is_detected_only_with_cancels_calls():
     program = Careless()
     assert run_calmly(program)
     program.cancels_calls = True
@@ -48,11 +48,11 @@ def test_result_for_a_cancelled_future_is_found_only_on_request():
     assert "call was cancelled" in detail
 
 
-def test_cancelled_call_may_take_effect():
+def test_correct_program_passes_when_clients_cancel_some_calls():
     result = run_calmly(Careful(), seconds=15)
     assert result, str(result)
     assert 0 < result.counts["calls cancelled"] < result.counts["calls answered"] / 10
 
 
-def test_run_without_a_time_of_faults_is_unchanged():
+def test_cancels_calls_does_not_change_a_run_without_a_fault_phase():
     assert run_calmly(Careful(), seconds=0).trace_hash == run_calmly(Tutorial(), seconds=0).trace_hash

@@ -55,7 +55,7 @@ def events_of(path):
     return data, [(data["strings"][kind], node, data["strings"][text]) for kind, _, node, text, *_ in data["events"]]
 
 
-def test_a_failure_has_a_command_that_repeats_it_and_a_page_at_its_cause(tmp_path, monkeypatch):
+def test_failure_comes_with_a_reproducing_command_and_an_html_timeline_of_its_cause(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     sentence, again, page = run(1, program=ReadsLocally(), seconds=6).violation.detail.split("\n  ")
     node, call = map(int, re.match(r"Node (\d) answers call (\d+)", sentence).groups())
@@ -73,7 +73,7 @@ def test_a_failure_has_a_command_that_repeats_it_and_a_page_at_its_cause(tmp_pat
     assert f"page: {tmp_path}/ReadsLocally-seed-1.html\n" in done.stdout
 
 
-def test_the_summary_lists_what_was_not_checked(capsys):
+def test_summary_lists_skipped_checks(capsys):
     assert main(["sim-loop", "loop_programs:TutorialMain", "--runs", "2", "--jobs", "2", "--until", "10"]) == 0
     assert "unchecked in 2 of 2 seeds: The nodes' states were not compared" in capsys.readouterr().out
 
@@ -86,7 +86,7 @@ def test_the_summary_lists_what_was_not_checked(capsys):
         (FailsWithAHashSeed, 0, "unchecked: No second hash seed was tried, because a new process could not"),
     ],
 )
-def test_second_hash_seed_blames_only_what_depends_on_it(program, code, words, capsys, monkeypatch):
+def test_second_hash_seed_reports_a_violation_only_for_hash_dependent_state(program, code, words, capsys, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     arguments = ["--seed=1", "--seconds=0", "--without=last-lag,last-member,last-blackout"]
     assert main(["sim-loop", f"{__name__}:{program.__name__}", *arguments]) == code

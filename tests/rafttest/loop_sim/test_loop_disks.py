@@ -26,7 +26,7 @@ def run_blackout(program):
 
 
 @pytest.mark.parametrize("can_rename", [True, False])
-def test_dead_disks_do_not_pile_up(can_rename, monkeypatch):
+def test_disk_copies_of_killed_nodes_do_not_accumulate(can_rename, monkeypatch):
     rename, copies = Path.rename, []
 
     def rename_unless_in_use(old, new):
@@ -112,7 +112,7 @@ def test_program_without_a_snapshot_for_a_new_member_is_told_to_make_one():
     assert "make a snapshot after each change of members" in result.violation.detail
 
 
-def test_later_aimed_fault_leaves_an_earlier_one_in_place(monkeypatch):
+def test_scheduling_a_torn_write_keeps_an_already_scheduled_crash(monkeypatch):
     tear_next_write = AimedFaults.tear_next_write
 
     def aim_crashes_and_tears(aimed):

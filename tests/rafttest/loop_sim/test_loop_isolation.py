@@ -38,7 +38,7 @@ HERE = Path(__file__).parent
 
 
 @pytest.mark.parametrize("program", [pytest.param(Tutorial, marks=pytest.mark.extended), OwnIo])
-def test_a_seed_is_one_history_in_every_process_and_build(program):
+def test_seed_gives_the_same_trace_hash_in_another_process_and_build(program):
     trace_hash = run(2, program=program(), seconds=4).trace_hash
     assert run(3, program=program(), seconds=4).trace_hash != trace_hash
     line = [*INTERPRETED_PYTHON, "rafttest", "sim-loop", f"loop_programs:{program.__name__}", "--seed=2", "--seconds=4"]
@@ -80,13 +80,13 @@ def interrupt():
 
 
 @pytest.mark.parametrize("action", [meddle, lambda: 1 / 0, lambda: os._exit(3), lambda: time.sleep(1)])
-def test_the_interpreter_is_as_it_was(action):
+def test_global_interpreter_state_is_restored_after_passing_and_failing_runs(action):
     before = interpreter()
     assert bool(run(1, program=doing(action), seconds=1, without=["last-lag"], pages=None)) == (action is meddle)
     assert interpreter() == before
 
 
-def test_the_interpreter_is_as_it_was_after_an_interrupt():
+def test_global_interpreter_state_is_restored_after_keyboard_interrupt():
     before = interpreter()
     with pytest.raises(KeyboardInterrupt):
         run(1, program=doing(lambda: asyncio.get_running_loop().call_later(2, interrupt)))
@@ -131,7 +131,7 @@ def test_a_killed_process_runs_its_finally_blocks_only_on_discarded_files(tmp_pa
         (lambda: SqliteStorage("../other.db"), "keeps its log in"),
     ],
 )
-def test_what_cannot_be_simulated_is_refused_even_if_the_program_catches_errors(action, said):
+def test_unsupported_call_is_reported_even_if_the_program_catches_exceptions(action, said):
     def ignoring_errors():
         try:
             return action()
@@ -146,7 +146,7 @@ def test_what_cannot_be_simulated_is_refused_even_if_the_program_catches_errors(
     )
 
 
-def test_a_job_may_sleep_and_call_the_loop_and_a_node_sees_only_its_own_tasks():
+def test_executor_job_may_sleep_and_call_the_loop_and_all_tasks_hides_simulator_tasks():
     async def use_thread():
         loop, called = asyncio.get_running_loop(), asyncio.Event()
         begin = time.monotonic()
@@ -159,14 +159,14 @@ def test_a_job_may_sleep_and_call_the_loop_and_a_node_sees_only_its_own_tasks():
     assert result, str(result)
 
 
-def test_a_failure_that_does_not_repeat_says_so(tmp_path):
+def test_failure_that_does_not_reproduce_is_reported_as_nondeterministic(tmp_path):
     starts = count()
     violation = run(1, program=doing(lambda: 1 / next(starts)), seconds=1, pages=tmp_path).violation
     assert "a second run of this seed went differently" in violation.detail
     assert list(tmp_path.iterdir()) == []
 
 
-def test_each_seam_is_used(monkeypatch, tmp_path):
+def test_every_simulator_wrapper_around_a_pyraft_function_is_called(monkeypatch, tmp_path):
     """A wrapper that pyraft no longer calls would silently disable one of the simulator's checks."""
     used = set()
 
@@ -198,7 +198,7 @@ def test_bad_arguments_are_refused(arguments, error):
         run(1, **{"program": Tutorial(), **arguments})
 
 
-def test_it_does_not_run_inside_an_event_loop():
+def test_run_inside_a_running_event_loop_raises_runtime_error():
     async def main():
         run(1, program=Tutorial())
 

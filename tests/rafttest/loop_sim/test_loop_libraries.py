@@ -85,7 +85,7 @@ class Web(Tutorial):
         return self.replicas[place.id].state
 
 
-def test_uvicorn_fastapi_and_httpx_pass_and_repeat_in_another_process():
+def test_program_with_uvicorn_fastapi_and_httpx_passes_and_is_deterministic():
     result = run(2, program=Web(), seconds=6, without=["last-lag"], pages=None)
     assert result, str(result)
     assert result.unchecked == []
@@ -100,7 +100,7 @@ def test_uvicorn_fastapi_and_httpx_pass_and_repeat_in_another_process():
     assert f"trace {result.trace_hash}\n" in subprocess.check_output(line, env=environment, text=True)
 
 
-def test_plain_def_handler_is_refused_at_its_line():
+def test_synchronous_fastapi_handler_is_reported_as_unsupported_with_its_line():
     class Plain(Web):
         async def execute(self, place, line):
             async with self.client(place) as client:

@@ -93,7 +93,7 @@ def test_import_during_a_run_changes_neither_the_run_nor_the_module(tmp_path, mo
     assert (module.monotonic, module.Task, module.START) == (time.monotonic, asyncio.Task, 1000)
 
 
-def test_stand_ins_pass_for_the_real_things():
+def test_patched_stdlib_objects_still_work_with_pickle_and_isinstance():
     before = queue.SimpleQueue()
 
     def use():
@@ -104,7 +104,7 @@ def test_stand_ins_pass_for_the_real_things():
     assert result, str(result)
 
 
-def test_configuration_of_logging_ends_with_the_run():
+def test_logging_configuration_made_in_a_run_is_undone_afterwards():
     logger = logging.getLogger("configured")
 
     def configure():
@@ -130,7 +130,7 @@ async def exit_in_task():
         lambda: os.kill(os.getpid(), signal.SIGINT),
     ],
 )
-def test_clean_exit_ends_one_process(end):
+def test_clean_exit_stops_only_the_calling_simulated_process(end):
     class Exiting(TutorialMain):
         def start(self, place):
             if place.is_first_start and place.id == 2:
@@ -150,7 +150,7 @@ def test_exit_with_an_error_status_is_a_violation():
 @pytest.mark.parametrize(
     "wait", [lambda: time.sleep(0), lambda: queue.SimpleQueue().get(timeout=1), lambda: queue.SimpleQueue().get()]
 )
-def test_loop_in_a_job_is_refused_with_the_way_out(wait):
+def test_endless_loop_in_an_executor_job_is_refused_with_advice(wait):
     def loop():
         while True:
             with suppress(queue.Empty):
@@ -193,7 +193,7 @@ def test_task_with_an_empty_context_dies_with_its_process(spawn):
 
 
 @pytest.mark.parametrize("chains", [False, True])
-def test_exception_that_an_own_handler_takes_is_listed_unless_it_is_passed_on(chains):
+def test_exception_is_a_violation_only_if_a_custom_handler_passes_it_to_the_default(chains):
     def install_and_fail():
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: chains and loop.default_exception_handler(context))
@@ -227,7 +227,7 @@ class Revisioned(dict):
 
 
 @pytest.mark.parametrize("differs", [False, True])
-def test_attribute_of_a_collection_is_listed_if_the_nodes_differ_in_it(differs):
+def test_collection_attribute_that_differs_between_nodes_is_listed_as_unchecked(differs):
     program = Tutorial()
     program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id, replica)]
     result = run_briefly(program)
@@ -235,7 +235,7 @@ def test_attribute_of_a_collection_is_listed_if_the_nodes_differ_in_it(differs):
     assert any("Revisioned._revision" in sentence for sentence in result.unchecked) == differs
 
 
-def test_state_in_a_class_variable_gets_a_hint():
+def test_violation_points_out_state_that_nodes_share_through_a_class_variable():
     def apply_entry(replica, entry):
         TUTORIAL.Replica.apply_entry(replica, entry)
         replica.seen.append(entry.index)
@@ -245,7 +245,7 @@ def test_state_in_a_class_variable_gets_a_hint():
     assert "contain the same list. All nodes share" in run_briefly(program).violation.detail
 
 
-def test_failure_is_explained_without_escapes_and_whatever_describe_returns(tmp_path):
+def test_failure_report_has_no_terminal_escapes_and_survives_a_non_string_describe(tmp_path):
     def apply_entry(replica, entry):
         TUTORIAL.Replica.apply_entry(replica, entry)
         if replica.state:
@@ -260,5 +260,5 @@ def test_failure_is_explained_without_escapes_and_whatever_describe_returns(tmp_
     assert list(tmp_path.glob("*.html"))
 
 
-def test_missing_module_is_not_a_violation_of_raft():
+def test_missing_module_is_reported_as_unsupported():
     assert run_briefly(doing(lambda: __import__("not_installed"))).violation.invariant == "unsupported"

@@ -37,13 +37,13 @@ def test_missing_sync_is_found_and_names_its_file():
     assert "unsynced changes of log; --without unsynced" in violation.detail
 
 
-def test_without_unsynced_own_files_survive_and_that_is_listed():
+def test_missing_sync_passes_as_unchecked_when_the_unsynced_fault_is_disabled():
     result = run_last_phases(changed(sync=nothing), without=["unsynced", "last-lag"])
     assert result, str(result)
     assert ["check_crashes" in sentence for sentence in result.unchecked] == [True]
 
 
-def test_log_that_forgets_passes_when_all_kills_are_left_out():
+def test_log_that_loses_everything_on_restart_passes_when_no_fault_restarts_a_node():
     kills = ["crash", "power", "blackout", "stop", "reload", "last-blackout"]
     result = run(1, program=changed(load=lambda _: []), seconds=3, without=kills)
     assert result, str(result)
@@ -72,7 +72,7 @@ def test_acknowledgement_before_the_save_is_found():
     assert first_violation(changed(Streams, save_and_send=send_then_save)).invariant in ("votes", "saved-first")
 
 
-def test_snapshot_that_is_never_reported_is_found():
+def test_missing_report_snapshot_call_is_detected():
     violation = first_violation(changed(Streams, report_snapshot=nothing))
     assert violation.invariant == "progress"
     assert "call report_snapshot" in violation.detail
@@ -87,7 +87,7 @@ def test_field_that_a_codec_drops_is_found(monkeypatch):
     assert first_violation(OwnIo()).invariant == "unchanged-messages"
 
 
-def test_file_that_is_rewritten_in_place_is_found_with_the_moment_of_the_kill():
+def test_log_rewritten_in_place_fails_with_a_report_of_when_the_node_was_killed():
     def rewrite(log, line):
         content = Path("log").read_bytes()
         with open("log", "wb") as file:
@@ -114,14 +114,14 @@ def replacing(syncs_file, syncs_directory):
     return changed(store=store)
 
 
-def test_atomic_replacement_needs_both_syncs():
+def test_atomic_file_replacement_passes_only_if_file_and_directory_are_synced():
     result = run_last_phases(replacing(syncs_file=True, syncs_directory=True), without=["last-lag"])
     assert (bool(result), result.unchecked) == (True, []), str(result)
     for program in (replacing(False, True), replacing(True, False)):
         assert "unsynced changes of" in first_violation(program).detail
 
 
-def test_log_that_is_written_through_is_listed_and_not_blamed():
+def test_log_opened_with_o_dsync_passes_and_is_listed_as_unchecked():
     def store(log, line):
         with open(os.open("log", os.O_WRONLY | os.O_APPEND | os.O_DSYNC), "ab", buffering=0) as file:
             file.write(line + b"\n")

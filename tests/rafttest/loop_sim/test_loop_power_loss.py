@@ -85,7 +85,7 @@ def test_unsynced_write_is_lost_but_its_truncation_is_not(after_power_loss, mode
 
 
 @pytest.mark.parametrize("move", ["rename", "replace", "remove", "unlink"])
-def test_sync_counts_for_a_file_that_has_lost_its_first_name(after_power_loss, move):
+def test_synced_write_survives_after_the_file_is_renamed_or_its_first_link_removed(after_power_loss, move):
     def act(_):
         write("first", "old")
         if move in ("rename", "replace"):
@@ -98,7 +98,7 @@ def test_sync_counts_for_a_file_that_has_lost_its_first_name(after_power_loss, m
     assert after_power_loss(act, read_files) == {"second": "oldnew"}
 
 
-def test_sync_counts_for_each_name_of_a_file_and_for_no_other_file(after_power_loss):
+def test_sync_covers_every_hard_link_of_a_file_and_no_other_file(after_power_loss):
     def act(_):
         write("other", "unsynced", sync=False)
         write("first", "old")
@@ -176,7 +176,7 @@ def test_checkpoint_saves_earlier_commits_unless_syncs_are_off(after_power_loss,
 
 
 @pytest.mark.parametrize(("own", "other", "left"), [("FULL", "OFF", [1]), ("OFF", "FULL", [])])
-def test_commit_is_synced_as_its_own_connection_says(after_power_loss, own, other, left):
+def test_commit_durability_follows_the_synchronous_pragma_of_its_own_connection(after_power_loss, own, other, left):
     def act(stack):
         database = connect(stack, own)
         connect(stack, other)

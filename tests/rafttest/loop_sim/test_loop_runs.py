@@ -81,7 +81,7 @@ class Interrupted(Tutorial):
     [partial, lambda real: wraps(real)(partial(real)), lambda real: SimpleNamespace(func=real)],
     ids=["partial", "decorated partial", "attribute"],
 )
-def test_log_that_syncs_through_a_stored_function_passes_as_unchecked(store):
+def test_log_that_syncs_through_a_stored_fsync_reference_passes_with_a_warning(store):
     holder = store(os.fsync)
     with pytest.warns(UncheckedSyncsWarning, match=r"Seed 1 .* has held os\.fsync") as caught:
         result = run_power_losses(syncing_by(lambda file: holder.func(file.fileno())))
@@ -90,7 +90,7 @@ def test_log_that_syncs_through_a_stored_function_passes_as_unchecked(store):
     assert "has held os.fsync" in result.unchecked[0]
 
 
-def test_missing_sync_is_found_beside_references_that_nobody_calls(monkeypatch):
+def test_missing_sync_is_detected_despite_unused_references_to_fsync(monkeypatch):
     @dataclass
     class Settings:
         sync: object = os.fsync
@@ -108,7 +108,7 @@ def test_missing_sync_is_found_beside_references_that_nobody_calls(monkeypatch):
         assert_missing_sync_is_found()
 
 
-def test_missing_sync_is_found_beside_garbage_that_holds_the_function():
+def test_missing_sync_is_detected_despite_garbage_that_references_fsync():
     garbage = [os.fsync]
     garbage.append(garbage)
     gc.collect()  # Now it is too old for the collection at the end of a run.
@@ -116,13 +116,13 @@ def test_missing_sync_is_found_beside_garbage_that_holds_the_function():
     assert_missing_sync_is_found()
 
 
-def test_missing_sync_is_found_while_the_function_is_mocked():
+def test_missing_sync_is_detected_while_fsync_is_mocked():
     with patch("os.fsync") as mock:
         _kept = [mock]
         assert_missing_sync_is_found()
 
 
-def test_seed_is_not_repeated_without_a_holder():
+def test_failing_seed_runs_only_once_if_no_reference_to_fsync_is_stored():
     first_starts = []
 
     class Counted(Forgets):
@@ -136,14 +136,14 @@ def test_seed_is_not_repeated_without_a_holder():
 
 
 @pytest.mark.filterwarnings("error")
-def test_seed_that_passes_at_once_does_not_warn_beside_a_holder():
+def test_passing_seed_does_not_warn_about_a_stored_fsync_reference():
     _holder = [os.fsync]
     assert run_power_losses(OwnIo())
     assert run(1, program=NeverSyncs(), seconds=0, without=[*ONLY_POWER, "unsynced"], pages=None)
 
 
 @pytest.mark.filterwarnings("error")
-def test_command_lists_unseen_syncs_in_place_of_the_warning(capsys):
+def test_command_reports_a_skipped_sync_check_in_its_output_instead_of_warning(capsys):
     _holder = [os.fsync]
     assert (
         main(["sim-loop", f"{__name__}:NeverSyncs", "--seed=1", "--seconds=0", "--without", ",".join(ONLY_POWER)]) == 0
@@ -152,14 +152,14 @@ def test_command_lists_unseen_syncs_in_place_of_the_warning(capsys):
 
 
 @pytest.mark.parametrize(("hash_seed", "start"), [("0", "PYTHONHASHSEED=0 "), ("random", "")])
-def test_printed_commands_carry_a_known_hash_seed(hash_seed, start, monkeypatch, tmp_path, capsys):
+def test_reproduction_commands_include_pythonhashseed_if_it_is_fixed(hash_seed, start, monkeypatch, tmp_path, capsys):
     monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
     assert f"again: {start}PYTHONPATH=" in str(run_calmly(Broken()))
     assert main(["sim-loop", f"{__name__}:Broken", "--seed=1", "--seconds=0", f"--pages={tmp_path}"]) == 1
     assert capsys.readouterr().out.count(f"again: {start}python -m") == 2
 
 
-def test_new_member_that_nothing_reaches_is_not_told_of_snapshots():
+def test_unreachable_new_member_gets_advice_about_addresses_and_not_snapshots():
     class Unconnected(Tutorial):
         def transport(self, node):
             peers = {id: self.module.ADDRESSES[id] for id in (1, 2, 3, node.config.id)}
@@ -170,7 +170,7 @@ def test_new_member_that_nothing_reaches_is_not_told_of_snapshots():
     assert "make a snapshot" not in detail
 
 
-def test_repeat_that_fails_too_is_reported(tmp_path):
+def test_failure_that_persists_without_loss_of_unsynced_writes_is_reported(tmp_path):
     _holder = [os.fsync]
     detail = run_power_losses(Forgets(), tmp_path).violation.detail
     assert "unsynced changes" not in detail
@@ -178,7 +178,7 @@ def test_repeat_that_fails_too_is_reported(tmp_path):
     assert f"page: {tmp_path}" in detail
 
 
-def test_command_repeats_shrinks_and_draws_the_reported_run(tmp_path, capsys):
+def test_command_reports_and_shrinks_the_rerun_without_loss_of_unsynced_writes(tmp_path, capsys):
     _holder = [os.fsync]
     flags = ["--seed", "1", "--seconds", "0", "--without", ",".join(ONLY_POWER), "--pages", str(tmp_path)]
     assert main(["sim-loop", f"{__name__}:Forgets", *flags]) == 1
@@ -189,7 +189,7 @@ def test_command_repeats_shrinks_and_draws_the_reported_run(tmp_path, capsys):
 
 @pytest.mark.skipif(not hasattr(signal, "SIGALRM"), reason="needs the signals of timers")
 @pytest.mark.parametrize("name", ["SIGALRM", "SIGVTALRM"])
-def test_time_limit_of_the_test_leaves_the_run(name, request):
+def test_exception_from_a_timeout_signal_handler_propagates_out_of_the_run(name, request):
     def time_out(*_):
         pytest.fail("too slow")
 
@@ -201,11 +201,11 @@ def test_time_limit_of_the_test_leaves_the_run(name, request):
     assert signal.getsignal(number) is time_out
 
 
-def test_failed_check_in_the_program_is_a_violation():
+def test_pytest_fail_in_the_simulated_program_is_a_violation():
     assert run_calmly(doing(lambda: pytest.fail("wrong"))).violation.invariant == "no-exception"
 
 
-def test_run_freezes_nothing_although_immortal_objects_count_as_frozen(monkeypatch, request):
+def test_run_leaves_no_objects_gc_frozen_even_if_the_freeze_count_starts_above_zero(monkeypatch, request):
     def cycle():
         pass
 
@@ -219,7 +219,7 @@ def test_run_freezes_nothing_although_immortal_objects_count_as_frozen(monkeypat
     assert reference() is None
 
 
-def test_objects_that_the_user_has_frozen_stay_frozen(request):
+def test_objects_frozen_with_gc_freeze_stay_frozen_after_a_run(request):
     request.addfinalizer(gc.unfreeze)
     frozen = []
     gc.freeze()
@@ -246,13 +246,13 @@ def run_out_of_descriptors(*_, **__):
     raise OSError(errno.EMFILE, "Too many open files")
 
 
-def test_lack_of_descriptors_is_unsupported():
+def test_running_out_of_file_descriptors_is_reported_as_unsupported():
     violation = run_calmly(doing(run_out_of_descriptors)).violation
     assert violation.invariant == "unsupported"
     assert "Close each file descriptor" in violation.detail
 
 
-def test_lack_of_descriptors_in_a_simulated_disk_is_unsupported(monkeypatch):
+def test_running_out_of_file_descriptors_in_a_simulated_disk_is_reported_as_unsupported(monkeypatch):
     monkeypatch.setattr(Disk, "prepare_restart", run_out_of_descriptors)
     assert run_power_losses(OwnIo()).violation.invariant == "unsupported"
 
@@ -262,7 +262,7 @@ def test_interrupted_command_names_its_seed(capsys):
     assert capsys.readouterr().err.endswith(":Interrupted --seed 7\n")
 
 
-def test_refusal_in_an_installed_library_names_that_library(tmp_path):
+def test_unsupported_call_in_an_installed_library_is_reported_with_the_library_file(tmp_path):
     path = tmp_path / "site-packages/threaded/core.py"
     path.parent.mkdir(parents=True)
     path.write_text("import threading\nasync def connect():\n    threading.Thread().start()\n")

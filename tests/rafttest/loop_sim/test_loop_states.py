@@ -60,17 +60,17 @@ def frozen(value):
         (lambda n: ConfState([n]), "state"),
     ],
 )
-def test_equal_contents_are_equal_and_a_difference_has_a_path(make, path):
+def test_states_are_compared_by_content_and_a_difference_is_reported_with_its_path(make, path):
     assert frozen(make(1)) == frozen(make(1))
     assert frozen(make(1)) != frozen(make(2))
     assert first_difference(frozen(make(1)), frozen(make(2)))[0].startswith(path)
 
 
-def test_what_a_decoder_may_change_does_not_count():
+def test_state_comparison_ignores_dict_order_and_tuple_versus_list():
     assert frozen({"a": (1, 2), "b": 0}) == frozen({"b": 0, "a": [1, 2]})
 
 
-def test_the_copy_does_not_follow_later_changes():
+def test_frozen_copy_of_a_state_is_unaffected_by_later_mutation():
     state = {"a": [1], "b": {2}, "c": {"d": 3}}
     copy = frozen(state)
     state["a"].append(0), state["b"].add(0), state["c"].clear()
@@ -84,12 +84,12 @@ def test_an_object_that_cannot_be_copied_is_reported():
     assert skipped == [sqlite3.Connection]
 
 
-def test_date_is_shown_as_text():
+def test_differing_date_is_reported_as_readable_text():
     assert first_difference(frozen(date(2020, 1, 1)), frozen(date(2020, 1, 2)))[2] == "'date 2020-01-02'"
 
 
 @pytest.mark.parametrize("make", [SortedSet, lambda keys: SortedDict(dict.fromkeys(keys))])
-def test_caches_of_a_sorted_collection_do_not_count(make):
+def test_state_comparison_ignores_the_internal_caches_of_sorted_collections(make):
     grown = make(range(3000))
     for key in range(10, 3000):
         grown.pop(key) if isinstance(grown, dict) else grown.remove(key)

@@ -106,7 +106,7 @@ async def apply_after_advance(replica):
             replica.save_snapshot()
 
 
-def test_a_loop_that_applies_after_advance_is_told_what_to_define():
+def test_loop_that_applies_after_advance_passes_only_if_it_defines_program_applied():
     program = with_replica(run=apply_after_advance, index=0)
     assert "define Program.applied" in first_violation(program).detail
     type(program).applied = lambda _, replica: replica.index
@@ -123,7 +123,7 @@ def test_a_save_without_a_sync_is_found():
     assert first_violation(with_replica(run=run_without_sync)).invariant == "saved-first"
 
 
-def test_a_node_that_makes_a_learner_of_a_voter_is_found():
+def test_node_that_applies_an_added_voter_as_a_learner_is_detected():
     def apply_entry(replica, entry):
         if entry.type is EntryType.EntryConfChange and replica.node.config.id == 2 and entry.index > 3:
             replica.node.apply_conf_change(
@@ -149,7 +149,7 @@ def test_a_storage_that_forgets_its_vote_is_found():
     assert violation.invariant == "saved-first"
 
 
-def test_two_groups_of_one_are_found():
+def test_nodes_that_each_bootstrap_their_own_cluster_are_detected():
     class Alone(Tutorial):
         def create_node(self, place, storage):
             node = RawNode(Config(id=place.id, storage=storage))
@@ -159,7 +159,7 @@ def test_two_groups_of_one_are_found():
     assert first_violation(Alone()).invariant == "equal-logs"
 
 
-def test_writes_that_are_never_answered_are_found_although_reads_are():
+def test_unanswered_writes_are_a_progress_violation_even_if_reads_succeed():
     def apply_entry(replica, entry):
         if b'"writes": {}' in entry.data or b"writes" not in entry.data:
             TUTORIAL.Replica.apply_entry(replica, entry)
@@ -192,13 +192,13 @@ def test_an_exception_that_asyncio_would_only_log_is_found_with_its_line():
     )
 
 
-def test_an_unlisted_error_of_a_call_says_where_to_list_it():
+def test_undeclared_exception_from_a_call_fails_with_advice_to_extend_program_errors():
     program = Tutorial()
     program.errors = ()
     assert "add the exception to Program.errors" in first_violation(program).detail
 
 
-def test_a_program_with_only_the_required_parts_is_told_each_gap():
+def test_minimal_program_passes_with_each_skipped_check_listed():
     class Least(Program):
         errors = Tutorial.errors
 
@@ -215,14 +215,14 @@ def test_a_program_with_only_the_required_parts_is_told_each_gap():
     assert_gaps(run(1, program=Least(), seconds=0, without=["last-lag"]), words)
 
 
-def test_a_search_that_gives_up_is_no_verdict(monkeypatch):
+def test_linearizability_search_over_budget_is_listed_as_unchecked(monkeypatch):
     monkeypatch.setattr(clients, "_SEARCH_STEPS", 3)
     result = run(1, program=Tutorial(), seconds=2)
     assert_gaps(result, ["no verdict"])
     assert "unchecked: There is no verdict" in str(result)
 
 
-def test_tls_is_left_out_and_listed():
+def test_program_with_tls_passes_with_tls_listed_as_unchecked():
     secret = Secret(secrets.token_hex(32))
 
     class WithTls(Tutorial):

@@ -50,7 +50,7 @@ def fail(*arguments, text="made up", shrunk_events=1):
     ],
     ids=["shorter", "equal", "longer"],
 )
-def test_only_a_shorter_run_is_called_shrunk(events, said, capsys):
+def test_failure_is_reported_as_shrunk_only_if_the_new_run_has_fewer_events(events, said, capsys):
     fail(shrunk_events=events)
     assert said in capsys.readouterr().out
 

@@ -88,7 +88,7 @@ def test_a_module_that_the_workers_lack_is_named_and_exits_with_2(
 
 
 @pytest.mark.slow
-def test_nobody_is_there(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_scheduler_exits_2_with_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     with dask.config.set({"distributed.comm.timeouts.connect": "0.5s"}):
         assert main(["sim", "--runs", "1", "--dask", "tcp://127.0.0.1:1"]) == 2
     assert "error: " in capsys.readouterr().err
@@ -113,7 +113,7 @@ def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_pa
 
 
 @pytest.mark.slow
-def test_nobody_waits_for_seeds_when_the_time_is_over(tmp_path: Path) -> None:
+def test_running_seeds_are_not_awaited_after_the_time_limit(tmp_path: Path) -> None:
     def run(seed: int) -> int:
         """The seed that begins first ends at once; the others only when they are let go."""
         if not (tmp_path / "begun").exists():

@@ -46,7 +46,7 @@ def run_script(folder, call, *arguments):
         pytest.param("'mine.py:open_store'", ["mine.py"], marks=[pytest.mark.long, pytest.mark.extended]),
     ],
 )
-def test_a_call_without_a_guard_gets_one_error(tmp_path, store, arguments):
+def test_check_crashes_without_a_main_guard_fails_once_with_advice_to_add_one(tmp_path, store, arguments):
     ended = run_script(tmp_path, f"check_crashes({store}, states=5)", *arguments)
     assert ended.returncode == 1
     assert ended.stderr.count("Traceback") == 1
@@ -55,13 +55,13 @@ def test_a_call_without_a_guard_gets_one_error(tmp_path, store, arguments):
 
 @pytest.mark.slow
 @needs_recorder
-def test_a_script_with_a_guard_is_checked_although_its_store_prints(tmp_path):
+def test_script_with_a_main_guard_is_checked_even_if_its_store_prints(tmp_path):
     ended = run_script(tmp_path, "if __name__ == '__main__': print(check_crashes(open_store, states=5))", "mine.py")
     assert "CrashReport(states=5," in ended.stdout, ended.stderr
 
 
 @pytest.mark.parametrize("states", [0, -1])
-def test_a_check_of_no_states_is_refused(states):
+def test_check_crashes_refuses_a_state_count_below_one(states):
     with pytest.raises(ValueError, match="nothing would be checked"):
         check_crashes(one_file_log.OneFileLog, states=states)
 

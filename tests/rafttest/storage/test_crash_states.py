@@ -44,7 +44,7 @@ def test_a_write_is_torn_between_sectors_and_not_within_one() -> None:
     assert contents(file) == {bytes(one for one in part for _ in range(SECTOR)) + b"a" * SECTOR for part in parts}
 
 
-def test_writes_to_one_sector_arrive_in_their_order() -> None:
+def test_writes_to_one_sector_persist_in_order() -> None:
     file = File(b"--")
     file.write(1, "", 0, b"1")
     file.write(2, "", 1, b"2")
@@ -58,14 +58,14 @@ def test_a_later_write_may_arrive_before_an_earlier_one_and_leaves_zeros() -> No
     assert bytes(SECTOR) + b"b" in contents(file)
 
 
-def test_what_was_written_behind_a_truncation_needs_the_truncation() -> None:
+def test_write_after_a_truncation_persists_only_with_the_truncation() -> None:
     file = File(b"old" * SECTOR)
     file.resize(1, "", 0)
     file.write(2, "", 0, b"new")
     assert contents(file) == {b"old" * SECTOR, b"", b"new"}
 
 
-def test_no_later_sync_writes_what_a_failed_one_has_lost() -> None:
+def test_data_lost_by_a_failed_sync_is_not_made_durable_by_a_later_sync() -> None:
     file = File()
     file.write(1, "", 0, b"a" * SECTOR)
     file.fail_sync()
@@ -77,7 +77,7 @@ def test_no_later_sync_writes_what_a_failed_one_has_lost() -> None:
     assert contents(file) == {b"a" * SECTOR + b"b"}
 
 
-def test_a_write_that_syncs_itself_syncs_no_other() -> None:
+def test_synchronous_write_does_not_make_earlier_writes_durable() -> None:
     file = File()
     file.write(1, "", 0, b"a" * SECTOR)
     file.write(2, "", SECTOR, b"b")
@@ -85,7 +85,7 @@ def test_a_write_that_syncs_itself_syncs_no_other() -> None:
     assert contents(file) == {bytes(SECTOR) + b"b", b"a" * SECTOR + b"b"}
 
 
-def test_a_name_is_lost_unless_its_directory_is_synced() -> None:
+def test_directory_entry_change_may_be_lost_until_the_directory_is_synced() -> None:
     disk = Disk("/root", numbers={100: 0})
     disk.create(1, "", "/root/new", 101, is_directory=False)
     disk.files[1].write(2, "", 0, b"data")
@@ -98,7 +98,7 @@ def test_a_name_is_lost_unless_its_directory_is_synced() -> None:
     assert trees(disk.cut()) == [{"log": b"data"}, {}]
 
 
-def test_with_a_journal_names_arrive_in_their_order_and_with_any_sync() -> None:
+def test_journaled_directory_entries_persist_in_order_and_with_any_sync() -> None:
     disk = Disk("/root", has_journal=True, numbers={100: 0})
     for number, name in enumerate("ab", start=1):
         disk.create(number, "", f"/root/{name}", 100 + number, is_directory=False)
@@ -107,7 +107,7 @@ def test_with_a_journal_names_arrive_in_their_order_and_with_any_sync() -> None:
     assert trees(disk.cut()) == [{"a": b"", "b": b""}]
 
 
-def test_a_sync_of_data_that_was_overwritten_in_place_carries_no_names() -> None:
+def test_fdatasync_of_an_in_place_overwrite_persists_no_directory_entries() -> None:
     disk = Disk("/root", has_journal=True, numbers={100: 0})
     disk.create(1, "", "/root/log", 101, is_directory=False)
     log = disk.files[1]
@@ -125,7 +125,7 @@ def test_a_sync_of_data_that_was_overwritten_in_place_carries_no_names() -> None
 
 
 @pytest.mark.parametrize("has_journal", [False, True])
-def test_if_all_that_is_pending_arrives_the_files_are_those_of_the_page_cache(has_journal: bool) -> None:
+def test_crash_state_that_keeps_all_pending_changes_equals_the_page_cache(has_journal: bool) -> None:
     """A file change that the model held neither durable nor pending would be lost in every crash state,
     and never torn.
     """
@@ -202,24 +202,24 @@ class Buffered(OneFileLog):
 @pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize("store", [Mapped, Vectored])
-def test_whatever_writes_is_seen(store: type[OneFileLog]) -> None:
+def test_stores_that_use_mmap_or_vectored_writes_pass_the_crash_check(store: type[OneFileLog]) -> None:
     assert check_crashes(store, states=60).states >= 60
 
 
 @pytest.mark.long
 @needs_recorder
-def test_shared_memory_has_to_be_synced() -> None:
+def test_store_with_unsynced_mmap_writes_fails_the_crash_check() -> None:
     with pytest.raises(CrashError):
         check_crashes(MappedNotSynced, states=200)
 
 
 @pytest.mark.slow
 @needs_recorder
-def test_a_store_that_writes_unseen_is_not_judged() -> None:
+def test_store_whose_writes_bypass_the_recorder_raises_recording_error() -> None:
     with pytest.raises(RecordingError, match=r"node\.log was changed by an operation that the recorder cannot see"):
         check_crashes(Buffered, states=60)
 
 
-def test_a_function_that_no_other_process_finds_is_refused() -> None:
+def test_check_crashes_refuses_a_store_factory_that_cannot_be_imported() -> None:
     with pytest.raises(ValueError, match="expected a function of a module"):
         check_crashes(lambda directory: OneFileLog(Path(directory)))

@@ -14,14 +14,14 @@ LAWS_OF_VALUES = {"entries", "terms", "snapshot", "snapshots", "initial state", 
 
 
 @pytest.mark.parametrize("name", lossy.LOSSES)
-def test_a_storage_that_changes_a_value_is_refused(name):
+def test_check_storage_rejects_a_storage_that_alters_a_stored_value(name):
     with pytest.raises(BrokenLawError) as caught:
         check_storage(lambda: lossy.LossyMemory(lossy.LOSSES[name]), LEAST)
     assert caught.value.law in LAWS_OF_VALUES
     assert len(str(caught.value)) < 2000
 
 
-def test_a_received_snapshot_must_remove_the_entries_above_it():
+def test_check_storage_rejects_a_storage_that_keeps_entries_above_a_received_snapshot():
     with pytest.raises(BrokenLawError, match=r"^bounds"):
         check_storage(lossy.TailAboveSnapshot, LEAST)
 
@@ -50,7 +50,7 @@ def test_a_log_store_that_changes_a_value_in_its_file_is_refused(name):
         ("logs.founding_32_bits", "^groups"),
     ],
 )
-def test_a_loss_that_shows_after_a_crash_is_found(target, problem):
+def test_check_crashes_detects_data_that_is_lost_only_after_a_crash(target, problem):
     with pytest.raises(CrashError, match=problem):
         check_crashes(f"lossy:{target}", states=1)
 
@@ -58,7 +58,7 @@ def test_a_loss_that_shows_after_a_crash_is_found(target, problem):
 @pytest.mark.slow
 @needs_recorder
 @pytest.mark.parametrize("target", ["LateVoteNotWritten", "WritesNothing"])
-def test_the_failure_of_a_storage_does_not_speak_of_hosts(target):
+def test_crash_error_for_a_core_storage_mentions_no_groups_or_incarnations(target):
     with pytest.raises(CrashError, match="the storage: expected") as caught:
         check_crashes(f"lossy:{target}", states=20)
     assert "write 1: " in caught.value.story
@@ -69,5 +69,5 @@ def test_the_failure_of_a_storage_does_not_speak_of_hosts(target):
 @pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize("storage", [lossy.FileStorage, lossy.CompactsInMemory])
-def test_a_storage_may_compact_as_little_as_it_likes(storage):
+def test_check_crashes_accepts_a_storage_that_compacts_less_than_requested(storage):
     assert check_crashes(storage, states=150).states == 150

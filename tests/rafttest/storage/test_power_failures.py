@@ -46,7 +46,7 @@ def ignore_syncs(monkeypatch, *, of_files):
 
 
 @pytest.mark.parametrize(("name", "seed"), cases(NAMES, in_ci=set(NAMES) - {"rocksdb_machine"}))
-def test_it_survives_power_failures(name, seed, caplog):
+def test_built_in_logs_and_durable_state_machines_survive_power_failures(name, seed, caplog):
     report = check(name, seed)
     assert report.states == STATES
     assert report.histories > 3
@@ -54,20 +54,20 @@ def test_it_survives_power_failures(name, seed, caplog):
 
 
 @pytest.mark.parametrize(("name", "seed"), cases(NAMES, in_ci=NAMES))
-def test_writes_that_are_never_synced_are_found(name, seed):
+def test_crash_check_fails_a_store_that_never_syncs_its_writes(name, seed):
     with pytest.raises(CrashError, match="were not synced, and were lost"):
         check(f"never_syncing.{name}", seed)
 
 
 @pytest.mark.parametrize(("name", "seed"), cases(NAMES, in_ci={"segments_log"}))
-def test_files_that_are_never_synced_are_found(name, seed, monkeypatch):
+def test_crash_check_fails_when_file_syncs_are_ignored(name, seed, monkeypatch):
     ignore_syncs(monkeypatch, of_files=True)
     with pytest.raises(CrashError, match="were not synced, and were lost"):
         check(name, seed)
 
 
 @pytest.mark.parametrize(("name", "seed"), cases([one for one in NAMES if "rocksdb" not in one], {"segments_log"}))
-def test_directories_that_are_never_synced_are_found(name, seed, monkeypatch):
+def test_crash_check_fails_when_directory_syncs_are_ignored(name, seed, monkeypatch):
     """RocksDB is left out: with a file system journal, syncing a file also makes the directory entries durable."""
     ignore_syncs(monkeypatch, of_files=False)
     with pytest.raises(CrashError, match="were not synced, and were lost"):

@@ -90,7 +90,7 @@ def _short_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("open_store", LOG_STORES.values(), ids=LOG_STORES)
-def test_our_log_stores_keep_every_law(open_store: OpenStore) -> None:
+def test_built_in_log_stores_pass_the_conformance_check(open_store: OpenStore) -> None:
     check_log_store(open_store, FEW)
 
 
@@ -104,7 +104,7 @@ def test_one_batch_may_hold_entries_and_snapshots_far_ahead_of_them(open_store: 
         assert (store.load(1).snapshot(), store.load(1).initial_state()[0].commit) == (farther, 2**41)
 
 
-def test_the_example_log_store_remembers_its_admission(tmp_path: Path) -> None:
+def test_example_log_store_keeps_its_assigned_cluster_id_after_reopening(tmp_path: Path) -> None:
     with closing(OneFileLog(tmp_path / "node", cluster_id="")) as store:
         store.commit([Admission("admitted")])
     with closing(OneFileLog(tmp_path / "node", cluster_id="")) as store:
@@ -121,7 +121,9 @@ def test_the_example_log_store_survives_power_failures() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_ORDER.items(), ids=lambda one: getattr(one, "__name__", ""))
-def test_a_wrong_log_store_is_refused_by_the_law_that_it_breaks(store: type[OneFileLog], law: str) -> None:
+def test_faulty_log_store_fails_the_conformance_check_with_the_expected_invariant(
+    store: type[OneFileLog], law: str
+) -> None:
     with pytest.raises(BrokenLawError) as caught:
         check_log_store(store, LEAST)
     assert caught.value.law == law
@@ -130,7 +132,9 @@ def test_a_wrong_log_store_is_refused_by_the_law_that_it_breaks(store: type[OneF
 @pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_CRASHES.items(), ids=lambda one: getattr(one, "__name__", ""))
-def test_a_log_store_that_loses_data_is_refused_by_the_law_that_it_breaks(store: type[OneFileLog], law: str) -> None:
+def test_log_store_that_loses_data_fails_the_crash_check_with_the_expected_invariant(
+    store: type[OneFileLog], law: str
+) -> None:
     with pytest.raises(CrashError) as caught:
         check_crashes(store, states=600)
     assert caught.value.law == law
@@ -141,7 +145,7 @@ def test_a_log_store_that_loses_data_is_refused_by_the_law_that_it_breaks(store:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("make", [SavedMemory, lambda: SqliteStorage(Path(":memory:"))], ids=["memory", "sqlite"])
-def test_our_storages_give_the_core_what_was_written(make: Callable[[], WrittenStorage]) -> None:
+def test_memory_and_sqlite_storages_pass_the_conformance_check(make: Callable[[], WrittenStorage]) -> None:
     made = []
     check_storage(lambda: made.append(make()) or made[-1], settings(FEW, max_examples=20))
     for storage in made:
@@ -151,7 +155,9 @@ def test_our_storages_give_the_core_what_was_written(make: Callable[[], WrittenS
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("make", "law"), WRONG_STORAGES.items(), ids=lambda one: getattr(one, "__name__", ""))
-def test_a_wrong_storage_is_refused_by_the_law_that_it_breaks(make: type[SavedMemory], law: str) -> None:
+def test_faulty_storage_fails_the_conformance_check_with_the_expected_invariant(
+    make: type[SavedMemory], law: str
+) -> None:
     with pytest.raises(BrokenLawError) as caught:
         check_storage(make, LEAST)
     assert caught.value.law == law
@@ -159,7 +165,7 @@ def test_a_wrong_storage_is_refused_by_the_law_that_it_breaks(make: type[SavedMe
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_hypothesis_finds_all_that_is_wrong_at_its_default_settings() -> None:
+def test_random_search_detects_every_faulty_storage_within_100_examples() -> None:
     options = settings(max_examples=100, phases=[Phase.generate], derandomize=False, database=None, deadline=None)
     for check, subjects in ((check_storage, WRONG_STORAGES), (check_log_store, WRONG_IN_ORDER)):
         for subject in subjects:
@@ -172,7 +178,7 @@ def test_hypothesis_finds_all_that_is_wrong_at_its_default_settings() -> None:
 @pytest.mark.extended
 @needs_recorder
 @pytest.mark.parametrize("seed", range(1, 5))
-def test_each_loss_of_data_is_found_with_other_seeds(seed: int) -> None:
+def test_crash_check_detects_every_lossy_store_with_several_seeds(seed: int) -> None:
     for store in WRONG_IN_CRASHES:
         with pytest.raises(CrashError):
             check_crashes(store, seed=seed)
@@ -183,7 +189,7 @@ def test_each_loss_of_data_is_found_with_other_seeds(seed: int) -> None:
 
 @pytest.mark.long
 @needs_recorder
-def test_the_command_prints_a_line_for_each_law(capsys: pytest.CaptureFixture[str]) -> None:
+def test_storage_command_prints_one_line_per_invariant(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "examples.one_file_log:OneFileLog", "--states", "40", "--examples", "2"]) == 0
     states, *lines = capsys.readouterr().out.splitlines()
     assert states.startswith("40 crash states of ")
@@ -192,7 +198,7 @@ def test_the_command_prints_a_line_for_each_law(capsys: pytest.CaptureFixture[st
 
 @pytest.mark.long
 @pytest.mark.parametrize(("states", "code"), [("0", 0), ("40", 2)], ids=["not asked for", "no compiler"])
-def test_the_command_does_not_praise_what_it_has_not_tried(
+def test_storage_command_marks_crash_invariants_untried_if_no_crash_was_simulated(
     states: str, code: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Recorder, "of_process", Recorder.of_process.__wrapped__)  # none that was started before
@@ -206,14 +212,14 @@ def test_the_command_does_not_praise_what_it_has_not_tried(
 
 @pytest.mark.long
 @needs_recorder
-def test_the_command_tells_what_was_lost(capsys: pytest.CaptureFixture[str]) -> None:
+def test_storage_command_prints_the_violated_invariant_and_the_lost_writes(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "wrong_stores:BatchInParts", "--states", "500", "--examples", "1"]) == 1
     out = capsys.readouterr().out
     assert "BROKEN  whole batches" in out
     assert "power failure; these were not synced, and were lost:\n    write of " in out
 
 
-def test_the_command_checks_what_the_core_reads(capsys: pytest.CaptureFixture[str]) -> None:
+def test_storage_command_with_the_core_flag_checks_the_read_invariants(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "wrong_storages:SavedMemory", "--core", "--examples", "3"]) == 0
     assert len(capsys.readouterr().out.splitlines()) == len(READ_LAWS)
 
@@ -221,13 +227,17 @@ def test_the_command_checks_what_the_core_reads(capsys: pytest.CaptureFixture[st
 @pytest.mark.parametrize(
     "target", ["nothing", "no.such.module:open", "wrong_stores:NoSuchStore", f"{__file__}:NoSuchStore"]
 )
-def test_the_command_refuses_what_it_cannot_import(target: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_storage_command_exits_2_for_a_target_that_cannot_be_imported(
+    target: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["storage", target]) == 2
     assert f"expected module:function, got {target}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("option", ["--examples=0", "--states=-1"])
-def test_the_command_refuses_a_number_that_checks_nothing(option: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_storage_command_refuses_zero_examples_or_negative_states(
+    option: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["storage", "examples.one_file_log:OneFileLog", option]) == 2
     assert "of at least" in capsys.readouterr().err
 
@@ -247,7 +257,7 @@ def takes_nothing() -> None:
         (takes_nothing, "expected takes_nothing to take 1 argument: too many positional arguments"),
     ],
 )
-def test_a_function_that_opens_no_store_is_told_so(
+def test_storage_command_explains_a_factory_with_a_wrong_signature_or_return_type(
     make: Callable[..., None], problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["storage", f"{Path(__file__)}:{make.__name__}"]) == 2
@@ -255,6 +265,6 @@ def test_a_function_that_opens_no_store_is_told_so(
 
 
 @pytest.mark.slow
-def test_a_function_written_in_c_is_tried() -> None:
+def test_store_factory_written_in_c_is_called_and_its_result_is_checked() -> None:
     with pytest.raises(TypeError, match="expected dict to return a LogStore, got dict, which has no close"):
         try_function(dict, LogStore)

@@ -76,7 +76,7 @@ def first(timeline: Timeline, kind: Kind, node: int) -> Event:
 # -- traces
 
 
-def test_an_election_of_a_trace(election: Timeline) -> None:
+def test_trace_timeline_shows_the_campaign_vote_requests_and_new_leader(election: Timeline) -> None:
     asked = first(election, Kind.REQUEST, 1)
     assert asked.text == "campaign 1"
     assert asked.state is not None
@@ -90,7 +90,7 @@ def test_an_election_of_a_trace(election: Timeline) -> None:
     assert election.messages[elected.message or 0].type.name == "MsgVoteResp"
 
 
-def test_the_logs_at_the_end_of_a_trace(election: Timeline) -> None:
+def test_trace_timeline_ends_with_the_log_and_indexes_of_each_node(election: Timeline) -> None:
     assert election.nodes == [1, 2, 3]
     leader, follower, other = (last_state(election, node) for node in election.nodes)
     assert texts(leader.log) == texts(follower.log) == ["1/11 ", "1/12 hello"]
@@ -101,7 +101,7 @@ def test_the_logs_at_the_end_of_a_trace(election: Timeline) -> None:
     assert leader.conf == "voters=(1 2 3)"
 
 
-def test_each_message_of_a_trace_has_its_end(election: Timeline) -> None:
+def test_every_sent_message_of_a_trace_is_received_lost_or_refused(election: Timeline) -> None:
     sent = {event.message: event for event in election.of_kind(Kind.SEND)}
     ends = [event for event in election.events if event.kind in {Kind.RECEIVE, Kind.LOSE, Kind.REFUSE}]
     assert len(sent) == len(ends) == len(election.messages)
@@ -110,7 +110,7 @@ def test_each_message_of_a_trace_has_its_end(election: Timeline) -> None:
     assert sent[lost.message].node == 1
 
 
-def test_sections_are_the_commands_of_which_something_came(election: Timeline) -> None:
+def test_timeline_has_a_section_for_each_command_that_produced_events(election: Timeline) -> None:
     assert [(one.title, one.comment) for one in election.sections] == [
         ("add-nodes 3 voters=(1,2,3) index=10", "Three nodes, of which one is elected."),
         ("campaign 1", ""),
@@ -122,14 +122,14 @@ def test_sections_are_the_commands_of_which_something_came(election: Timeline) -
     assert [election.events[one.event].moment for one in election.sections] == [1, 3, 4, 5, 6, 7]
 
 
-def test_what_a_request_answers_is_part_of_it(tmp_path: Path) -> None:
+def test_request_event_includes_the_error_that_the_request_returned(tmp_path: Path) -> None:
     timeline = of_text(tmp_path, steps("add-nodes 1 voters=(1) index=10", "propose 1 early"))
     assert first(timeline, Kind.REQUEST, 1).text == "propose 1 early\nraft proposal dropped"
     assert timeline.events[-1].kind is Kind.NOTE
     assert "expects another output of propose 1 early" in timeline.events[-1].text
 
 
-def test_asynchronous_writes_are_answered(tmp_path: Path) -> None:
+def test_timeline_shows_the_storage_responses_of_asynchronous_writes(tmp_path: Path) -> None:
     timeline = of_text(
         tmp_path,
         steps("add-nodes 1 voters=(1) index=10 async-storage-writes=true", "log-level none", "campaign 1", "stabilize"),
@@ -140,7 +140,7 @@ def test_asynchronous_writes_are_answered(tmp_path: Path) -> None:
     assert last_state(timeline, 1).applied == 11
 
 
-def test_a_snapshot_of_a_trace(tmp_path: Path) -> None:
+def test_trace_timeline_shows_a_snapshot_installation_with_its_index(tmp_path: Path) -> None:
     timeline = timeline_of_trace(ROOT / "tests/traces/interaction/compaction_and_snapshot.txt")
     (installed,) = timeline.of_kind(Kind.SNAPSHOT)
     assert installed.state is not None
@@ -157,7 +157,7 @@ def test_a_restart_in_a_trace_is_a_crash_and_a_start_without_the_unsaved_vote() 
     ] == [(Kind.RECEIVE, 3, True, 1), (Kind.CRASH, 3, False, 0), (Kind.START, 3, True, 0)]
 
 
-def test_a_core_that_fails_is_a_violation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invariant_error_in_a_node_becomes_a_violation_event(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(self: InteractionNode, state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
         raise InvariantError("made up")
 
@@ -177,7 +177,9 @@ def test_a_core_that_fails_is_a_violation(tmp_path: Path, monkeypatch: pytest.Mo
     ],
     ids=["another kind", "empty", "impossible"],
 )
-def test_what_is_no_trace_of_a_cluster(tmp_path: Path, text: str, complaint: str) -> None:
+def test_viewing_an_empty_invalid_or_nodeless_trace_raises_malformed_trace_error(
+    tmp_path: Path, text: str, complaint: str
+) -> None:
     with pytest.raises(MalformedTraceError, match=complaint):
         of_text(tmp_path, text)
 
@@ -209,7 +211,9 @@ def simulated(watched: tuple[Timeline, SimResult]) -> Timeline:
 
 
 @pytest.mark.long
-def test_watching_changes_nothing(chosen: SimResult, watched: tuple[Timeline, SimResult]) -> None:
+def test_recording_a_timeline_does_not_change_the_simulation_result(
+    chosen: SimResult, watched: tuple[Timeline, SimResult]
+) -> None:
     assert watched[1] == chosen
 
 
@@ -217,7 +221,7 @@ def test_watching_changes_nothing(chosen: SimResult, watched: tuple[Timeline, Si
 @pytest.mark.parametrize(
     "kind", ["start", "crash", "tick", "request", "send", "receive", "lose", "ready", "write", "apply", "fault"]
 )
-def test_what_a_seed_shows(simulated: Timeline, kind: str) -> None:
+def test_simulation_timeline_has_events_of_each_common_kind(simulated: Timeline, kind: str) -> None:
     assert simulated.of_kind(Kind(kind))
 
 
@@ -232,14 +236,14 @@ def test_messages_arrive_after_they_were_sent(simulated: Timeline) -> None:
 
 
 @pytest.mark.long
-def test_moments_do_not_run_back(simulated: Timeline) -> None:
+def test_timeline_timestamps_never_decrease(simulated: Timeline) -> None:
     moments = [event.moment for event in simulated.events]
     assert moments == sorted(moments)
     assert simulated.moments_per_tick == 100
 
 
 @pytest.mark.long
-def test_crashes_and_starts_take_turns(simulated: Timeline) -> None:
+def test_start_and_crash_events_of_a_node_alternate(simulated: Timeline) -> None:
     for node in simulated.nodes:
         lives = [event for event in simulated.events if event.node == node and event.kind in {Kind.START, Kind.CRASH}]
         assert [event.kind for event in lives[::2]] == [Kind.START] * len(lives[::2])
@@ -249,7 +253,7 @@ def test_crashes_and_starts_take_turns(simulated: Timeline) -> None:
 
 
 @pytest.mark.long
-def test_nobody_is_down_before_the_crash(simulated: Timeline) -> None:
+def test_node_goes_down_only_at_a_crash_or_failure_event(simulated: Timeline) -> None:
     was_up: dict[int, bool] = {}
     for event in simulated.events:
         if event.state is not None:
@@ -259,7 +263,7 @@ def test_nobody_is_down_before_the_crash(simulated: Timeline) -> None:
 
 
 @pytest.mark.long
-def test_states_of_a_seed_are_possible(simulated: Timeline) -> None:
+def test_node_states_in_a_simulation_timeline_have_consistent_logs_and_indexes(simulated: Timeline) -> None:
     before: dict[int, NodeState] = {}
     for event in simulated.events:
         state = event.state
@@ -276,7 +280,7 @@ def test_states_of_a_seed_are_possible(simulated: Timeline) -> None:
         before[event.node] = state
 
 
-def test_a_violation_is_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_violation_is_the_last_event_of_a_simulation_timeline(monkeypatch: pytest.MonkeyPatch) -> None:
     def elected(self: Checker, n: int, term: int, last: int, index: int, term_there: int | None) -> None:
         raise Violation("S8", f"made up for node {n}")
 
@@ -400,7 +404,7 @@ def test_the_page_has_every_event_and_state(simulated: Timeline) -> None:
             assert decoded_log(data, int(str(state["log"]))) == log
 
 
-def test_a_log_that_is_replaced_in_the_middle() -> None:
+def test_page_encodes_overwritten_and_compacted_logs_without_loss() -> None:
     old = tuple(Entry(term=1, index=index) for index in range(1, 6))
     new = (*old[:2], *(Entry(term=2, index=index) for index in range(3, 8)))
     compacted = new[4:]
@@ -428,7 +432,7 @@ def test_a_log_that_is_replaced_in_the_middle() -> None:
 HOSTILE = "</script><script>hacked()</script><!--<script>{{script}}\u2028&amp;"
 
 
-def test_hostile_text_stays_text(tmp_path: Path) -> None:
+def test_html_in_trace_text_and_title_is_escaped_in_the_page(tmp_path: Path) -> None:
     timeline = of_text(tmp_path, f"# {HOSTILE}\n" + steps("add-nodes 1 voters=(1) index=10", f"propose 1 {HOSTILE}"))
     timeline.title = "<b>& {{data}}"
     text = page(timeline)
@@ -440,7 +444,7 @@ def test_hostile_text_stays_text(tmp_path: Path) -> None:
     assert str(data["title"]) == "<b>& {{data}}"
 
 
-def test_a_page_loads_nothing(election: Timeline) -> None:
+def test_page_loads_no_external_resources(election: Timeline) -> None:
     text = page(election)
     assert re.findall(r"""(?:src|href)\s*=\s*["'](?!#)""", text) == []
     assert "default-src 'none'" in text
@@ -468,7 +472,7 @@ def test_the_same_input_is_the_same_page_in_every_process(tmp_path: Path, hash_s
 # -- the command
 
 
-def test_the_command_says_what_it_wrote(
+def test_view_command_prints_the_page_path_and_event_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "election.txt").write_text(ELECTION, encoding="utf-8")
@@ -479,7 +483,7 @@ def test_the_command_says_what_it_wrote(
     assert (tmp_path / "node.html").is_file()
 
 
-def test_a_directory_stands_for_its_only_recording(tmp_path, monkeypatch):
+def test_viewing_a_directory_shows_its_only_recording(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     segment = record(Path("recording"))
     Path("recording/notes.txt").write_text("This is no trace.")
@@ -520,7 +524,7 @@ def test_a_directory_must_hold_one_file_to_show(names, code, said, tmp_path, mon
     ],
     ids=["neither", "both", "missing", "no such event", "damaged", "size"],
 )
-def test_what_the_command_refuses(
+def test_view_command_exits_2_with_a_reason_for_invalid_arguments(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -541,14 +545,14 @@ def heartbeat(term: int = 1) -> Message:
     return Message(MessageType.MsgHeartbeat, 1, 2, term)
 
 
-def test_each_receipt_of_a_message_from_outside_is_one_of_its_own() -> None:
+def test_equal_messages_from_unrecorded_peers_are_separate_timeline_messages() -> None:
     """A recording does not show what the peers sent, so each received message counts as a new one."""
     recorder = Recorder(Timeline(""), lambda _: None)
     events = [recorder.came_from_outside(Kind.RECEIVE, moment, heartbeat(), "", 1) for moment in range(3)]
     assert [event.message for event in events] == [0, 1, 2]
 
 
-def test_what_was_seen_leaving_arrives_as_the_same() -> None:
+def test_received_message_is_matched_to_its_send_by_identity_or_else_by_equality() -> None:
     recorder = Recorder(Timeline(""), lambda _: None)
     sent = heartbeat()
     recorder.sent(0, sent)
@@ -558,7 +562,7 @@ def test_what_was_seen_leaving_arrives_as_the_same() -> None:
     assert recorder.arrived(Kind.LOSE, 4, heartbeat(2)).message == 2
 
 
-def test_a_message_is_found_without_looking_at_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_matching_a_received_message_takes_one_encoding_regardless_of_history(monkeypatch: pytest.MonkeyPatch) -> None:
     encoded = 0
     encode_one = codec.encode_message
 

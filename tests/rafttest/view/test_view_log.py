@@ -46,14 +46,16 @@ def shown(log: SharedLog) -> list[tuple[int, int]]:
     ],
     ids=["appended", "in part there", "replaced", "cut off", "all cut off"],
 )
-def test_a_log_grows_out_of_another(index: int, added: list[Entry], expected: list[tuple[int, int]]) -> None:
+def test_deriving_a_log_appends_or_truncates_without_changing_the_original(
+    index: int, added: list[Entry], expected: list[tuple[int, int]]
+) -> None:
     before = SharedLog(1, entries(1, 1, 3))
     assert shown(before.then(index, added)) == expected
     assert shown(before) == [(1, 1), (1, 2), (1, 3)]
 
 
 @pytest.mark.parametrize("index", [0, 5])
-def test_a_log_has_no_gaps(index: int) -> None:
+def test_appending_outside_the_index_range_of_a_log_raises_value_error(index: int) -> None:
     with pytest.raises(ValueError, match="expected an index from 1 to 4, got"):
         SharedLog(1, entries(1, 1, 3)).then(index, entries(1, index, 1))
 
@@ -62,7 +64,7 @@ MOVES = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.integers(0, 
 
 
 @given(MOVES)
-def test_a_log_shows_what_a_copy_would(moves: list[tuple[int, int, int, bool]]) -> None:
+def test_shared_logs_match_independent_copies_under_random_operations(moves: list[tuple[int, int, int, bool]]) -> None:
     """Each log is derived from an earlier one by truncating, appending and compacting. No earlier log may change."""
     logs = [SharedLog(1)]
     copies: list[tuple[int, list[tuple[int, int]]]] = [(1, [])]
@@ -133,7 +135,7 @@ def recorded(folder: Path, rounds: int) -> Path:
     return segment
 
 
-def test_each_receipt_is_a_message_of_its_own(tmp_path: Path) -> None:
+def test_each_message_received_in_a_recording_is_a_separate_timeline_message(tmp_path: Path) -> None:
     timeline = timeline_of_recording(recorded(tmp_path, 3))
     received = [event.message for event in timeline.of_kind(Kind.RECEIVE)]
     assert len(received) == len(set(received)) == 9
@@ -166,7 +168,7 @@ def steps_of(work: Callable[[], object]) -> int:
 
 
 @pytest.mark.long
-def test_the_work_grows_as_the_recording_does(tmp_path: Path) -> None:
+def test_page_building_cost_grows_linearly_with_the_recording(tmp_path: Path) -> None:
     counts = []
     for rounds in (50, 100, 200):
         folder = tmp_path / str(rounds)

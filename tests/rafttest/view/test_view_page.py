@@ -154,7 +154,9 @@ def text_of(browser: Browser, selector: str) -> str:
 # -- the cursor
 
 
-def test_stepping_moves_the_cursor_and_the_table(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_arrow_keys_step_through_events_and_update_the_node_table(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     timeline, path = small
     browser.open(path)
     assert cursor(browser) == 0
@@ -179,7 +181,7 @@ def test_stepping_moves_the_cursor_and_the_table(browser: Browser, small: tuple[
     assert table(browser, 1)["role"] == "candidate"
 
 
-def test_the_table_is_the_state_at_every_event(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_node_table_shows_the_states_at_the_selected_event(browser: Browser, small: tuple[Timeline, Path]) -> None:
     timeline, path = small
     browser.open(path)
     known: dict[int, NodeState] = {}
@@ -223,7 +225,7 @@ def test_keys_move_the_cursor(
     assert cursor(browser) == expected
 
 
-def test_a_seed_opens_at_its_first_election(browser: Browser, tmp_path: Path) -> None:
+def test_page_of_a_simulation_opens_at_its_first_election(browser: Browser, tmp_path: Path) -> None:
     timeline = timeline_of_seed(7)[0]
     browser.open(written(tmp_path, timeline))
     leaders = (at for at, event in enumerate(timeline.events) if event.state and event.state.role is Role.StateLeader)
@@ -231,7 +233,7 @@ def test_a_seed_opens_at_its_first_election(browser: Browser, tmp_path: Path) ->
     assert drawn(browser, "arrows") > 0
 
 
-def test_a_link_opens_at_its_event(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_url_fragment_selects_an_event_and_follows_the_cursor(browser: Browser, small: tuple[Timeline, Path]) -> None:
     _, path = small
     browser.open(path, "#event=130")
     assert cursor(browser) == 130
@@ -241,7 +243,9 @@ def test_a_link_opens_at_its_event(browser: Browser, small: tuple[Timeline, Path
     assert browser.run("location.hash") == "#event=131"
 
 
-def test_a_message_leads_to_its_other_end(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_message_detail_links_the_send_event_to_the_receive_event(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     _, path = small
     browser.open(path, "#event=130")
     browser.click('#detail a[href="#event=133"]')
@@ -251,7 +255,9 @@ def test_a_message_leads_to_its_other_end(browser: Browser, small: tuple[Timelin
 # -- search and filters
 
 
-def test_a_search_leaves_what_matches(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_search_filters_the_event_list_and_enter_steps_through_matches(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     timeline, path = small
     browser.open(path)
     browser.press("/")
@@ -281,7 +287,9 @@ def test_a_search_that_finds_nothing_says_so(browser: Browser, small: tuple[Time
     assert text_of(browser, "#list") == "No event matches. Esc clears the search."
 
 
-def test_a_chip_hides_a_type_and_alone_shows_only_it(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_filter_button_hides_a_message_type_and_alt_click_shows_only_that_type(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     timeline, path = small
     browser.open(path)
     of_type = [
@@ -315,7 +323,7 @@ def test_drops_and_crashes_are_marked(
     assert drawn(browser, "crashes") == len(large[0].of_kind(Kind.CRASH)) > 20
 
 
-def test_a_restart_leaves_the_cross_of_its_crash_visible(browser: Browser, tmp_path: Path) -> None:
+def test_restart_marker_does_not_cover_the_crash_marker(browser: Browser, tmp_path: Path) -> None:
     trace = tmp_path / "restart.txt"
     trace.write_text("add-nodes 1 voters=(1) index=2\n----\n\nrestart 1\n----\n", encoding="utf-8")
     browser.open(written(tmp_path, timeline_of_trace(trace)))
@@ -347,7 +355,7 @@ def test_a_large_timeline_draws_only_what_is_in_view(browser: Browser, large: tu
     assert int(str(browser.run("document.querySelectorAll('*').length"))) < elements + 60
 
 
-def test_a_violation_is_where_the_page_opens(browser: Browser, large: tuple[Timeline, Path]) -> None:
+def test_page_with_a_violation_opens_at_the_violation(browser: Browser, large: tuple[Timeline, Path]) -> None:
     timeline, path = large
     browser.open(path)
     assert cursor(browser) == len(timeline.events) - 1
@@ -373,7 +381,7 @@ def test_wheel_and_drag_move_the_view(browser: Browser, large: tuple[Timeline, P
     assert cursor(browser) == 6000
 
 
-def test_a_click_on_an_arrow_goes_there(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_clicking_a_message_arrow_selects_its_send_event(browser: Browser, small: tuple[Timeline, Path]) -> None:
     _, path = small
     browser.open(path, "#event=20")
     place = browser.run(
@@ -391,7 +399,7 @@ def test_a_click_on_an_arrow_goes_there(browser: Browser, small: tuple[Timeline,
     assert (message, browser.run("raftView.timeline.events[raftView.cursor].kind")) == ("MsgVote", "send")
 
 
-def test_the_axis_can_be_time_or_order(browser: Browser, large: tuple[Timeline, Path]) -> None:
+def test_t_key_switches_the_axis_from_time_to_event_order(browser: Browser, large: tuple[Timeline, Path]) -> None:
     _, path = large
     browser.open(path, "#event=6000")
     assert text_of(browser, "#axis") == "Axis: time"
@@ -430,14 +438,14 @@ def test_hostile_text_is_shown_and_not_run(browser: Browser, tmp_path: Path) -> 
     assert browser.run("document.querySelectorAll('img').length") == 0
 
 
-def test_an_empty_timeline_is_a_page_too(browser: Browser, tmp_path: Path) -> None:
+def test_page_of_an_empty_timeline_loads_and_accepts_keys(browser: Browser, tmp_path: Path) -> None:
     browser.open(written(tmp_path, Timeline("nothing")))
     browser.press("ArrowRight")
     browser.press("0")
     assert text_of(browser, "#title") == "nothing"
 
 
-def test_the_command_takes_a_picture(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_screenshot_flag_writes_a_png_of_the_requested_size(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     trace = str(TRACES / "older_term_commit_fig8.txt")
     target, picture = tmp_path / "page.html", tmp_path / "page.png"
     asked = ["view", trace, "-o", str(target), "--event", "130", "--screenshot", str(picture), "--size", "900x600"]

@@ -55,7 +55,7 @@ async def wait_until_now():
 
 @pytest.mark.parametrize("run", [run_on_node, run_in_sim_loop])
 @pytest.mark.parametrize("wait", [lambda: asyncio.sleep(LOST_TO_ROUNDING), wait_until_now], ids=["sleep", "call_at"])
-def test_the_shortest_wait_moves_the_clock(run, wait):
+def test_wait_below_float_resolution_still_advances_the_virtual_clock(run, wait):
     async def work():
         await asyncio.sleep(1)
         began = asyncio.get_running_loop().time()
@@ -65,7 +65,7 @@ def test_the_shortest_wait_moves_the_clock(run, wait):
     run(work)
 
 
-def test_the_shortest_sleep_of_a_job_moves_its_clocks_in_sim_loop():
+def test_tiny_sleep_in_an_executor_job_advances_the_virtual_clocks():
     def job():
         monotonic, wall = time.monotonic(), time.time()
         time.sleep(LOST_TO_ROUNDING)

@@ -58,7 +58,7 @@ def test_time_limit_ends_the_test_and_allows_clean_up(ring, place):
     loop.end()
 
 
-def test_program_may_catch_its_own_alarm(ring):
+def test_program_can_catch_the_exception_from_its_own_alarm_signal(ring):
     async def test():
         with pytest.raises(TimeoutError):
             await asyncio.create_task(ring(TimeoutError))
@@ -67,7 +67,7 @@ def test_program_may_catch_its_own_alarm(ring):
     assert run(test()) == "done"
 
 
-def test_callers_loop_goes_on():
+def test_virtual_run_inside_a_real_loop_preserves_its_current_task_and_asyncgen_hooks():
     async def hooks():
         return sys.get_asyncgen_hooks()
 
@@ -81,7 +81,7 @@ def test_callers_loop_goes_on():
     asyncio.run(caller())
 
 
-def test_new_tasks_do_not_each_inspect_the_old_ones():
+def test_creating_many_tasks_does_not_rescan_existing_tasks_each_time():
     looks = []
 
     async def test():

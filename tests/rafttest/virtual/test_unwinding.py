@@ -12,7 +12,7 @@ from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.process import PROCESS
 
 
-def test_end_gets_past_task_groups_generators_and_awaits_in_finally_blocks():
+def test_ending_the_loop_runs_cleanup_despite_task_groups_and_awaits_in_finally_blocks():
     released = []
 
     @asynccontextmanager

@@ -44,12 +44,12 @@ def in_simulated_node(snippet):
 
 
 @pytest.mark.parametrize("snippet", SNIPPETS + NEEDS_PATCHES)
-def test_snippet_has_the_same_result_in_sim_loop(snippet):
+def test_asyncio_snippet_gives_the_same_result_in_sim_loop_as_on_a_real_loop(snippet):
     assert in_simulated_node(snippet) == on_real_loop(snippet)
 
 
 @pytest.mark.parametrize("snippet", SNIPPETS)
-def test_snippet_has_the_same_result_on_the_loop_of_raft_cluster(snippet):
+def test_asyncio_snippet_gives_the_same_result_in_raft_cluster_as_on_a_real_loop(snippet):
     async def main():
         return await snippet(asyncio.get_running_loop())
 
@@ -68,7 +68,7 @@ def uncompared_methods():
 
 
 @pytest.mark.parametrize(("owner", "name"), [one for one in uncompared_methods() if one[1] != "getsockbyname"])
-def test_every_other_method_is_refused_at_the_users_line(owner, name):
+def test_unsimulated_asyncio_method_is_reported_as_unsupported_with_the_callers_line(owner, name):
     """`getsockbyname` is left out, because it fails on a real socket too."""
 
     async def call_method(loop):
@@ -89,7 +89,7 @@ def test_every_other_method_is_refused_at_the_users_line(owner, name):
         lambda own: own.shutdown(socket.SHUT_RDWR),
     ],
 )
-def test_other_uses_of_a_socket_are_refused(use):
+def test_unsimulated_socket_operations_are_reported_as_unsupported(use):
     async def snippet(_):
         async with connection() as (_, near, _):
             use(near.transport.get_extra_info("socket"))

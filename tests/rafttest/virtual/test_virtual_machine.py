@@ -58,7 +58,7 @@ async def tick(ticks):
         ticks.append(None)
 
 
-def test_a_program_stands_still_in_a_pause_and_ends_when_the_next_one_starts(loop):
+def test_program_does_not_run_while_paused_or_after_its_machine_restarts(loop):
     machine, ticks = start(loop, 1), []
     machine.run(tick(ticks))
     counts = []
@@ -70,7 +70,7 @@ def test_a_program_stands_still_in_a_pause_and_ends_when_the_next_one_starts(loo
 
 
 @pytest.mark.parametrize(("loses_power", "expected"), [(False, (0, set())), (True, (3, {1}))])
-def test_a_death_is_reported_once_and_after_its_consequences(loop, loses_power, expected):
+def test_on_death_is_called_once_after_the_effects_of_a_kill_are_applied(loop, loses_power, expected):
     machine, deaths = start(loop, 1), []
     machine.on_death = lambda: deaths.append((machine.lost_writes, set(loop.network.dark)))
     machine.kill(loses_power=loses_power)
@@ -78,7 +78,7 @@ def test_a_death_is_reported_once_and_after_its_consequences(loop, loses_power, 
     assert deaths == [expected]
 
 
-def test_the_power_can_fail_after_the_process_has_died(loop):
+def test_power_loss_after_a_kill_still_loses_writes_and_disconnects_the_machine(loop):
     machine = start(loop, 1)
     machine.kill()
     machine.kill(loses_power=True)
@@ -100,7 +100,7 @@ def test_a_slow_link_delays_both_ways_until_the_machine_is_healed(loop):
     assert loop.run_until_complete(client.run(connect())) == pytest.approx(2 * LATENCY)
 
 
-def test_the_end_waits_for_a_simulators_own_fault_and_heals_the_common_ones(loop):
+def test_ending_faults_waits_for_a_running_custom_fault_and_heals_pauses_and_cuts(loop):
     machine = start(loop, 1)
     faults, events = Faults([machine, start(loop, 2)]), []
     faults.pause_seconds = 1e6

@@ -51,7 +51,7 @@ async def tell_end(heard: list[str], name: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("dies", [False, True])
-def test_an_error_that_a_dead_process_has_left_is_none(scene: Scene, dies: bool) -> None:
+def test_unretrieved_future_exception_is_a_failure_only_if_its_process_is_alive(scene: Scene, dies: bool) -> None:
     """A process can be killed between a future's exception and the callback that would have retrieved it."""
     one = Process(1)
     future = one.context.run(scene.loop.create_future)
@@ -80,7 +80,7 @@ def test_a_process_that_dies_runs_nothing_more(scene: Scene, doom: str) -> None:
     assert not one.is_alive
 
 
-def test_a_pause_ends_with_all_that_was_missed(scene: Scene) -> None:
+def test_resumed_process_runs_the_timers_that_expired_during_its_pause(scene: Scene) -> None:
     one = Process(1)
     scene.begin(one, tell_end(scene.heard, "one", 1.0))
     scene.run(0.5)
@@ -92,7 +92,7 @@ def test_a_pause_ends_with_all_that_was_missed(scene: Scene) -> None:
     assert scene.heard == ["one woke up", "one has cleaned up"]
 
 
-def test_threads_do_their_work_later_and_in_order(scene: Scene) -> None:
+def test_executor_jobs_run_one_after_another_in_virtual_time(scene: Scene) -> None:
     def work(name: str, seconds: float) -> str:
         scene.heard.append(f"{name} at {scene.loop.time():.0f}")
         scene.loop.spend(seconds)
@@ -188,19 +188,21 @@ def close(scene: Scene, here: Process, there: Process, server: Talker, client: T
         pytest.param(close, ["2 client: closed", "3 server: last", "3 server: closed"], id="what was written arrives"),
     ],
 )
-def test_connections(scene: Scene, happening: Callable[..., None], heard: list[str]) -> None:
+def test_connection_delays_data_or_reports_its_loss_after_a_cut_kill_or_close(
+    scene: Scene, happening: Callable[..., None], heard: list[str]
+) -> None:
     happening(scene, *connected(scene))
     scene.run(10.0)
     assert scene.heard == heard
 
 
-def test_nobody_listens_there(scene: Scene) -> None:
+def test_connecting_without_a_listener_is_refused_after_a_round_trip(scene: Scene) -> None:
     with pytest.raises(ConnectionRefusedError, match=r"nobody listens at 10\.0\.0\.9:80"):
         scene.loop.run_until_complete(scene.loop.create_connection(asyncio.Protocol, "10.0.0.9", 80))
     assert scene.loop.time() == 2 * SECOND
 
 
-def test_a_writer_is_paused_while_more_is_written_than_arrives(scene: Scene) -> None:
+def test_writer_is_paused_while_unsent_bytes_exceed_the_limit(scene: Scene) -> None:
     scene.network.most_unsent = 10
     _, _, _, client = connected(scene)
     client.pause_writing = lambda: scene.heard.append("pause")  # type: ignore[method-assign]
@@ -220,7 +222,7 @@ def make_disk(seed: int = 1) -> VirtualDisk:
     )
 
 
-def test_a_power_cut_takes_the_last_commits_that_were_not_synced() -> None:
+def test_power_cut_loses_only_a_suffix_of_the_unsynced_commits() -> None:
     left = set()
     for seed in range(20):
         disk = make_disk(seed)
@@ -238,7 +240,7 @@ def test_a_power_cut_takes_the_last_commits_that_were_not_synced() -> None:
     assert left == {"b", "c", "d"}
 
 
-def test_after_a_write_that_failed_nothing_is_written_and_the_next_process_sees_what_is_there() -> None:
+def test_failed_write_blocks_later_writes_and_may_or_may_not_survive_reopening() -> None:
     left = set()
     for seed in range(20):
         disk = make_disk(seed)
@@ -253,7 +255,7 @@ def test_after_a_write_that_failed_nothing_is_written_and_the_next_process_sees_
     assert left == {"a", "b"}
 
 
-def test_a_process_dies_between_two_steps_with_its_files() -> None:
+def test_process_killed_between_file_operations_changes_no_more_files() -> None:
     files, process = VirtualFiles(), Process(1)
     of_process = FilesOfProcess(files, process)
     of_process.create("7/a/one")
@@ -266,7 +268,7 @@ def test_a_process_dies_between_two_steps_with_its_files() -> None:
     assert files.names("7/a") == ["one", "two"]
 
 
-def test_a_slow_link_carries_one_thing_after_the_other(scene: Scene) -> None:
+def test_connections_over_a_slow_link_share_its_bandwidth(scene: Scene) -> None:
     scene.network.bytes_per_second[2] = 10
     heard = scene.heard
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 from garbage import fails, our_cycles
-from test_blocking_parts import node  # noqa: F401
+from test_blocking_keys_locks_jobs import node  # noqa: F401
 
 from pyraft.processes import free_ports
 from pyraft.service import LockTimeoutError, NotServedError, Table, connect

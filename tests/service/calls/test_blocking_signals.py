@@ -63,7 +63,7 @@ def interrupt(work, handler, line, modules):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("closes", [True, False])
-def test_a_handler_may_use_the_client_at_any_line_of_its_first_call(address, closes):
+def test_a_signal_handler_may_use_the_client_at_any_line_of_its_first_call(address, closes):
     def attempt(line):
         client = connect(addresses=address)
         handler = client.close if closes else lambda: client.kv.get("key")
@@ -78,7 +78,7 @@ def test_a_handler_may_use_the_client_at_any_line_of_its_first_call(address, clo
 
 
 @pytest.mark.slow
-def test_a_handler_may_close_the_client_at_any_line_of_taking_and_leaving_a_lock(address, monkeypatch):
+def test_a_signal_handler_may_close_the_client_at_any_line_of_taking_and_leaving_a_lock(address, monkeypatch):
     monkeypatch.setattr("pyraft.service.locks.lock._CLOSE_SECONDS", 0.01)
 
     def attempt(line):
@@ -118,13 +118,13 @@ except LockLostError:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hook", ["settrace", "setprofile"])
-def test_a_holder_that_waits_for_the_client_is_interrupted_under_a_debugger_or_profiler(address, hook):
+def test_losing_a_lock_interrupts_a_waiting_holder_under_a_debugger_or_profiler(address, hook):
     command = [sys.executable, "-c", TRACED_HOLDER, address, hook]
     assert subprocess.check_output(command, text=True, timeout=20) == "lost\n"
 
 
 @pytest.mark.slow
-def test_a_handler_may_close_a_blocking_host_at_any_line_of_a_call():
+def test_a_signal_handler_may_close_a_blocking_host_at_any_line_of_a_call():
     def attempt(line):
         host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}))
         outcome, was_reached = interrupt(host.end_drain, host.close, line, "pyraft.host.threads")
@@ -137,7 +137,7 @@ def test_a_handler_may_close_a_blocking_host_at_any_line_of_a_call():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wait", ["run", "result", "exception"])
-def test_a_wait_in_steps_notices_a_ctrl_c_that_wakes_no_thread(node, wait, monkeypatch):
+def test_a_polling_wait_notices_a_ctrl_c_that_does_not_wake_the_thread(node, wait, monkeypatch):
     monkeypatch.setattr(native, "CTRL_C_POLL_SECONDS", 0.2)
     was_interrupted = threading.Event()
 
@@ -162,7 +162,7 @@ def test_a_wait_in_steps_notices_a_ctrl_c_that_wakes_no_thread(node, wait, monke
         assert was_interrupted.wait(10)
 
 
-def test_waiting_in_steps_keeps_results_and_a_calls_own_timeout(node, monkeypatch):
+def test_polling_for_ctrl_c_preserves_a_calls_result_and_its_own_timeout_error(node, monkeypatch):
     monkeypatch.setattr(native, "CTRL_C_POLL_SECONDS", 0.001)
     assert node.run(lambda _: asyncio.sleep(0.02, "late")) == "late"
 
@@ -178,7 +178,9 @@ def test_waiting_in_steps_keeps_results_and_a_calls_own_timeout(node, monkeypatc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("closes", [False, True])
-def test_a_swallowed_loss_is_raised_once_and_logged_unless_the_client_was_closed(node, address, closes, caplog):
+def test_a_swallowed_lock_lost_error_is_raised_at_exit_and_logged_unless_the_client_closed(
+    node, address, closes, caplog
+):
     may_answer, swallowed = threading.Event(), []
 
     async def stall(_):
@@ -205,7 +207,7 @@ def test_a_swallowed_loss_is_raised_once_and_logged_unless_the_client_was_closed
 
 
 @pytest.mark.slow
-def test_the_client_serves_on_while_the_warning_of_a_loss_is_stuck(node, address, monkeypatch):
+def test_the_client_keeps_working_while_logging_of_a_lost_lock_blocks(node, address, monkeypatch):
     may_answer, may_log, was_released = threading.Event(), threading.Event(), []
 
     async def stall(_):

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from test_blocking_parts import node  # noqa: F401
+from test_blocking_keys_locks_jobs import node  # noqa: F401
 
 from pyraft.service import NotServedError, StoredValueError, Table, connect
 
@@ -20,7 +20,7 @@ def client(node):  # noqa: F811
 
 
 @pytest.mark.slow
-def test_threads_run_their_own_functions_and_lose_no_update(client):
+def test_concurrent_transactions_run_in_their_callers_threads_and_lose_no_update(client):
     def add(tx):
         tx.set(numbers, "sum", tx.get(numbers, "sum", 0) + 1)
         assert list(tx.items(numbers, "sum")) == ["sum"]
@@ -32,7 +32,7 @@ def test_threads_run_their_own_functions_and_lose_no_update(client):
 
 
 @pytest.mark.slow
-def test_single_calls_and_watches(client):
+def test_a_blocking_table_reads_writes_and_watches_outside_a_transaction(client):
     table = client.table(Table("single/", set[str]))
     revision = table.set("a", {"x"})
     assert (table.find("a").revision, table.items(), table.delete("a")) == (revision, {"a": {"x"}}, True)
@@ -45,7 +45,7 @@ def test_single_calls_and_watches(client):
         next(batches)
 
 
-def test_mistakes_and_interruptions_commit_nothing(client):
+def test_a_misused_or_interrupted_transaction_commits_nothing(client):
     async def asynchronous(tx):
         tx.set(numbers, "never", 1)
 

@@ -60,7 +60,7 @@ def test_a_secret_gives_the_same_authority_in_every_release():
     assert (authority.not_valid_before_utc.year, authority.not_valid_after_utc.year) == (1970, 9999)
 
 
-def test_the_certificates_pass_strict_checks_as_those_of_prometheus():
+def test_certificates_derived_from_a_secret_pass_strict_x509_verification():
     secret = Secret(ONE)
     server, client = secret.for_node(2**63 - 1).context(True), secret.for_admin().context(False)
     for context in (server, client):
@@ -81,7 +81,7 @@ def test_the_certificates_pass_strict_checks_as_those_of_prometheus():
     ],
     ids=lambda text: str(len(text)),
 )
-def test_what_is_no_good_secret_is_refused_and_not_shown(text):
+def test_a_weak_or_malformed_secret_is_refused_without_being_shown(text):
     with pytest.raises(ValueError, match="pyraft secret") as caught:
         Secret(text)
     assert len(text) < 7 or text[:7] not in str(caught.value)
@@ -112,7 +112,7 @@ def test_no_repr_or_error_shows_a_secret():
     assert [text for text in shown if ONE[:12] in text or "MIGH" in text] == []  # so begins every key
 
 
-def test_options_have_the_certificate_of_their_own_node():
+def test_host_options_derive_the_certificate_for_their_node_id_from_the_secret():
     options = HostOptions(cluster="c", node=1, listen="127.0.0.1:1", tls=Secret(ONE))
     assert names(options.tls)[0] == "node-1"
     assert names(dataclasses.replace(options, node=2).tls)[0] == "node-2"
@@ -134,7 +134,7 @@ def test_options_have_the_certificate_of_their_own_node():
     ],
     ids=["newline", "crlf", "bom", "upper", "quoted", "utf-16"],
 )
-def test_a_secret_file_as_people_save_it(tmp_path, data):
+def test_a_secret_file_may_have_crlf_a_bom_quotes_upper_case_or_utf_16(tmp_path, data):
     secret = secret_from_env({"PYRAFT_SECRET_FILE": str(saved(tmp_path / "secret", data))})
     assert shake(secret.for_node(1).context(True), Secret(f"{TWO},{ONE}").context(False)) == ["client"]
     assert names(secret) == ["client"], "the first signs"
@@ -142,14 +142,14 @@ def test_a_secret_file_as_people_save_it(tmp_path, data):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\\n", " ", "\n    "])
-def test_a_credential_as_people_save_it(tmp_path, line_end, both_ways):
+def test_a_credential_is_accepted_with_a_bom_or_mangled_line_endings(tmp_path, line_end, both_ways):
     text = Secret(ONE).credential().replace("\n", line_end)
     file = saved(tmp_path / "credential", f"\ufeff{text}")
     for environ in ({"PYRAFT_CREDENTIAL": text}, {"PYRAFT_CREDENTIAL_FILE": str(file), "PYRAFT_SECRET": TWO}):
         assert names(client_tls_from_env(environ)) == ["client"]
 
 
-def test_a_worker_is_told_of_a_misspelled_credential(caplog):
+def test_a_misspelled_credential_variable_logs_the_correct_name(caplog):
     environ = {"PYRAFT_CREDENTIALS_FILE": "credential", "PYRAFT_ADMIN_TOKEN": "t", "PYRAFT_CLIENT_LISTEN": "a:1"}
     assert client_tls_from_env(environ) is None
     assert caplog.messages == ["PYRAFT_CREDENTIALS_FILE is not used; is PYRAFT_CREDENTIAL_FILE meant?"]
@@ -179,19 +179,19 @@ def test_a_damaged_credential_is_refused(both_ways):
         ({"TLS_KEY": "file"}, "also needs"),
     ],
 )
-def test_variables_that_cannot_work(variables, words):
+def test_empty_conflicting_or_incomplete_tls_variables_raise_settings_error(variables, words):
     with pytest.raises(SettingsError, match=words):
         client_tls_from_env({f"PYRAFT_{name}": text for name, text in variables.items()})
 
 
-def test_without_the_new_variables_all_is_as_before():
+def test_without_a_secret_or_credential_the_client_uses_tls_files_or_no_tls():
     assert secret_from_env({}) is None
     assert client_tls_from_env({"PYRAFT_TLS_KEY": ""}) is None
     files = {"PYRAFT_TLS_AUTHORITY": "a", "PYRAFT_TLS_KEY": "k", "PYRAFT_TLS_CERTIFICATE": "c"}
     assert client_tls_from_env(files) == TlsFiles("c", "k", "a")
 
 
-def test_files_that_change_are_taken_up(tmp_path, caplog):
+def test_changed_secret_and_credential_files_are_reloaded(tmp_path, caplog):
     secret_file, credential_file = saved(tmp_path / "s", ONE), saved(tmp_path / "c", Secret(ONE).credential())
     server = Secret.from_file(secret_file).for_node(1).renewing_context(True)
     worker = Credential.from_file(credential_file).renewing_context(False)
@@ -207,7 +207,7 @@ def test_files_that_change_are_taken_up(tmp_path, caplog):
     assert TWO[:12] not in caplog.text
 
 
-def test_no_key_needs_a_disk_and_a_secret_may_come_through_a_pipe(monkeypatch):
+def test_a_secret_read_from_a_pipe_works_without_temporary_files(monkeypatch):
     monkeypatch.setattr(pem_files, "_has_memory_files", lambda: False)
     monkeypatch.delattr(tempfile, "TemporaryDirectory")
     reading, writing = os.pipe()
@@ -219,7 +219,7 @@ def test_no_key_needs_a_disk_and_a_secret_may_come_through_a_pipe(monkeypatch):
 
 
 @pytest.mark.slow
-def test_only_a_secret_needs_the_extra():
+def test_a_secret_needs_the_cryptography_package_and_a_credential_does_not():
     code = (
         "import sys; sys.modules['cryptography'] = None; from pyraft.host import Credential, Secret;"
         "Credential(sys.stdin.read()); Secret(Secret.generate())"
@@ -229,7 +229,7 @@ def test_only_a_secret_needs_the_extra():
     assert "a secret needs the extra `service` (cryptography is missing)" in done.stderr
 
 
-def test_the_commands_print_what_the_others_take(tmp_path, capsys, monkeypatch):
+def test_the_secret_credential_and_authority_commands_print_usable_output(tmp_path, capsys, monkeypatch):
     def printed(*arguments):
         assert main(arguments) == 0
         return capsys.readouterr().out

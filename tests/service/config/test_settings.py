@@ -16,7 +16,7 @@ def read(**given):
     return Settings.from_env({f"PYRAFT_{name}": text for name, text in given.items()})
 
 
-def test_a_replica_joins_the_other_listed_ones():
+def test_a_replicas_join_addresses_are_the_other_entries_of_the_founders_list():
     settings = read(FOUNDERS=LISTED, ADVERTISE="B.shop.:1", SECRET=Secret.generate())
     options = settings.host_options()
     assert settings.listed == ("a.shop:1", "b.shop:1", "c.shop:1")
@@ -47,7 +47,7 @@ def test_a_replica_joins_the_other_listed_ones():
         ({"TLS_CERTIFICATE": "c", "TLS_KEY": "k", "TLS_AUTHORITY": "a"}, "use PYRAFT_SECRET"),
     ],
 )
-def test_what_does_not_go_with_a_list_is_named(given, text):
+def test_invalid_settings_beside_a_founders_list_raise_an_error_that_names_the_cause(given, text):
     with pytest.raises(SettingsError, match=text):
         read(**{"FOUNDERS": LISTED, "ADVERTISE": "a.shop:1", **given})
 
@@ -62,7 +62,7 @@ def test_what_does_not_go_with_a_list_is_named(given, text):
         {"RAFTEXAMPLE_ID": "2", "RAFTEXAMPLE_CLUSTER": WITH_IDS},
     ],
 )
-def test_a_node_does_not_run_alone_beside_a_list_of_nodes(environ):
+def test_a_member_list_in_the_wrong_variable_is_refused_instead_of_running_a_single_node(environ):
     with pytest.raises(SettingsError, match="write PYRAFT_FOUNDERS"):
         Settings.from_env(environ)
 
@@ -81,7 +81,7 @@ def test_a_node_does_not_run_alone_beside_a_list_of_nodes(environ):
         ({"ADDRESSES": LISTED, "COMPILE": "0", "SERVICE_HOST": "10.0.0.1", "PORT": "tcp://10.0.0.1:80"}, []),
     ],
 )
-def test_a_variable_that_is_not_used_is_named(given, said, caplog):
+def test_an_unused_pyraft_variable_logs_a_warning_with_the_likely_name(given, said, caplog):
     with caplog.at_level(logging.WARNING):
         read(**given)
     assert caplog.messages == said
@@ -97,7 +97,7 @@ def start(settings):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("log", ["segments", "sqlite", "rocksdb"])
-def test_a_directory_keeps_the_id_that_it_has_drawn(tmp_path, log):
+def test_a_data_directory_keeps_its_random_node_id_across_restarts(tmp_path, log):
     if log == "rocksdb":
         pytest.importorskip("rocksdict")
 
@@ -113,14 +113,14 @@ def test_a_directory_keeps_the_id_that_it_has_drawn(tmp_path, log):
         start(replica("a", cluster="other"))
 
 
-def test_a_founder_with_an_id_obeys_new_cluster_too(tmp_path):
+def test_new_cluster_false_also_forbids_bootstrap_for_a_node_with_a_fixed_id(tmp_path):
     given = {"data_dir": tmp_path, "listen": "127.0.0.1:0"}
     with pytest.raises(SettingsError, match="PYRAFT_NEW_CLUSTER forbids"):
         start(Settings(new_cluster=False, **given))
     assert start(Settings(**given)) == start(Settings(new_cluster=False, **given)) == 1
 
 
-def test_a_replica_does_not_overlook_the_directory_that_it_had_with_an_id(tmp_path, monkeypatch):
+def test_a_replica_without_an_id_refuses_to_start_beside_an_old_numbered_data_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "pyraft-data-2").mkdir()
     with pytest.raises(SettingsError, match="set PYRAFT_DATA_DIR"):
@@ -157,13 +157,13 @@ def test_an_empty_variable_that_would_split_a_new_cluster_is_refused(name, given
         ({"FOUNDERS": LISTED, "JOIN": "", "ADVERTISE": "a.shop:1"}, []),
     ],
 )
-def test_an_empty_variable_that_may_be_meant_gets_a_warning_at_most(given, warned, caplog, tmp_path, monkeypatch):
+def test_a_variable_that_may_be_empty_on_purpose_gets_at_most_a_warning(given, warned, caplog, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     read(**given)
     assert [text.split()[0] for text in caplog.messages] == warned
 
 
-def test_a_directory_that_has_data_starts_with_an_empty_list(tmp_path, caplog):
+def test_a_node_with_existing_data_starts_with_a_warning_if_founders_is_empty(tmp_path, caplog):
     given = {"DATA_DIR": str(tmp_path), "LISTEN": "127.0.0.1:0", "ADVERTISE": "127.0.0.1:1"}
     assert start(read(**given)) == start(read(FOUNDERS="", **given)) == 1
     assert "PYRAFT_FOUNDERS is set but empty" in caplog.text

@@ -77,7 +77,7 @@ class NamedTree(Struct):
         (defstruct("Strict", [("a", int)], forbid_unknown_fields=True), STRICT, [], STRICT(1), ".b`"),
     ],
 )
-async def test_what_is_new_in_an_argument_waits_for_the_members_that_lack_it(
+async def test_a_new_field_or_value_in_an_argument_is_refused_until_all_members_know_it(
     raft_cluster, old, new, harmless, newer, text
 ):
     nodes, (desk, service) = await raft_cluster(program(old)[1], replay=False), program(new)
@@ -99,7 +99,7 @@ async def test_an_old_leader_refuses_a_client_s_field_that_it_would_drop(raft_cl
         await nodes.client(service).call(desk.add, [NOTED(1, "gift")])
 
 
-async def test_a_field_in_the_log_is_not_lost_in_silence(raft_cluster, caplog):
+async def test_replaying_a_renamed_argument_field_fails_and_a_removed_one_logs_a_warning(raft_cluster, caplog):
     desk, service = program(NOTED)
     node = (await raft_cluster(service, size=1, replay=False))[1]
     await node.call(desk.add, [NOTED(1)])
@@ -189,7 +189,7 @@ async def test_the_attributes_of_an_exception_have_their_annotated_types(raft_cl
     assert vars(caught.value) == {"short": Decimal("1.50"), "days": (1, 2), "limits": Limits(3), "other": [1, 2]}
 
 
-async def test_a_result_that_is_too_long_for_a_client_is_no_fault_of_the_arguments(raft_cluster):
+async def test_a_query_result_that_is_too_long_for_a_client_raises_result_error(raft_cluster):
     with pytest.raises(ResultError, match=r"Bank\.everything has run, but its answer has \d+ bytes"):
         await (await raft_cluster(Service(Bank), size=1, replay=False)).client().call(Bank.everything)
 
@@ -201,7 +201,7 @@ async def test_a_command_whose_result_is_too_long_for_a_client_is_not_served_but
 
 
 @pytest.mark.slow
-async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
+async def test_a_service_without_a_state_class_refuses_to_start_on_stored_state(raft_cluster):
     node = (await raft_cluster(Service(Bank), size=1, replay=False))[1]
     await node.call(Bank.open, "a")
     await node.run(node.node.group.snapshot())
@@ -212,7 +212,7 @@ async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
 
 
 @pytest.mark.slow
-async def test_a_new_field_whose_default_varies_is_not_made_up_in_silence(raft_cluster, caplog):
+async def test_a_call_that_lacks_a_new_field_with_a_random_default_is_refused(raft_cluster, caplog):
     stamped = make_dataclass("Order", [("id", int), ("key", UUID, field(default_factory=uuid4))])
     (desk, old), (new_desk, new) = program(plain := order()), program(stamped)
     nodes = await raft_cluster(old, size=1, replay=False)

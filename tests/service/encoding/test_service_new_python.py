@@ -77,7 +77,7 @@ class Shop(State):
     ("kind", "value"),
     [("Many[int]", "[1]"), ("Many[Many[Count]]", "[[1]]"), ("Many", "['a']"), ("Trees[int]", "[Tree(1, [Tree(2)])]")],
 )
-def test_an_alias_that_can_be_decoded_is_taken(define, kind, value):
+def test_values_of_a_decodable_type_alias_survive_a_snapshot(define, kind, value):
     program = define(ALIASES + SHOP.format(kind, kind, kind))
     value = eval(value, vars(program))
     assert swap(program, value) == value
@@ -93,7 +93,7 @@ def test_an_alias_that_can_be_decoded_is_taken(define, kind, value):
         ("Unordered[int]", "has a set"),
     ],
 )
-def test_any_other_alias_is_refused(define, kind, reason, place):
+def test_a_recursive_undefined_or_set_type_alias_is_refused(define, kind, reason, place):
     program = define(ALIASES + SHOP.format(*(kind if one == place else "int" for one in range(3))))
     with pytest.raises(TypeError, match=reason):
         Service(program.Shop)

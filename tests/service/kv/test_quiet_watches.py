@@ -11,7 +11,7 @@ from rafttest.service import run, start_cluster
 
 
 @pytest.mark.slow
-def test_a_quiet_watch_survives_its_leader_after_more_writes_than_the_nodes_remember(monkeypatch):
+def test_an_idle_watch_resumes_after_a_failover_although_other_keys_overflowed_the_history(monkeypatch):
     monkeypatch.setattr(history, "MAX_EVENTS", 8)
     monkeypatch.setattr(watch_feeds, "MAX_FORGOTTEN_BYTES", 300_000)  # the keys of about 40 writes
 

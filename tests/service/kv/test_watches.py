@@ -90,7 +90,7 @@ def test_idle_watches_do_no_work_for_other_keys_and_do_not_poll(pick, monkeypatc
 
 
 @pytest.mark.slow
-def test_more_watches_than_the_window_delay_no_call_of_their_client():
+def test_more_watches_than_the_request_limit_delay_no_call_of_their_client():
     async def test(nodes):
         kv = nodes.client().kv
         waiting = [asyncio.create_task(anext(kv.watch(f"user/{number}/"))) for number in range(1500)]
@@ -118,7 +118,7 @@ def test_a_watch_outlasts_batches_of_other_keys_that_overflow_the_history(pick, 
 
 
 @pytest.mark.parametrize("has_missed", [False, True])
-def test_a_watch_goes_on_at_another_node_unless_its_own_change_is_forgotten(has_missed, monkeypatch):
+def test_a_watch_resumes_after_a_failover_unless_a_missed_change_has_left_the_history(has_missed, monkeypatch):
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
 
     async def test(nodes):
@@ -139,7 +139,7 @@ def test_a_watch_goes_on_at_another_node_unless_its_own_change_is_forgotten(has_
 
 
 @pytest.mark.parametrize("how", ["transfer", "pause"])
-def test_a_waiting_client_follows_the_leader(how, monkeypatch):
+def test_a_clients_pending_watch_moves_to_the_new_leader(how, monkeypatch):
     monkeypatch.setattr(client_port, "_HOLD_SECONDS", 25)
 
     async def test(nodes):
@@ -159,7 +159,7 @@ def test_a_waiting_client_follows_the_leader(how, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_waiting_client_gets_a_change_without_a_pause():
+def test_a_clients_watch_gets_a_change_without_a_polling_delay():
     async def test(nodes):
         watch = await begun(nodes.client().kv, "mine")
         for value in range(3):
@@ -172,7 +172,7 @@ def test_a_waiting_client_gets_a_change_without_a_pause():
 
 
 @pytest.mark.slow
-def test_a_deposed_leader_lets_its_waiting_clients_go(monkeypatch):
+def test_a_clients_watch_leaves_a_partitioned_leader_and_gets_the_next_change(monkeypatch):
     monkeypatch.setattr(client_port, "_HOLD_SECONDS", 25)
 
     async def test(nodes):
@@ -215,7 +215,7 @@ def test_a_watch_on_a_node_goes_on_after_a_snapshot(monkeypatch):
 
 
 @either
-def test_a_watch_from_a_future_revision_is_told_the_present_one(pick):
+def test_a_watch_from_a_future_revision_raises_history_lost_with_the_current_revision(pick):
     async def test(nodes):
         kv = pick(nodes).kv
         revision = await kv.set("a", 1)
@@ -227,7 +227,7 @@ def test_a_watch_from_a_future_revision_is_told_the_present_one(pick):
     on_cluster(test)
 
 
-def test_a_slow_watch_is_bounded_and_takes_nothing_from_a_quiet_one(monkeypatch):
+def test_a_slow_watch_that_overflows_its_buffer_fails_without_affecting_another_watch(monkeypatch):
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(watch_feeds, "MAX_FEED_BYTES", 20_000)
 
@@ -256,7 +256,7 @@ def test_an_answer_with_changes_is_bounded_in_bytes():
 
 
 @pytest.mark.slow
-def test_a_client_polls_a_node_that_holds_no_reads_and_cuts_pages_itself(monkeypatch):
+def test_a_client_falls_back_to_polling_and_local_paging_with_an_older_node(monkeypatch):
     def refuse(*_):
         raise ValueError("expected a request that this node knows")
 
@@ -322,7 +322,7 @@ def test_too_many_items_for_a_client_are_refused_before_they_are_built(monkeypat
 
 
 @pytest.mark.slow
-def test_large_listings_on_a_node_leave_time_between_them(monkeypatch):
+def test_concurrent_large_key_listings_are_spread_over_time(monkeypatch):
     answers = count_calls(monkeypatch, Machine, "answer")
 
     async def test(nodes):
@@ -335,7 +335,7 @@ def test_large_listings_on_a_node_leave_time_between_them(monkeypatch):
 
 
 @pytest.mark.slow
-def test_slow_reads_of_a_client_leave_the_leader_its_turns(monkeypatch):
+def test_a_burst_of_slow_reads_does_not_hold_back_a_write_until_it_ends(monkeypatch):
     answer = Machine.answer
 
     def slowly(self, request):
@@ -359,7 +359,7 @@ def test_slow_reads_of_a_client_leave_the_leader_its_turns(monkeypatch):
 
 @pytest.mark.slow
 @either
-def test_those_who_wait_for_a_lock_or_turn_do_not_poll_and_get_it_at_once(pick, monkeypatch):
+def test_lock_and_job_waiters_are_woken_promptly_without_polling(pick, monkeypatch):
     looks = count_calls(monkeypatch, PartsState, "_place")
 
     async def test(nodes):
@@ -383,7 +383,7 @@ def test_those_who_wait_for_a_lock_or_turn_do_not_poll_and_get_it_at_once(pick, 
     on_cluster(test)
 
 
-def test_a_waiter_that_has_timed_out_has_left_the_queue():
+def test_a_lock_waiter_that_times_out_leaves_the_queue():
     async def test(nodes):
         async with nodes[1].lock("a"):
             for timeout in (0.5, 1e-6):
@@ -411,7 +411,7 @@ def test_closing_interrupts_holders_and_waiters_and_frees_their_locks(is_node):
 
 
 @pytest.mark.slow
-def test_closing_is_bounded_and_releases_no_lock_whose_block_goes_on():
+def test_client_close_returns_in_bounded_time_and_releases_no_lock_still_in_use():
     async def test(nodes):
         client = nodes.client()
 

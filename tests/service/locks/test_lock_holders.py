@@ -35,7 +35,7 @@ WRITES = {
 
 @either
 @pytest.mark.parametrize("write", WRITES)
-def test_a_write_that_is_interrupted_may_still_happen(kind, write):
+def test_a_write_interrupted_by_a_lost_lock_reports_may_still_happen(kind, write):
     async def test(nodes):
         client = nodes.client()
         send, read = WRITES[write]
@@ -51,7 +51,7 @@ def test_a_write_that_is_interrupted_may_still_happen(kind, write):
 
 
 @pytest.mark.parametrize("may_still_happen", [True, False])
-def test_the_error_can_be_sent_to_another_process(may_still_happen):
+def test_lock_lost_error_survives_pickling(may_still_happen):
     copy = pickle.loads(pickle.dumps(LockLostError("lost", may_still_happen=may_still_happen)))
     assert (str(copy), copy.may_still_happen) == ("lost", may_still_happen)
 
@@ -203,7 +203,7 @@ INSIDE = [
 
 @either
 @pytest.mark.parametrize("enter", [*INSIDE, on_popped_stack, pytest.param(in_fastapi_route, marks=pytest.mark.slow)])
-def test_a_task_inside_the_block_is_interrupted(kind, enter):
+def test_losing_a_lock_interrupts_the_task_inside_its_with_block(kind, enter):
     async def test(nodes):
         async def work():
             nodes[1].pause()
@@ -219,7 +219,7 @@ def test_a_task_inside_the_block_is_interrupted(kind, enter):
 
 
 @either
-def test_an_interruption_is_logged_with_its_task_and_the_way_out(kind, caplog):
+def test_the_log_of_a_lost_lock_names_the_cancelled_task_and_suggests_interrupt_false(kind, caplog):
     async def test(nodes):
         asyncio.current_task().set_name("importer")
         with pytest.raises(LockLostError):
@@ -237,7 +237,7 @@ def test_an_interruption_is_logged_with_its_task_and_the_way_out(kind, caplog):
 @pytest.mark.slow
 @either
 @pytest.mark.parametrize("caller", ["service", "node", "client"])
-def test_a_task_that_wants_no_interruption_learns_of_the_loss_by_check_and_at_the_end(kind, caller, caplog):
+def test_with_interrupt_false_a_lost_lock_raises_only_from_check_and_at_exit(kind, caller, caplog):
     app, steps = Service(), []
 
     async def hold(one, nodes):
@@ -261,7 +261,7 @@ def test_a_task_that_wants_no_interruption_learns_of_the_loss_by_check_and_at_th
     assert ["was not interrupted" in one for one in caplog.messages if "is lost" in one] == [True]
 
 
-def test_closing_neither_cancels_a_task_that_wants_no_interruption_nor_frees_its_lock():
+def test_with_interrupt_false_client_close_neither_cancels_the_holder_nor_frees_its_lock():
     async def test(nodes):
         client, has_ended = nodes.client(), False
         with pytest.raises(LockLostError, match="client is closed"):
@@ -277,7 +277,7 @@ def test_closing_neither_cancels_a_task_that_wants_no_interruption_nor_frees_its
 
 
 @pytest.mark.parametrize("enter", INSIDE)
-def test_a_task_inside_the_block_does_not_wait_for_itself(enter):
+def test_a_task_that_requests_a_lock_it_holds_gets_an_error_instead_of_a_deadlock(enter):
     async def test(nodes):
         with pytest.raises(RuntimeError, match="wait for itself"):
             await enter(nodes[1].lock("a"), nodes[1].lock("a", timeout=1).__aenter__)
@@ -286,7 +286,7 @@ def test_a_task_inside_the_block_does_not_wait_for_itself(enter):
 
 
 @pytest.mark.slow
-def test_a_lock_that_has_waited_for_a_quorum_names_that_cause(caplog):
+def test_a_lock_request_delayed_beyond_its_ttl_logs_a_missing_quorum_as_a_cause(caplog):
     async def main():
         nodes = await start_cluster(Service(), size=3, replay=False)
         await nodes.leader()
@@ -300,7 +300,7 @@ def test_a_lock_that_has_waited_for_a_quorum_names_that_cause(caplog):
     assert "quorum" in said
 
 
-def test_the_loss_swallows_no_cancellation_by_another():
+def test_losing_a_lock_does_not_swallow_an_unrelated_cancellation_of_the_holder():
     async def test(nodes):
         async def hold():
             async with nodes.client().lock("a", ttl=1):
@@ -318,7 +318,7 @@ def test_the_loss_swallows_no_cancellation_by_another():
     on_node(test)
 
 
-def test_the_consumer_of_a_generator_is_interrupted_only_when_it_is_back_in_the_block():
+def test_a_lock_lost_in_a_generator_interrupts_the_consumer_only_when_the_generator_resumes():
     async def test(nodes):
         client, events = nodes.client(), []
 
@@ -361,7 +361,7 @@ passed_on = pytest.mark.parametrize("enter", [entered_by_call, entered_on_stack,
 
 @either
 @passed_on
-def test_only_the_task_that_leaves_a_block_that_was_passed_on_learns_of_the_loss(kind, enter, caplog):
+def test_losing_a_handed_off_lock_raises_only_in_the_task_that_releases_it(kind, enter, caplog):
     async def test(nodes):
         leave = await enter(getattr(nodes.client(), kind)("a", ttl=1))
         nodes[1].pause()
@@ -379,7 +379,7 @@ async def close_later(close):
     await close()
 
 
-def test_a_function_that_has_given_its_stack_away_is_not_interrupted():
+def test_losing_a_lock_does_not_interrupt_a_task_that_handed_it_off_with_pop_all():
     async def test(nodes):
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(nodes.client().lock("a", ttl=1))
@@ -392,7 +392,7 @@ def test_a_function_that_has_given_its_stack_away_is_not_interrupted():
     on_node(test)
 
 
-def test_a_function_that_no_longer_has_its_stack_is_not_interrupted():
+def test_losing_a_lock_does_not_interrupt_a_task_that_dropped_the_locks_exit_stack():
     async def test(nodes):
         stack = AsyncExitStack()
         await stack.enter_async_context(nodes.client().lock("a", ttl=1))
@@ -407,7 +407,7 @@ def test_a_function_that_no_longer_has_its_stack_is_not_interrupted():
 
 
 @pytest.mark.parametrize("has_started", [True, False])
-def test_a_function_waits_for_the_task_that_it_has_given_its_stack(has_started):
+def test_a_task_can_wait_for_a_lock_whose_exit_stack_it_gave_to_another_task(has_started):
     async def work(stack):
         async with stack:
             await asyncio.sleep(1)
@@ -425,7 +425,7 @@ def test_a_function_waits_for_the_task_that_it_has_given_its_stack(has_started):
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
-def test_a_loop_that_takes_a_lock_for_other_tasks_waits_for_each(is_direct):
+def test_a_loop_that_acquires_a_lock_for_other_tasks_waits_for_each_release(is_direct):
     async def test(nodes):
         locks = []
         async with asyncio.TaskGroup() as tasks:
@@ -440,7 +440,7 @@ def test_a_loop_that_takes_a_lock_for_other_tasks_waits_for_each(is_direct):
 
 
 @passed_on
-def test_a_task_waits_for_a_block_that_it_has_passed_on(enter):
+def test_a_task_can_wait_for_a_lock_that_it_handed_off_to_another_task(enter):
     async def test(nodes):
         leave = await enter(nodes[1].lock("a"))
 
@@ -492,6 +492,6 @@ async def use_async_for(thing):
         (connect, lambda client: client.kv.watch(), use_async_for, "for"),
     ],
 )
-def test_a_wrong_statement_names_the_right_one(make, pick, use, advice):
+def test_mixing_up_sync_and_async_with_or_for_raises_an_error_naming_the_right_statement(make, pick, use, advice):
     with pytest.raises(TypeError, match=f"write `{advice}`"):
         use(pick(make(None, "127.0.0.1:1"))).send(None)

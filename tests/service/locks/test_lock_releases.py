@@ -56,7 +56,7 @@ async def is_free(client, name):
 
 
 @pytest.mark.slow
-def test_locks_are_freed_when_more_blocks_end_than_the_node_admits_requests():
+def test_all_locks_are_freed_when_simultaneous_releases_exceed_the_request_limit():
     names = [f"row-{number}" for number in range(40)]
 
     async def hold_all(node):
@@ -136,7 +136,7 @@ def test_retries_back_off_and_end_with_the_lease():
 
 
 @pytest.mark.parametrize(("error", "is_retried"), [(SessionExpiredError, True), (RemovedError, False)])
-def test_a_release_is_retried_only_if_that_can_succeed(error, is_retried):
+def test_a_release_is_retried_after_an_expired_session_but_not_after_the_nodes_removal(error, is_retried):
     async def test(nodes):
         client = nodes.client()
         refusals = Refusals(client, error=error)
@@ -148,7 +148,7 @@ def test_a_release_is_retried_only_if_that_can_succeed(error, is_retried):
 
 
 @pytest.mark.parametrize("has_block_ended", [True, False])
-def test_closing_neither_waits_for_retries_nor_leaves_any(has_block_ended):
+def test_client_close_stops_release_retries_without_waiting_for_them(has_block_ended):
     async def test(nodes):
         client = nodes.client()
         refusals = Refusals(client)

@@ -63,7 +63,7 @@ def put(record, **values):
         (Order, "strict", "no", TypeError),
     ],
 )
-def test_a_bad_keyword_is_refused(kind, keyword, value, error):
+def test_table_refuses_invalid_values_for_removed_and_strict(kind, keyword, value, error):
     with pytest.raises(error, match=keyword):
         Table("t/", kind, **{keyword: value})
 
@@ -87,7 +87,7 @@ def test_a_removed_field_is_dropped_only_from_the_records_whose_class_lacks_it(d
 
 
 @pytest.mark.parametrize(("removed", "expected"), [([], {"fax": ""}), (["fax"], {"currency": "EUR"})])
-def test_a_default_is_stored_once_the_other_field_is_named_as_removed(removed, expected):
+def test_a_default_is_stored_only_once_the_records_unknown_field_is_declared_removed(removed, expected):
     table = Table("t/", msgspec.defstruct("Account", [("currency", str, "EUR")]), removed=removed)
 
     async def backfill(tx):
@@ -114,7 +114,7 @@ def test_the_default_of_an_attrs_object_is_stored_beside_unknown_fields_unless_t
 
 @each_kind
 @pytest.mark.parametrize("strict", [True, False])
-def test_a_guess_is_refused_by_a_strict_table_and_logged_once_by_another(define, strict, caplog):
+def test_moving_a_copy_with_unknown_fields_is_refused_if_strict_and_otherwise_logged_once(define, strict, caplog):
     table = Table("t/", define(item=str, count=int), strict=strict)
 
     async def move_copies(tx):
@@ -158,7 +158,7 @@ def test_an_attrs_object_overwrites_a_record_that_its_class_cannot_read():
     assert outcome(write, {"a": {"id": 1, "title": "Ada"}}) == {"a": {"id": 1, "name": "Ada"}}
 
 
-def test_a_strict_table_takes_the_ways_out_that_its_error_names():
+def test_a_strict_table_accepts_a_copy_after_setting_the_original_or_deleting_the_key():
     table = Table("t/", Order, strict=True)
 
     async def move_copies(tx):
@@ -175,7 +175,7 @@ def test_a_strict_table_takes_the_ways_out_that_its_error_names():
 @each_kind
 @pytest.mark.parametrize("in_a_list", [True, False])
 @pytest.mark.parametrize("read_key", ["a", "b"])
-def test_a_migration_must_have_read_its_key_and_keeps_what_neither_class_knows(define, read_key, in_a_list):
+def test_a_migration_keeps_unknown_fields_if_it_read_the_key_and_is_refused_otherwise(define, read_key, in_a_list):
     old, new = define(id=int, name=str), define(id=int, first=str)
 
     def wrap(record):
@@ -197,7 +197,7 @@ def test_a_migration_must_have_read_its_key_and_keeps_what_neither_class_knows(d
 
 
 @each_kind
-def test_items_keep_their_fields_through_second_reads_and_changes_after_the_write(define):
+def test_list_items_keep_unknown_fields_when_reread_or_mutated_after_the_write(define):
     table = Table("t/", define(lines=list[define(item=str, count=int)]), strict=True)
 
     async def change_each(tx):
@@ -214,7 +214,7 @@ def test_items_keep_their_fields_through_second_reads_and_changes_after_the_writ
 
 
 @each_kind
-def test_listed_items_keep_their_fields_when_their_record_is_gone(define):
+def test_list_items_keep_unknown_fields_after_their_parent_object_is_freed(define):
     line = define(item=str, count=int)
     table = Table("t/", define(lines=list[line]))
 
@@ -225,7 +225,7 @@ def test_listed_items_keep_their_fields_when_their_record_is_gone(define):
     assert outcome(calls_collect, {"a": {"lines": [TEA, JAM]}, "b": {"lines": [JAM, TEA]}})["c"] == [JAM, TEA]
 
 
-def test_each_listed_record_is_read_in_another_spelling():
+def test_items_reads_camel_case_names_into_snake_case_fields_in_every_record():
     table = Table("t/", msgspec.defstruct("Show", [("id", int), ("seats_left", int, 0)], omit_defaults=True))
 
     async def read(tx):

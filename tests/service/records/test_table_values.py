@@ -125,7 +125,7 @@ def changed(value, **fields):
         (Holder, Holder(Tag(name="a"))),
     ],
 )
-def test_a_value_comes_back(kind, value):
+def test_supported_values_survive_an_encode_decode_round_trip(kind, value):
     codec = Codec(kind)
     back = codec.decode("k", codec.encode("k", value))
     assert vars(back) == vars(value) if isinstance(value, Box) else back == value
@@ -154,26 +154,26 @@ def test_a_value_comes_back(kind, value):
         (Annotated[int, msgspec.Meta(gt=0)], 0),
     ],
 )
-def test_a_value_that_would_change_is_refused(kind, value):
+def test_a_value_that_would_not_survive_a_round_trip_is_refused(kind, value):
     with pytest.raises(TypeError, match="the value for the key 'k' cannot be stored"):
         Codec(kind).encode("k", value)
 
 
 @pytest.mark.parametrize(("prefix", "kind"), [(b"a", int), ("a", Point | Resets), ("a", Exception), ("a", 3)])
-def test_a_table_that_cannot_work_is_refused(prefix, kind):
+def test_a_table_with_a_bytes_prefix_or_an_unsupported_type_is_refused(prefix, kind):
     with pytest.raises(TypeError):
         Table(prefix, kind)
 
 
 @pytest.mark.parametrize("kind", [Point, Tag])
 @pytest.mark.parametrize("data", [b"", b"\xc1", encode([]), b"\x91" * 100_000])
-def test_a_stored_value_that_does_not_fit_names_its_key(kind, data):
+def test_an_undecodable_stored_value_raises_an_error_that_names_its_key(kind, data):
     with pytest.raises(StoredValueError, match="'a/b'"):
         Codec(kind).decode("a/b", data)
 
 
 @pytest.mark.slow
-def test_pydantic_is_imported_only_by_the_user():
+def test_defining_a_table_does_not_import_pydantic():
     code = "import sys, pyraft.service as s; s.Table('a', list[s.Item[int]]); assert 'pydantic' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
@@ -230,7 +230,7 @@ def point(x, **more):
         (list[Point], [point(1, z=1), point(2, z=2)], [Point(2)], [point(2, z=2)]),
     ],
 )
-def test_unknown_fields_are_kept(kind, stored, value, expected):
+def test_overwriting_a_record_keeps_its_unknown_fields(kind, stored, value, expected):
     codec = Codec(kind)
     assert codec.has_records
     records, data = Records(), codec.encode("k", value)
@@ -259,7 +259,7 @@ class Booking(BaseModel):
     ],
     ids=["summer", "winter", "skipped"],
 )
-def test_a_local_time_of_a_repeated_hour_is_stored_as_its_moment(at):
+def test_a_local_time_in_a_daylight_saving_change_keeps_its_timestamp(at):
     cases = [
         (datetime, at, lambda back: back),
         (Booking, Booking(at=at), lambda back: back.at),

@@ -252,7 +252,7 @@ class CamelStruct(msgspec.Struct, rename="camel"):
         (CamelStruct, {"seats_left": 9}, {"seats_left": 8}),
     ],
 )
-def test_a_field_has_one_stored_name_which_new_records_get_too(kind, stored, expected):
+def test_updated_and_new_records_use_the_stored_spelling_of_a_field_name(kind, stored, expected):
     table = Table("t/", kind)
 
     async def sell(tx):
@@ -330,7 +330,7 @@ class Show:
 
 
 @pytest.mark.parametrize("kind", [list[Show], dict[str, Show | None]])
-def test_a_required_field_is_read_in_another_spelling_but_the_keys_of_a_dict_stay(kind):
+def test_camel_case_is_converted_for_required_field_names_but_not_for_dict_keys(kind):
     table = Table("t/", kind)
 
     def stored(seats):
@@ -373,7 +373,7 @@ def test_a_record_keeps_its_spelling_and_its_unknown_fields_within_any_type(wrap
 
 
 @pytest.mark.parametrize("wrapper", ["list", "tuple", "dict", "optional"])
-def test_unknown_fields_are_noticed_anywhere_in_json_text(wrapper):
+def test_rewriting_json_text_with_nested_unknown_fields_is_refused(wrapper):
     kind_around, plain_around = WRAPPERS[wrapper]
     kind = pydantic.create_model("Outer", text=(pydantic.Json[kind_around(Tag)], ...))
     stored = {"a": {"text": " " + json.dumps(plain_around({"text": "a", "rank": 1}))}}
@@ -388,7 +388,7 @@ def test_unknown_fields_stay_with_their_record_or_nothing_is_written(name):
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if not name.startswith("calls_")])
-def test_writes_of_another_class_change_no_outcome(name):
+def test_writes_to_another_table_do_not_affect_which_record_keeps_unknown_fields(name):
     function, stored, expected = CASES[name]
 
     @dataclass
@@ -405,7 +405,7 @@ def test_writes_of_another_class_change_no_outcome(name):
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if not name.startswith("calls_")])
-def test_the_last_write_of_a_key_counts_also_if_it_is_no_record(name):
+def test_the_last_write_of_a_key_wins_even_if_its_value_is_not_a_record(name):
     function, stored, _ = CASES[name]
 
     async def with_numbers_at_the_end(tx):
@@ -418,7 +418,7 @@ def test_the_last_write_of_a_key_counts_also_if_it_is_no_record(name):
 
 
 @pytest.mark.parametrize("in_one_transaction", [True, False])
-def test_fields_that_cannot_be_kept_refuse_a_copy_to_another_key(in_one_transaction):
+def test_copying_a_record_is_refused_if_its_unknown_fields_cannot_be_kept(in_one_transaction):
     table = Table("t/", pydantic.create_model("Outer", text=(pydantic.Json[Tag], ...)))
 
     async def copy(tx):
@@ -471,7 +471,7 @@ def test_a_record_that_keeps_unknown_fields_expires_like_any_other():
 
 
 @pytest.mark.parametrize("kind", [Account, msgspec.defstruct("Account", [("balance", int)])])
-def test_objects_that_nobody_has_are_forgotten(kind):
+def test_unknown_fields_are_tracked_only_while_the_object_is_referenced(kind):
     async def calls_read(node):
         table = node.table(Table("t/", kind))
         kept = await table.get("a")
@@ -486,7 +486,7 @@ def test_objects_that_nobody_has_are_forgotten(kind):
 
 
 @pytest.mark.slow
-def test_records_that_were_held_at_once_leave_no_references_behind():
+def test_listing_many_records_leaves_no_dead_weak_references():
     def count_references():
         gc.collect()
         return sum(issubclass(type(one), weakref.ref) and one() is None for one in gc.get_objects())

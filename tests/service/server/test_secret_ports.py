@@ -78,7 +78,7 @@ print(asyncio.run(read()), flush=True)
 
 
 @pytest.mark.slow
-def test_forked_workers_and_other_loops_keep_the_last_files_that_could_be_used(tmp_path):
+def test_forked_workers_and_new_event_loops_keep_the_last_valid_tls_files(tmp_path):
     texts = {tmp_path / "secret": TEXT, tmp_path / "credential": SECRET.credential()}
     texts[tmp_path / "pem"] = SECRET.credential()
     for path, text in texts.items():
@@ -96,7 +96,7 @@ def test_forked_workers_and_other_loops_keep_the_last_files_that_could_be_used(t
 
 
 @pytest.mark.slow
-def test_a_worker_can_call_and_can_neither_administer_nor_join(tmp_path, worker_files, caplog):
+def test_a_client_credential_allows_calls_but_neither_administration_nor_joining(tmp_path, worker_files, caplog):
     async def scenario():
         async with one_node(tmp_path) as (_, settings):
             for tls in (Credential(SECRET.credential()), worker_files, SECRET):
@@ -117,7 +117,7 @@ def test_a_worker_can_call_and_can_neither_administer_nor_join(tmp_path, worker_
 
 
 @pytest.mark.slow
-def test_a_worker_cannot_pose_as_a_node_at_any_port(tmp_path, worker_files, caplog):
+def test_a_client_credential_cannot_pose_as_a_node_at_any_port(tmp_path, worker_files, caplog):
     async def scenario():
         async with cluster(tmp_path, "main", size=1, spare=1, tls=worker_files) as nodes, AsyncExitStack() as stack:
             port = await serve_clients(nodes.group(1), "127.0.0.1:0", tls=worker_files)
@@ -140,7 +140,7 @@ def test_a_worker_cannot_pose_as_a_node_at_any_port(tmp_path, worker_files, capl
 
 
 @pytest.mark.slow
-def test_without_the_secret_there_is_only_health_and_readiness(tmp_path, caplog):
+def test_without_the_secret_only_health_readiness_and_the_dashboard_page_are_served(tmp_path, caplog):
     async def scenario():
         async with one_node(tmp_path, ADMIN_TOKEN="t" * 32) as (_, settings):
             context, port = ssl.create_default_context(cadata=SECRET.authority_pem()), settings.admin_listen
@@ -172,7 +172,7 @@ def test_without_the_secret_there_is_only_health_and_readiness(tmp_path, caplog)
 
 
 @pytest.mark.slow
-def test_the_overview_asks_the_other_nodes_of_a_plain_host(tmp_path):
+def test_the_admin_overview_reaches_the_other_nodes_of_a_host_with_a_secret(tmp_path):
     async def scenario():
         async with cluster(tmp_path, "main", size=2, tls=SECRET) as nodes, AsyncExitStack() as stack:
             for host in nodes.hosts.values():

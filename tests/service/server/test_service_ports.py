@@ -10,7 +10,7 @@ from pyraft.service import AsyncClient, NotServedError, Service, Settings
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("port", "text"), [("listen", "port is for nodes"), ("admin_listen", "answers in HTTP")])
-def test_a_wrong_port_is_named(tmp_path, port, text):
+def test_a_client_given_the_node_or_admin_port_explains_the_mistake(tmp_path, port, text):
     peers, admin = (f"127.0.0.1:{number}" for number in free_ports(2))
     settings = Settings(data_dir=tmp_path, listen=peers, admin_listen=admin)
 
@@ -26,6 +26,6 @@ def test_a_wrong_port_is_named(tmp_path, port, text):
     asyncio.run(main())
 
 
-def test_a_url_is_no_address():
+def test_a_client_refuses_a_url_as_an_address():
     with pytest.raises(ValueError, match="expected an address host:port, got 'http:"):
         AsyncClient(None, "http://127.0.0.1:1")

@@ -80,7 +80,7 @@ def call_f(service):
         (["return 7", "@property;@query;def half(self): pass;@command;def f(self):"], "its @query has no effect"),
     ],
 )
-def test_a_class_that_works_in_part_gets_a_warning(made_of, text, caplog):
+def test_a_state_class_that_is_only_partly_broken_is_accepted_with_a_warning(made_of, text, caplog):
     assert call_f(Service(state(*made_of))) == 7
     (warning,) = caplog.messages
     assert text in warning
@@ -99,7 +99,7 @@ def test_a_class_that_works_in_part_gets_a_warning(made_of, text, caplog):
         ["return 7", "@command;def f(*arguments):"],
     ],
 )
-def test_constants_and_assignments_that_work_are_taken_without_a_word(made_of, caplog):
+def test_valid_constants_and_assignments_are_accepted_without_a_warning(made_of, caplog):
     assert call_f(Service(state(*made_of))) == 7
     assert not caplog.messages
 
@@ -118,7 +118,7 @@ def test_a_task_or_job_that_could_never_run_is_refused():
 
 
 @pytest.mark.slow
-def test_a_running_service_takes_a_job_from_a_thread(tmp_path):
+def test_a_job_registered_from_a_thread_runs_on_a_started_service(tmp_path):
     has_run = asyncio.Event()
 
     async def work(_):
@@ -133,7 +133,7 @@ def test_a_running_service_takes_a_job_from_a_thread(tmp_path):
     asyncio.run(test())
 
 
-def test_a_patch_of_the_settings_is_undone():
+def test_mock_patch_of_service_settings_restores_the_original_on_exit():
     own, patched = Settings(cluster="shop"), Settings(cluster="test")
     app = Service(settings=own)
     with mock.patch.object(app, "settings", patched):
@@ -146,7 +146,7 @@ def test_a_mock_of_a_service_has_settings():
 
 
 @pytest.mark.slow
-def test_tasks_and_jobs_that_come_after_the_start_run_once_where_they_belong():
+def test_tasks_and_jobs_registered_after_the_start_run_once_on_the_right_nodes():
     app, events = Service(), []
 
     async def running(node):
@@ -187,7 +187,7 @@ def test_tasks_and_jobs_that_come_after_the_start_run_once_where_they_belong():
         (["orders/", "orders/", "orders_archive/", "order/"], []),
     ],
 )
-def test_a_table_that_has_the_rows_of_another_gets_a_warning(declared, overlaps, caplog, monkeypatch):
+def test_tables_with_overlapping_prefixes_log_a_warning(declared, overlaps, caplog, monkeypatch):
     monkeypatch.setattr(table, "DECLARED", prefixes.Prefixes())  # as in a new process
     for prefix, kind in zip(declared, (int, str, bytes, float), strict=False):
         Table(prefix, kind)

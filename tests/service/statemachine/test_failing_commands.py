@@ -64,7 +64,7 @@ async def fail_beside_a_member_that_is_down(nodes):
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("snapshot_entries", [3, 10_000])
-def test_it_has_no_effect_and_the_calls_around_it_have_theirs(size, snapshot_entries, caplog):
+def test_a_command_failing_on_all_members_has_no_effect_and_adjacent_commands_apply(size, snapshot_entries, caplog):
     async def test():
         nodes = await start(size=size, snapshot_entries=snapshot_entries)
         for _ in range(10):
@@ -93,7 +93,7 @@ def test_it_has_no_effect_and_the_calls_around_it_have_theirs(size, snapshot_ent
 @pytest.mark.slow
 @pytest.mark.parametrize("failing", [1, 2])
 @pytest.mark.parametrize("leader_fails", [False, True])
-def test_members_on_which_alone_it_fails_stop(failing, leader_fails):
+def test_members_stop_if_a_command_fails_on_them_but_succeeds_on_another(failing, leader_fails):
     async def test():
         nodes = await start(CORRECT)
         bad = [nodes[1], nodes[2]][:failing]
@@ -113,7 +113,7 @@ def test_members_on_which_alone_it_fails_stop(failing, leader_fails):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
-def test_it_waits_for_a_member_that_is_down_and_says_so(restarts, caplog):
+def test_members_wait_for_a_down_member_before_skipping_a_failed_command_and_report_it(restarts, caplog):
     async def test():
         nodes = await start()
         away, waiting = await fail_beside_a_member_that_is_down(nodes)
@@ -146,7 +146,7 @@ async def start_with_learner(service=BUGGY):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
-def test_removing_an_absent_learner_lets_the_voters_go_on(restarts):
+def test_removing_a_down_learner_lets_the_voters_skip_a_failed_command(restarts):
     async def test():
         learner, voters = await start_with_learner()
         learner.kill()
@@ -184,7 +184,7 @@ def test_a_learner_that_may_have_acknowledged_the_call_is_removed_only_by_force(
 
 
 @pytest.mark.slow
-def test_no_force_gives_up_an_absent_voter():
+def test_a_down_voter_cannot_be_removed_by_force_while_a_failed_command_waits_for_it():
     async def test():
         nodes = await start()
         away, (one, _) = await fail_beside_a_member_that_is_down(nodes)
@@ -195,7 +195,7 @@ def test_no_force_gives_up_an_absent_voter():
 
 
 @pytest.mark.slow
-def test_a_corrected_program_on_one_member_has_it_run():
+def test_a_failed_command_is_applied_once_a_waiting_member_restarts_with_a_fix():
     async def test():
         nodes = await start()
         away, (one, other) = await fail_beside_a_member_that_is_down(nodes)
@@ -209,7 +209,7 @@ def test_a_corrected_program_on_one_member_has_it_run():
 
 
 @pytest.mark.slow
-def test_a_member_that_was_down_and_has_a_corrected_program_runs_it():
+def test_a_failed_command_is_applied_if_the_down_member_returns_with_a_fix():
     async def test():
         nodes = await start()
         away, waiting = await fail_beside_a_member_that_is_down(nodes)
@@ -223,7 +223,7 @@ def test_a_member_that_was_down_and_has_a_corrected_program_runs_it():
 
 
 @pytest.mark.slow
-def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
+def test_a_buggy_deploy_does_not_skip_an_acknowledged_command():
     async def test():
         nodes = await start(CORRECT)
         assert await pay(nodes[1], BAD) == BAD
@@ -242,7 +242,7 @@ def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_nor_does_it_if_all_members_crash_just_after_the_answer(size):
+def test_a_buggy_deploy_does_not_skip_a_command_acknowledged_just_before_all_members_crash(size):
     """After the crash, the members' logs have the acknowledged command, but do not record that it is committed."""
 
     async def test():
@@ -264,7 +264,7 @@ def test_nor_does_it_if_all_members_crash_just_after_the_answer(size):
 @pytest.mark.slow
 @pytest.mark.parametrize("service", [BUGGY, CORRECT], ids=["buggy", "corrected"])
 @pytest.mark.parametrize("writes", [0, 40])
-def test_a_member_that_has_marked_it_and_missed_the_verdict_learns_it(service, writes, caplog):
+def test_a_member_that_missed_the_decision_to_skip_a_command_skips_it_after_a_restart(service, writes, caplog):
     """After 40 further writes, the restarted member learns from a snapshot that the failed command was skipped."""
     caplog.set_level(logging.INFO, "pyraft")
 
@@ -286,7 +286,7 @@ def test_a_member_that_has_marked_it_and_missed_the_verdict_learns_it(service, w
 
 @pytest.mark.slow
 @pytest.mark.parametrize("makes_snapshots", [True, False])
-def test_a_node_that_joins_with_a_corrected_program_does_not_run_it(makes_snapshots, monkeypatch):
+def test_a_node_that_joins_with_a_fixed_program_does_not_apply_a_skipped_command(makes_snapshots, monkeypatch):
     def refuse():
         raise OSError("no space")
 
@@ -331,7 +331,7 @@ def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["node", "client", "changed", "state"])
-def test_no_reader_sees_half_of_a_call(way):
+def test_no_reader_sees_the_partial_changes_of_a_failed_command(way):
     """Pauses make the leader apply a large entry, release the reads, and apply the failing command in one step."""
     bank = BUGGY.schema.classes[""]
 

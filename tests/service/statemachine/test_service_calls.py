@@ -46,7 +46,7 @@ async def test_calls_keep_their_types_and_are_seen_everywhere_at_once(raft_clust
 
 
 @pytest.mark.slow
-async def test_a_declared_exception_reaches_the_caller_and_stops_nobody(raft_cluster):
+async def test_a_declared_exception_reaches_the_caller_and_stops_no_node(raft_cluster):
     _, everyone = await callers(raft_cluster)
     await everyone[0].call(Shop.add, "tea")
     for caller in everyone:
@@ -135,7 +135,7 @@ def nested(levels):
 
 
 @pytest.mark.slow
-async def test_a_value_that_a_deeper_stack_could_not_decode_is_refused(raft_cluster):
+async def test_a_value_nested_more_than_100_levels_deep_is_refused(raft_cluster):
     service = Service(Notes)
     nodes = await raft_cluster(service, replay=False)
     for caller in [await nodes.leader(), nodes.client()]:
@@ -154,7 +154,7 @@ async def test_a_value_that_a_deeper_stack_could_not_decode_is_refused(raft_clus
 
 
 @pytest.mark.slow
-async def test_a_number_that_cannot_be_compared_stops_no_digest(raft_cluster):
+async def test_a_signaling_nan_in_the_state_does_not_break_the_digest(raft_cluster):
     nodes = await raft_cluster(Service(Notes), replay=False)
     await nodes[1].call(Notes.add, Note(price=Decimal("sNaN")))
     index = nodes[1].node.group.status().applied
@@ -163,7 +163,7 @@ async def test_a_number_that_cannot_be_compared_stops_no_digest(raft_cluster):
     assert [await node.call(Notes.count, {}) for node in nodes] == [0] * 3
 
 
-async def test_a_client_is_told_that_an_argument_refuses_its_values(raft_cluster):
+async def test_a_client_gets_an_error_if_an_arguments_post_init_rejects_its_values(raft_cluster):
     service = Service(Notes)
     nodes = await raft_cluster(service, replay=False)
     async with Client([node.settings.client_listen for node in nodes]) as client:
@@ -171,7 +171,7 @@ async def test_a_client_is_told_that_an_argument_refuses_its_values(raft_cluster
             await client.propose(service.schema.find(Notes.add).head + b"\x91\x81\xa4body\xa4spam")
 
 
-async def test_the_caller_fills_in_a_default_that_differs_from_call_to_call(raft_cluster):
+async def test_a_random_default_in_an_argument_gets_the_same_value_on_all_nodes(raft_cluster):
     nodes = await raft_cluster(Service(Notes), replay=False)
     await nodes[1].call(Notes.add, {"body": "a dict in place of the dataclass"})
     await nodes.until(lambda: all(node.state(Notes).notes for node in nodes))
@@ -242,7 +242,7 @@ async def test_an_undeclared_exception_is_an_error_of_the_call_and_the_log_names
     assert await nodes[1].call(Shop.divide, 1) == 1
 
 
-async def test_at_level_1_an_undeclared_exception_stops_the_node(raft_cluster, monkeypatch):
+async def test_at_protocol_version_1_an_undeclared_exception_stops_the_node(raft_cluster, monkeypatch):
     monkeypatch.setattr("pyraft.service.server.node.raise_at_founding", AsyncMock(return_value=True))
     monkeypatch.setattr("rafttest.service.cluster.LEVELS", SimpleNamespace(newest=1))
     nodes = await raft_cluster(app, size=1)
@@ -254,7 +254,7 @@ async def test_at_level_1_an_undeclared_exception_stops_the_node(raft_cluster, m
 
 
 @pytest.mark.slow
-async def test_a_rolling_upgrade(raft_cluster):
+async def test_upgrade_needs_all_members_updated_enables_new_methods_and_ends_rollback(raft_cluster):
     nodes = await raft_cluster(app)
     await nodes[1].call(Shop.add, "tea")
     await nodes[1].restart(app2)
@@ -309,7 +309,7 @@ class Forgetful(Shop):
 
 
 @pytest.mark.slow
-async def test_a_command_without_since_waits_for_the_members_that_lack_it(raft_cluster):
+async def test_a_new_command_without_since_is_refused_until_all_members_have_it(raft_cluster):
     nodes, newer = await raft_cluster(app), Service(Forgetful)
     for id in (1, 2):
         await nodes[id].restart(newer)

@@ -87,7 +87,7 @@ async def test_a_snapshot_that_changes_the_state_is_refused_and_nothing_is_lost(
     assert [await node.call(Theatre.sell, 0) for node in (nodes[1], joiner)] == [0, 0]
 
 
-async def test_the_alarm_ends_when_the_value_is_corrected(raft_cluster):
+async def test_snapshot_problem_clears_once_the_lossy_value_is_corrected(raft_cluster):
     node = (await sold(raft_cluster, size=1))[1]
     with pytest.raises(NotServedError):
         await snapshot(node)
@@ -96,7 +96,7 @@ async def test_the_alarm_ends_when_the_value_is_corrected(raft_cluster):
     assert not node.node.group.status().snapshot_problem
 
 
-async def test_an_operator_can_accept_the_loss(raft_cluster):
+async def test_lossy_snapshots_allows_a_snapshot_that_changes_the_state_and_reports_it(raft_cluster):
     node = (await sold(raft_cluster, size=1))[1]
     node.settings = replace(node.settings, lossy_snapshots=True)
     assert Settings.from_env({"PYRAFT_LOSSY_SNAPSHOTS": "yes"}).lossy_snapshots
@@ -106,7 +106,7 @@ async def test_an_operator_can_accept_the_loss(raft_cluster):
     assert "the last snapshot changes the state: Theatre.shows[].left" in node.node.group.status().snapshot_problem
 
 
-def test_level_1_makes_the_snapshot_and_raises_the_alarm():
+def test_protocol_version_1_makes_a_lossy_snapshot_and_reports_the_problem():
     machine = machine_of(Theatre, level=1)
     machine.states[""].shows.append(Show(3))
     machine.states[""].shows[0].left = 0
@@ -115,7 +115,7 @@ def test_level_1_makes_the_snapshot_and_raises_the_alarm():
 
 
 @pytest.mark.slow
-def test_the_fixture_fails_at_the_first_loss():
+def test_the_test_cluster_names_the_first_command_whose_effect_a_snapshot_would_lose():
     async def main():
         node = (await start_cluster(Service(Theatre), 1))[1]
         await node.call(Theatre.open, 3)
@@ -126,7 +126,7 @@ def test_the_fixture_fails_at_the_first_loss():
         run(main())
 
 
-def test_what_can_be_seen_in_the_class_is_said_when_the_service_is_made(caplog):
+def test_creating_a_service_warns_of_record_subclasses_and_fields_set_by_post_init(caplog):
     @dataclass
     class Payment:
         cents: int
@@ -156,7 +156,7 @@ class Linked(State, dict=True):
         self.itself, self.lock, self.index = self, threading.Lock(), dict.fromkeys(self.names, 0)
 
 
-def test_an_attribute_that_is_no_field_counts():
+def test_a_snapshot_is_refused_if_it_would_change_an_attribute_that_is_not_a_field():
     machine = machine_of(Linked)
     state = machine.states[""]
     state.names.append("a")
@@ -185,7 +185,7 @@ class ForgetfulWithDigest(Forgetful):
 
 
 @pytest.mark.parametrize(("cls", "name"), [(Forgetful, "total"), (ForgetfulWithDigest, "digest")])
-def test_a_snapshot_that_the_state_makes_itself_is_checked(cls, name):
+def test_a_custom_snapshot_that_loses_state_is_refused(cls, name):
     machine = machine_of(cls)
     machine.states[""].seen.update((8, 0, 16))
     assert machine.capture()()
@@ -200,7 +200,7 @@ class Large(State):
 
 
 @pytest.mark.parametrize("count", [513, 1024, 1030, 70_000])
-def test_slices_make_up_the_bytes_of_the_whole_and_each_is_checked(count):
+def test_a_large_state_encoded_in_slices_has_the_same_bytes_and_its_last_slice_is_checked(count):
     machine = machine_of(Large)
     state = machine.states[""]
     state.rows, state.line = dict.fromkeys(range(count), "a"), [*range(count)]
@@ -214,7 +214,7 @@ def test_slices_make_up_the_bytes_of_the_whole_and_each_is_checked(count):
 
 
 @pytest.mark.parametrize("place", [(0, 0), (0, 1023), (600, 5), (1023, 1)])
-def test_the_window_of_the_digest_reaches_every_value(place):
+def test_the_moving_window_of_a_partial_digest_eventually_covers_every_value(place):
     one, other = machine_of(Large), machine_of(Large)
     for machine in (one, other):
         machine.states[""].rows = {key: [0] * (1024 if key == 0 else 6) for key in range(1024)}
@@ -236,7 +236,7 @@ class Rows(State):
 
 
 @pytest.mark.slow
-def test_a_difference_is_not_forgotten_when_the_window_moves_on():
+def test_a_divergence_stays_reported_after_the_digest_window_moves_on():
     async def main():
         nodes = await start_cluster(Service(Rows), replay=False)
         await nodes[1].call(Rows.fill, 2000)
@@ -252,7 +252,7 @@ def test_a_difference_is_not_forgotten_when_the_window_moves_on():
         run(main())
 
 
-def test_a_new_field_and_a_renamed_class_change_no_digest_at_level_2():
+def test_a_new_field_and_a_renamed_class_change_no_digest_at_protocol_version_2():
     def holding(name, *more):
         row = msgspec.defstruct(name, [("price", float), *more])
         machine = machine_of(msgspec.defstruct("Desk", [("rows", list[row], []), *more], bases=(State,)))
@@ -283,7 +283,9 @@ def old_cluster(monkeypatch):
     return start
 
 
-async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(raft_cluster, old_cluster, caplog):
+async def test_upgrade_raises_the_protocol_version_once_all_members_have_announced_it(
+    raft_cluster, old_cluster, caplog
+):
     nodes = await old_cluster(Service(Rows))
     await nodes[1].call(Rows.fill, 3)
     nodes[3].kill()
@@ -301,7 +303,7 @@ async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(ra
     assert (nodes[1].node.level, nodes[1].state(Rows).rows) == (3, [0, 1, 2])
 
 
-def test_a_later_level_stops_this_release():
+def test_a_newer_protocol_version_in_the_log_or_a_snapshot_raises_newer_version_error():
     machine = machine_of(Rows)
     with pytest.raises(NewerVersionError, match="level 3 or before, got 4"):
         machine.apply([Request(1, 1, LEVELS.request(4))])
@@ -327,7 +329,7 @@ def with_codes(count):
 
 
 @pytest.mark.slow
-async def test_no_new_value_of_a_large_enum_passes_also_while_an_old_member_is_down(raft_cluster):
+async def test_new_values_of_a_large_enum_are_refused_even_while_the_old_member_is_down(raft_cluster):
     (old, _, _), (new, ship, codes) = with_codes(1500), with_codes(1510)
     nodes = await raft_cluster(old, replay=False)
     await asyncio.sleep(1)
@@ -345,7 +347,7 @@ async def test_no_new_value_of_a_large_enum_passes_also_while_an_old_member_is_d
 
 
 @pytest.mark.slow
-async def test_a_member_that_goes_back_closes_the_gate_again(raft_cluster):
+async def test_a_new_enum_value_is_refused_after_a_member_rolls_back_to_the_old_program(raft_cluster):
     (old, _, _), (new, ship, codes) = with_codes(2), with_codes(3)
     nodes = await raft_cluster(new, replay=False)
     await nodes[1].call(ship, codes[0])
@@ -374,7 +376,7 @@ FIRST = "count: int, price: int = 1"
     ("signature", "text"),
     [("count: int, price: int = 2", "another default for price"), ("price: int, count: int = 1", "another order")],
 )
-async def test_a_program_does_not_replay_a_call_with_another_meaning(raft_cluster, signature, text):
+async def test_log_replay_is_refused_if_a_commands_defaults_or_parameter_order_changed(raft_cluster, signature, text):
     (old, add), (new, new_add) = with_parameters(FIRST), with_parameters(signature)
     node = (await raft_cluster(old, size=1, replay=False))[1]
     assert await node.call(add, 3) == 31
@@ -389,7 +391,7 @@ async def test_a_program_does_not_replay_a_call_with_another_meaning(raft_cluste
 
 
 @pytest.mark.slow
-async def test_a_call_waits_while_members_disagree_about_its_default(raft_cluster):
+async def test_a_call_that_omits_an_argument_is_refused_while_members_disagree_on_its_default(raft_cluster):
     (old, add), (new, _) = with_parameters(FIRST), with_parameters("count: int, price: int = 2, note: str = ''")
     nodes = await raft_cluster(old, replay=False)
     await nodes[1].call(add, 1, 1)
@@ -433,7 +435,7 @@ async def test_a_command_sees_neither_the_context_of_its_caller_nor_that_of_an_e
 
 
 @pytest.mark.slow
-def test_commands_keep_the_precision_that_the_service_has_started_with():
+def test_commands_use_the_decimal_precision_that_the_service_started_with():
     with decimal.localcontext(prec=4):
         machine = machine_of(Bank)
     machine.apply([Request(1, 1, machine.schema.find(Bank.look).encode((), {}))] * 2)

@@ -98,7 +98,7 @@ class Tagged:
         (Shop, "expected a class derived from"),
     ],
 )
-def test_what_cannot_be_replicated_is_refused_at_once(make, text):
+def test_a_state_class_that_cannot_be_replicated_raises_type_error_when_declared(make, text):
     with pytest.raises(TypeError, match=text):
         Service(make())
 
@@ -155,7 +155,7 @@ def test_a_state_that_could_not_be_loaded_again_gives_no_snapshot(args):
         encode()
 
 
-def test_built_in_exceptions_come_back_whole():
+def test_built_in_exceptions_reach_the_caller_with_their_type_and_message():
     machine = machine_of(Anything)
     with pytest.raises(FileNotFoundError, match=r"^\[Errno 2\] gone: 'a.txt'$"):
         call(machine, Anything.fail, False)
@@ -197,7 +197,7 @@ def test_a_renamed_field_is_refused_and_a_removed_one_is_reported(caplog):
 
 
 @pytest.mark.parametrize("options", [{}, {"tag": True}, {"rename": "upper"}, {"omit_defaults": True}])
-def test_a_renamed_field_is_found_at_any_depth(options, caplog):
+def test_a_snapshot_with_a_renamed_field_in_a_nested_record_is_refused(options, caplog):
     def holding(row):
         return state({"rows": dict[tuple[int, int], list[row | None]]}, rows={})
 
@@ -210,20 +210,20 @@ def test_a_renamed_field_is_found_at_any_depth(options, caplog):
     assert not caplog.text
 
 
-def test_a_field_is_added_beside_keys_that_are_records():
+def test_a_snapshot_with_records_as_dict_keys_loads_after_a_field_is_added():
     key = record(options={"frozen": True}, x=0)
     old = machine_of(state({"rows": dict[key, float]}, rows={}))
     old.states[""].rows[key(1)] = 2
     assert restored(old, state({"rows": dict[key, float], "n": int}, rows={}, n=0)).states[""].rows == {key(1): 2}
 
 
-def test_a_method_of_an_instance_is_explained():
+def test_passing_a_bound_method_raises_an_error_that_suggests_the_class_attribute():
     schema = Schema(Shop, {})
     with pytest.raises(TypeError, match=r"by its class, as Shop\.add"):
         schema.find(Shop().add)
 
 
-def test_a_program_stops_at_a_call_that_it_does_not_know():
+def test_unknown_commands_and_unknown_or_damaged_snapshots_are_refused():
     machine, add = machine_of(Shop), Schema(Shop, {}).find(Shop.add).head
     for data, text in [
         (b"\1\3new\x90", "no method 'new'"),
@@ -239,7 +239,7 @@ def test_a_program_stops_at_a_call_that_it_does_not_know():
             machine.install(data)
 
 
-def test_the_stored_format_1_is_read():
+def test_snapshots_and_log_entries_of_format_1_stay_readable():
     machine = machine_of(Shop2)
     machine.install(b"pyraft service\n\x01\x94\xa1c\x07\x01\x81\xa0\xc4\x0d\x81\xa5stock\x81\xa3tea\x02")
     log = [b"\x00\x93\xa1d\x01\x01", b"\x01\x03add\x92\xa3tea\x03", b"\xffversion\x02", b"\x01\x06double\x91\xa3tea"]
@@ -261,7 +261,7 @@ def test_the_epoch_rises_once_in_each_cluster_whatever_the_clock_says():
     assert machine.states[""].seen == [100, 101, 300]
 
 
-def test_without_settings_a_node_is_local_and_alone():
+def test_default_settings_give_a_single_node_on_loopback():
     options = Settings.from_env({"PYRAFT_NODE": "", "PYRAFT_COMPILE": "1"}).host_options()
     assert (options.founders, options.data_dir) == ({1: "127.0.0.1:9021"}, Path("pyraft-data"))
     assert options.client_address == "127.0.0.1:8021"
@@ -301,30 +301,30 @@ def test_settings_come_from_the_environment(tmp_path, caplog):
         ({"EPOCH": "9" * 15}, "PYRAFT_EPOCH"),
     ],
 )
-def test_a_wrong_setting_is_named(given, text):
+def test_an_invalid_setting_raises_an_error_that_names_the_cause(given, text):
     with pytest.raises(SettingsError, match=text):
         Settings.from_env({f"PYRAFT_{name}": text for name, text in given.items()})
 
 
 @pytest.mark.parametrize(("name", "meant"), [("FOUNDER", "FOUNDERS"), ("JOINS", "JOIN")])
-def test_a_node_does_not_run_alone_because_of_a_typo(name, meant):
+def test_a_misspelled_founders_or_join_variable_is_refused(name, meant):
     with pytest.raises(SettingsError, match=f"write PYRAFT_{meant}, or unset"):
         Settings.from_env({f"PYRAFT_{name}": "1=a:1"})
 
 
-def test_settings_of_a_wrong_type_are_named():
+def test_settings_of_a_wrong_type_raise_an_error_that_names_the_expected_type():
     with pytest.raises(TypeError, match="settings is a dict; expected Settings"):
         Service(settings={"node": 1})
     with pytest.raises(TypeError, match="expected a dict of addresses"):
         Settings(founders="127.0.0.1:9021").host_options()
 
 
-def test_join_takes_addresses_that_were_copied_from_the_founders():
+def test_join_accepts_addresses_in_the_id_equals_address_form():
     given = {"PYRAFT_NODE": "4", "PYRAFT_LISTEN": "127.0.0.1:4", "PYRAFT_JOIN": "1=127.0.0.1:1, 2=127.0.0.1:2"}
     assert Settings.from_env(given).join == ["127.0.0.1:1", "127.0.0.1:2"]
 
 
-def test_a_class_gets_a_snapshot_of_its_own_later():
+def test_a_class_that_adds_custom_snapshot_methods_still_loads_its_earlier_snapshots():
     plain = state({"n": int}, n=0)
     hooks = {
         "capture": lambda self: (b"%d" % self.n).strip if self.n < 9 else str,

@@ -47,12 +47,12 @@ def check_is_as_msgspec_writes(machine, values):
     st.dictionaries(st.text(max_size=300), st.sampled_from([0, 255, 256, 65_535, 65_536]).map(bytes), max_size=20),
     st.sampled_from([1, 120, 250, 65_530, 2**32 - 5, 2**52]),
 )
-def test_the_pieces_are_the_bytes_that_msgspec_writes(values, revision):
+def test_a_streamed_snapshot_has_the_bytes_that_msgspec_writes(values, revision):
     check_is_as_msgspec_writes(machine_with(values, revision), values)
 
 
 @pytest.mark.long
-def test_more_keys_than_two_bytes_can_count():
+def test_a_snapshot_of_65536_keys_has_the_bytes_that_msgspec_writes():
     values = {str(number): b"" for number in range(2**16)}
     check_is_as_msgspec_writes(machine_with(values), values)
 
@@ -68,7 +68,7 @@ def test_a_file_that_is_cut_short_or_too_long_is_refused_and_changes_nothing():
 
 
 @pytest.mark.slow
-def test_making_needs_no_copy_of_the_keys_and_installing_needs_one(tmp_path):
+def test_writing_a_snapshot_holds_no_copy_of_the_data_in_memory_and_installing_holds_one(tmp_path):
     machine = machine_with({str(number): os.urandom(10_000) for number in range(6000)})
     size, store, other = machine.states["parts"].keys.size, snapshots_in(tmp_path), new_machine()
     tracemalloc.start()

@@ -72,7 +72,7 @@ async def writers(nodes, tables, write=add, pause=0.05):
 
 
 @pytest.mark.parametrize("write", [add, add_in_range, overwrite])
-def test_writers_run_side_by_side_again_after_a_report(write):
+def test_writer_latency_returns_to_normal_after_a_slow_transaction(write):
     async def slow(tx):
         await (tx.get(accounts, "w") if write is overwrite else tx.items(accounts))
         await asyncio.sleep(0.1)
@@ -90,7 +90,7 @@ def test_writers_run_side_by_side_again_after_a_report(write):
 
 
 @pytest.mark.parametrize("apart", [0, 0.7])
-def test_many_long_reports_commit_and_hold_up_a_writer_for_one_run(apart):
+def test_many_long_scans_commit_and_delay_a_writer_by_only_one_scan(apart):
     async def later(client, seconds):
         await asyncio.sleep(seconds)
         await client.transact(report, 2.0, accounts)
@@ -103,7 +103,7 @@ def test_many_long_reports_commit_and_hold_up_a_writer_for_one_run(apart):
     on_node(test)
 
 
-def test_a_long_report_over_many_tables_commits():
+def test_a_long_scan_of_many_tables_commits_despite_busy_writers():
     tables = [Table(f"table{number}/", int) for number in range(8)]
 
     async def test(nodes):
@@ -114,7 +114,7 @@ def test_a_long_report_over_many_tables_commits():
     on_node(test)
 
 
-def test_a_report_commits_beside_the_writers_of_an_inner_table():
+def test_a_scan_commits_despite_busy_writers_of_a_table_under_its_prefix():
     async def test(nodes):
         async with writers(nodes, [Table("accounts/eu/", int)]):
             await nodes[1].transact(report, 0.2, accounts)
@@ -123,7 +123,7 @@ def test_a_report_commits_beside_the_writers_of_an_inner_table():
     on_node(test)
 
 
-def test_reports_that_write_into_each_others_tables_do_not_wait_for_each_other():
+def test_scans_that_write_into_each_others_tables_do_not_deadlock():
     async def copy(tx, source, target):
         await report(tx, 0.3, source)
         tx.set(target, "copy", 1)
@@ -139,7 +139,7 @@ def test_reports_that_write_into_each_others_tables_do_not_wait_for_each_other()
 
 
 @pytest.mark.parametrize("read", [lambda tx, table: tx.get(table, "a"), lambda tx, table: tx.items(table)])
-def test_transactions_that_meet_their_conflicts_in_opposite_orders_do_not_wait_for_each_other(read):
+def test_transactions_that_conflict_in_opposite_orders_do_not_deadlock(read):
     async def test(nodes):
         together = asyncio.Barrier(2)
 
@@ -163,7 +163,7 @@ def test_transactions_that_meet_their_conflicts_in_opposite_orders_do_not_wait_f
     on_node(test)
 
 
-def test_a_lock_that_does_not_help_is_given_up():
+def test_a_scan_stops_blocking_writers_if_locking_does_not_end_its_conflicts():
     async def visit(kv):
         for number in count():
             await kv.set(f"accounts/guest{number}", 1, ttl=0.2)
@@ -181,7 +181,7 @@ def test_a_lock_that_does_not_help_is_given_up():
     on_node(test)
 
 
-def test_a_writer_that_is_held_up_does_not_run_again():
+def test_a_transaction_whose_commit_waits_for_a_range_lock_is_not_rerun():
     async def test(nodes):
         runs = []
 
@@ -198,7 +198,7 @@ def test_a_writer_that_is_held_up_does_not_run_again():
     on_node(test)
 
 
-def test_a_report_that_lets_waiting_writers_go_first_does_not_hold_up_their_commits():
+def test_a_scan_takes_no_range_lock_while_earlier_writers_are_waiting():
     async def test(nodes):
         async def spoiled_report(tx):
             await report(tx, 0.2, accounts)
@@ -217,7 +217,7 @@ def test_a_report_that_lets_waiting_writers_go_first_does_not_hold_up_their_comm
     on_node(test)
 
 
-def test_a_writer_gets_through_a_queue_that_never_empties():
+def test_a_writer_commits_although_the_range_locks_queue_never_empties():
     """Clients of release 0.4 can keep the queue of a range lock from ever becoming empty."""
 
     async def keep_queueing(client):
@@ -260,7 +260,7 @@ async def put(tx, table, key):
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-def test_writers_who_pass_one_name_after_each_other_may_end_in_any_order(order):
+def test_two_writers_that_passed_the_same_contention_lock_may_finish_in_any_order(order):
     async def test(nodes):
         locks, name = nodes.client()._queues.locks, HotName(True, "accounts/a", "accounts/")
         writers = [AsyncExitStack(), AsyncExitStack()]
@@ -274,7 +274,7 @@ def test_writers_who_pass_one_name_after_each_other_may_end_in_any_order(order):
 
 @pytest.mark.parametrize("write", [add, put])
 @pytest.mark.parametrize("end", ["", "/"])
-def test_waiting_at_ever_new_names_leaves_nothing_behind(end, write, monkeypatch):
+def test_waiting_for_the_locks_of_many_different_keys_leaks_no_objects(end, write, monkeypatch):
     monkeypatch.setattr("rafttest.virtual.loop._MANY_TASKS", 0)  # or the simulated loop keeps ended tasks
 
     async def count_after_waits(nodes, client, names):

@@ -27,7 +27,7 @@ def with_keys(keys, test):
 
 
 @pytest.mark.slow
-def test_a_page_is_that_of_the_table_with_the_own_writes():
+def test_a_page_reflects_the_transactions_own_writes_and_deletes():
     async def check(tx, changes):
         keys = set("bcd")
         for key, is_changed in zip("abcde", changes, strict=True):
@@ -108,7 +108,7 @@ def test_a_page_conflicts_with_each_change_up_to_the_key_that_follows_it(other_r
 
 
 @pytest.mark.slow
-def test_a_key_that_is_listed_again_counts_once():
+def test_a_key_that_is_listed_repeatedly_counts_once_towards_the_read_limit():
     async def drain(tx):
         while page := await tx.items(numbers, limit=1):
             tx.delete(numbers, page.last)
@@ -122,7 +122,7 @@ def test_a_key_that_is_listed_again_counts_once():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", [commits.MAX_RANGE_KEYS, commits.MAX_RANGE_KEYS // 2])
-def test_pages_may_fill_the_limit_although_keys_follow(limit):
+def test_pages_may_read_exactly_the_key_limit_although_more_keys_follow(limit):
     keys = [f"{number:05}" for number in range(commits.MAX_RANGE_KEYS + 2)]
 
     async def test(app):

@@ -110,7 +110,7 @@ def test_reads_see_own_writes_and_an_exception_commits_nothing(pick):
 
 
 @either
-def test_single_calls(pick):
+def test_a_table_reads_writes_pages_and_watches_outside_a_transaction(pick):
     async def test(nodes):
         table = pick(nodes).table(numbers)
         revision = await table.set("a", 1, if_revision=0)
@@ -131,7 +131,7 @@ def test_single_calls(pick):
     on_cluster(test)
 
 
-def test_an_old_program_keeps_fields_also_without_reading():
+def test_a_write_without_a_read_keeps_unknown_fields_unless_the_key_is_deleted_first():
     async def write(tx, deletes):
         if deletes:
             tx.delete(records, "a")
@@ -152,7 +152,7 @@ def test_an_old_program_keeps_fields_also_without_reading():
 
 @pytest.mark.slow
 @either
-def test_a_misfit_does_not_end_a_watch_and_batches_end_with_commits(pick):
+def test_an_undecodable_value_does_not_end_a_watch_and_batches_hold_whole_commits(pick):
     async def test(nodes):
         app = pick(nodes)
         await app.table(numbers).set("first", 1)
@@ -181,7 +181,7 @@ def test_a_misfit_does_not_end_a_watch_and_batches_end_with_commits(pick):
 @pytest.mark.parametrize("others", [0, 30])
 @pytest.mark.parametrize("between", [0, 1500])
 @pytest.mark.parametrize("first", ["key", "absent", "insert", "delete", "update", "empty", "page"])
-def test_each_read_checks_the_earlier_ones(first, others, between):
+def test_a_read_restarts_the_transaction_if_an_earlier_read_is_stale(first, others, between):
     async def test(nodes):
         seen, kv = [], nodes[1].kv
         await nodes[1].transact(fill, ["a1", "a2", "a3"])
@@ -213,7 +213,7 @@ def test_each_read_checks_the_earlier_ones(first, others, between):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["swallowed", "replaced", "gather", "group"])
-def test_a_conflict_counts_whatever_becomes_of_it(way):
+def test_a_conflict_reruns_the_transaction_even_if_its_exception_is_swallowed_or_wrapped(way):
     async def test(nodes):
         runs = []
 
@@ -240,7 +240,7 @@ def test_a_conflict_counts_whatever_becomes_of_it(way):
     on_cluster(test)
 
 
-def test_a_read_that_is_left_behind_does_not_commit_twice():
+def test_a_read_still_pending_at_commit_does_not_make_the_transaction_commit_twice():
     async def test(nodes):
         left = []
 
@@ -257,7 +257,7 @@ def test_a_read_that_is_left_behind_does_not_commit_twice():
 
 
 @pytest.mark.slow
-def test_many_reads_are_cheap_and_log_nothing(monkeypatch):
+def test_a_read_only_transaction_batches_reads_keeps_requests_small_and_sends_no_commit(monkeypatch):
     async def one_by_one(tx):
         return [await tx.get(numbers, str(n)) for n in range(1000)]
 
@@ -276,7 +276,7 @@ def test_many_reads_are_cheap_and_log_nothing(monkeypatch):
     on_cluster(test)
 
 
-def test_an_unknown_outcome_is_not_run_again_and_a_read_has_none(monkeypatch):
+def test_a_lost_reply_causes_no_rerun_and_sets_may_still_happen_only_for_a_commit(monkeypatch):
     async def test(nodes):
         app, failing, runs = nodes.client(), "commit", []
         call = app.call
@@ -304,7 +304,7 @@ def test_an_unknown_outcome_is_not_run_again_and_a_read_has_none(monkeypatch):
 
 
 @pytest.mark.parametrize("keys", ["", "a"])
-def test_a_fence_needs_its_lock(keys):
+def test_a_transaction_fenced_by_a_released_lock_raises_lock_lost_error(keys):
     async def test(nodes):
         app, runs = nodes.client(), []
 
@@ -331,7 +331,7 @@ def at_level_2():
     return parts
 
 
-def test_nothing_that_was_read_holds_in_another_epoch():
+def test_a_commit_is_refused_if_its_reads_come_from_an_earlier_epoch():
     parts, reads = at_level_2(), (1, {"absent": 0}, [("empty/", None, None, 0, 0)])
     assert parts.commit(reads, [], {}, [])[0] == commits.DONE
     parts.begin_epoch(2)
@@ -342,7 +342,7 @@ def test_nothing_that_was_read_holds_in_another_epoch():
 
 
 @pytest.mark.slow
-def test_sixteen_callers_of_two_hot_keys_all_get_their_turns():
+def test_sixteen_callers_of_two_hot_keys_all_commit_without_starving():
     async def test(nodes):
         apps, waits = [nodes[1].node, nodes[2].node, nodes.client(), nodes.client()], []
 
@@ -389,7 +389,7 @@ def test_a_slow_transaction_does_not_starve(quick, slow):
 
 
 @pytest.mark.slow
-def test_contention_ends_at_the_time_limit_and_leaves_nothing():
+def test_endless_conflicts_raise_contention_error_at_the_timeout_and_leave_no_locks():
     async def test(nodes):
         async def work(tx):
             await add(tx, "a")
@@ -413,7 +413,7 @@ def test_contention_ends_at_the_time_limit_and_leaves_nothing():
 
 
 @pytest.mark.slow
-def test_the_loss_of_a_hot_lock_interrupts_nothing():
+def test_losing_the_lock_of_a_hot_key_does_not_interrupt_the_transaction():
     async def test(nodes):
         ended = []
 
@@ -434,7 +434,7 @@ def test_the_loss_of_a_hot_lock_interrupts_nothing():
 # -- mistakes and limits
 
 
-def test_mistakes_are_explained():
+def test_misuse_of_a_transaction_raises_an_explanatory_error_and_writes_nothing():
     async def test(nodes):
         app, kept = nodes[1], []
 
@@ -474,7 +474,7 @@ def test_mistakes_are_explained():
 
 @pytest.mark.slow
 @either
-def test_limits_are_refused_before_the_log(pick, monkeypatch):
+def test_an_oversized_transaction_is_refused_before_its_commit_is_sent(pick, monkeypatch):
     async def large(tx, size):
         tx.set(blobs, "a", bytes(size))
 
@@ -555,7 +555,7 @@ def test_any_commit_is_applied_whole_or_changes_nothing(monkeypatch):
 
 
 @either
-def test_level_1_names_the_way_out(pick, monkeypatch):
+def test_at_protocol_version_1_table_calls_fail_and_advise_pyraft_upgrade(pick, monkeypatch):
     async def stay(group):
         return True
 
@@ -578,7 +578,7 @@ def test_level_1_names_the_way_out(pick, monkeypatch):
 @pytest.mark.slow
 @either
 @pytest.mark.parametrize("function", [add, fill])
-def test_a_call_waits_for_the_last_founder(pick, function):
+def test_a_transaction_on_a_new_cluster_waits_until_the_last_initial_member_starts(pick, function):
     async def main():
         nodes = cluster.Cluster(asyncio.get_running_loop(), Service(), 3, cluster.GroupOptions(), False)
         for id in (1, 2):
@@ -593,7 +593,7 @@ def test_a_call_waits_for_the_last_founder(pick, function):
 
 
 @pytest.mark.slow
-async def test_that_a_page_has_more_is_part_of_what_was_read(raft_cluster):
+async def test_a_transaction_conflicts_if_the_more_flag_of_a_page_it_read_changes(raft_cluster):
     nodes, doctors = await raft_cluster(Service()), Table("doctors/", int)
     for name in "ab":
         await nodes[1].table(doctors).set(name, 1)

@@ -51,7 +51,7 @@ def told(options: Options, node: int = 1) -> Config:
 
 
 @pytest.mark.long
-def test_every_knob_is_drawn_both_ways_or_named() -> None:
+def test_simulator_varies_every_config_field_that_is_not_explicitly_exempt() -> None:
     configs = [told(options, node) for options in DRAWN for node in (1, 2)]
     fields = {field.name for field in dataclasses.fields(Config)}
     one_value = {name for name in fields if len({repr(getattr(config, name)) for config in configs}) == 1}
@@ -61,7 +61,7 @@ def test_every_knob_is_drawn_both_ways_or_named() -> None:
 
 
 @pytest.mark.slow
-def test_every_call_is_made_or_named() -> None:
+def test_simulator_calls_every_raw_node_method_that_is_not_explicitly_exempt() -> None:
     public = {name for name, _ in inspect.getmembers(RawNode, callable) if not name.startswith("_")}
     called = {
         node.func.attr
@@ -73,11 +73,11 @@ def test_every_call_is_made_or_named() -> None:
     assert public - called == NOT_CALLED.keys()
 
 
-def test_each_knob_of_safety_is_off_in_some_seed() -> None:
+def test_each_safety_option_is_disabled_in_some_seed() -> None:
     assert {options.knob_off for options in DRAWN} == {"", *KNOBS_OFF, *LEASE_KNOBS_OFF}
 
 
-def test_a_lease_is_kept_by_all_or_its_law_is_off() -> None:
+def test_every_node_is_configured_to_honor_leases_in_seeds_with_lease_reads() -> None:
     """In a group with lease reads, a node that reads by quorum must still set `promise_lease`."""
     groups = [options for options in DRAWN if options.lease_reads]
     for options in groups:
@@ -89,15 +89,15 @@ def test_a_lease_is_kept_by_all_or_its_law_is_off() -> None:
 
 
 @pytest.mark.parametrize("knob", [*KNOBS_OFF, *LEASE_KNOBS_OFF])
-def test_the_laws_that_may_fall_are_laws(knob: str) -> None:
+def test_disabled_safety_option_waives_only_invariants_that_exist(knob: str) -> None:
     assert set(invariants_off(replace(DRAWN[0], knob_off=knob))) <= LAWS.keys()
 
 
-def test_no_law_is_off_unless_a_knob_is() -> None:
+def test_no_invariant_is_waived_when_all_safety_options_are_on() -> None:
     assert invariants_off(replace(DRAWN[0], knob_off="")) == ()
 
 
-def test_a_law_that_falls_with_its_knob_off_is_counted_and_no_failure() -> None:
+def test_violation_due_to_a_disabled_safety_option_is_counted_without_failing_the_run() -> None:
     """Without `persist_before_vote_request` the first MsgVote leaves before the vote is durable."""
     options = next(o for o in DRAWN if o.is_asynchronous and o.voters >= 3 and not o.lease_reads and not o.scenario)
     result = run(options.seed, options=replace(options, knob_off="persist_before_vote_request"))
@@ -117,7 +117,9 @@ def written(disk: SimDisk) -> list[bytes]:
     count=st.integers(0, 6),
     has_state=st.booleans(),
 )
-def test_a_write_that_fails_leaves_a_beginning(has_snapshot: bool, count: int, has_state: bool) -> None:
+def test_failed_disk_write_stores_the_first_half_of_its_records(
+    has_snapshot: bool, count: int, has_state: bool
+) -> None:
     start = Snapshot(b"", SnapshotMetadata(ConfState((1,)), 2, 1))
     snapshot = Snapshot(b"new", SnapshotMetadata(ConfState((1,)), 9, 1)) if has_snapshot else None
     first = 10 if has_snapshot else 3

@@ -11,5 +11,5 @@ from rafttest.sim.core.run import run
 @pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("case", CORPUS, ids=lambda case: case.run.arguments())
-def test_what_once_failed_does_not_fail_again(case: Case) -> None:
+def test_regression_seeds_violate_no_invariant(case: Case) -> None:
     assert run(case.run.seed, options=case.run.options()).violation is None

@@ -41,7 +41,7 @@ def test_a_file_cut_at_any_byte_is_read_up_to_its_last_whole_record() -> None:
 
 
 @pytest.mark.parametrize("kind", ["zeros", "old bytes", "half a record"])
-def test_garbage_behind_any_cut_is_cut_off(kind: str) -> None:
+def test_garbage_after_a_truncation_at_any_byte_is_discarded(kind: str) -> None:
     file = written(RECORDS)
     old = written([b"older", b"one two", b"y" * 60], salt=SALT - 1)
     for size in range(len(file) + 1):
@@ -50,7 +50,7 @@ def test_garbage_behind_any_cut_is_cut_off(kind: str) -> None:
         assert log_file.read(file[:size] + garbage, SALT)[0] == RECORDS[:whole]
 
 
-def test_no_bit_of_what_a_later_record_knows_to_be_synced_changes_unseen() -> None:
+def test_any_bit_flip_in_a_synced_record_before_the_last_is_detected() -> None:
     file = written(RECORDS)
     for bit in range(8 * ends(RECORDS)[-2]):
         damaged = bytearray(file)
@@ -70,7 +70,7 @@ def test_no_bit_of_what_a_later_record_knows_to_be_synced_changes_unseen() -> No
     ],
     ids=["entry", "hard state", "snapshot", "snapshot made here", "compaction"],
 )
-def test_records_are_written_as_bytes(record: DiskRecord) -> None:
+def test_disk_records_round_trip_through_their_encoding(record: DiskRecord) -> None:
     again = DiskRecord.decode(record.encode())
     assert (again.entry, again.hard_state, again.snapshot, again.compact_to) == (
         record.entry,

@@ -87,14 +87,14 @@ def test_damaged_messages_are_caught_and_change_nothing() -> None:
     assert result.counts["damaged messages caught"] > 0
 
 
-def test_a_wire_without_checksum_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_a_disabled_message_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frame, "crc32", lambda data: 0)
     result = run(1, options=quiet(ticks=100, has_wire=True, corrupt=0.3, intervals={"propose": 1}))
     assert result.violation is not None
     assert result.violation.law in {"N11", "S24"}
 
 
-def test_messages_for_others_are_refused() -> None:
+def test_misdirected_messages_are_refused() -> None:
     result = run(1, options=quiet(ticks=60, misdirect=0.3, intervals={"propose": 2}))
     assert result.violation is None
     assert result.counts["messages for somebody else refused"] > 0
@@ -163,7 +163,7 @@ def test_a_snapshot_that_nobody_receives_is_given_up() -> None:
     assert (post.arrived, post.failed) == ([], [snapshot(9)])
 
 
-def test_a_receiver_that_forgot_the_beginning_asks_for_it() -> None:
+def test_snapshot_transfer_restarts_if_the_receiver_loses_its_chunks() -> None:
     post = Postman()
     post.streams.begin(snapshot(9))
     for _ in range(4):
@@ -176,7 +176,7 @@ def test_a_receiver_that_forgot_the_beginning_asks_for_it() -> None:
     assert "snapshots begun again in the middle" in post.seen
 
 
-def test_pieces_twice_in_any_order_or_of_another_snapshot_make_no_wrong_one() -> None:
+def test_duplicated_reordered_or_stale_chunks_never_assemble_a_wrong_snapshot() -> None:
     reached = set[str]()
     for seed in range(60):
         post, random = Postman(), Random(seed)
@@ -199,7 +199,7 @@ def test_pieces_twice_in_any_order_or_of_another_snapshot_make_no_wrong_one() ->
     assert {"pieces of another snapshot refused", "pieces out of order or repeated refused"} <= reached
 
 
-def test_a_damaged_piece_is_not_taken() -> None:
+def test_corrupted_snapshot_chunk_is_rejected() -> None:
     post = Postman()
     post.streams.begin(snapshot(9))
     piece = post.bag.pop(0)
@@ -207,7 +207,7 @@ def test_a_damaged_piece_is_not_taken() -> None:
     assert (post.bag, post.seen) == ([], ["damaged pieces caught"])
 
 
-def test_a_receiver_that_takes_pieces_in_any_order_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_a_receiver_that_ignores_snapshot_chunk_order(monkeypatch: pytest.MonkeyPatch) -> None:
     def take(self: Streams, piece: Piece, data: bytes) -> None:
         one = self._incoming.setdefault((piece.from_, piece.at), snapshot_stream._Incoming(piece.stream))
         one.data += data
@@ -244,7 +244,7 @@ def played(options: Options, ticks: int) -> Simulation:
 
 @pytest.mark.long
 @pytest.mark.parametrize(("is_asynchronous", "ticks"), [(False, 14), (True, 11)])
-def test_whichever_access_to_a_disk_fails_nothing_is_lost(is_asynchronous: bool, ticks: int) -> None:
+def test_no_acknowledged_write_is_lost_whichever_disk_access_fails(is_asynchronous: bool, ticks: int) -> None:
     """The first run fails node 1's first disk access, the next run its second, and so on until no access is left."""
     seen = dict[str, int]()
     for number in count(1):
@@ -282,20 +282,20 @@ def test_a_disk_that_has_failed_fails_until_the_next_start(access: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_core_whose_storage_failed_is_dead_and_a_start_heals_it() -> None:
+def test_node_stops_after_a_failed_storage_read_and_recovers_on_restart() -> None:
     """After each storage failure, the simulator checks that all later calls of the node raise NodeFailedError."""
     result = run(1, options=quiet(ticks=200, intervals={"propose": 1, "compact": 4, "lag": 10, "read_fails": 6}))
     assert result.violation is None
     assert result.counts["nodes whose disk failed at a read"] > 1
 
 
-def test_a_core_that_would_go_on_is_found() -> None:
+def test_simulator_detects_a_node_that_keeps_running_after_a_storage_failure() -> None:
     sim = cluster(quiet())
     with pytest.raises(Violation, match="D8"):
         sim.nodes[1].fail(SimDiskError(1, READ))
 
 
-def test_a_sync_that_lies_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_an_ignored_sync_error(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def sync(self: SimDisk) -> None:
         if self.fails(SYNC):
@@ -308,7 +308,7 @@ def test_a_sync_that_lies_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     assert result.violation.law in {"S3", "S6", "S11", "S13", "S25"}
 
 
-def test_a_start_from_a_damaged_log_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_a_node_that_starts_from_a_corrupted_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_file, "read", lambda data, salt: ([], 0))
     sim = cluster(quiet())
     with pytest.raises(Violation, match="D5"):
@@ -364,12 +364,14 @@ def amnesiac(has_lost_promises: bool, has_suspicion: bool) -> DiskLoss:
         (True, True, "S24", ""),
     ],
 )
-def test_what_is_thought_of_a_run_with_amnesia(has_lost: bool, has_suspicion: bool, law: str, end: str) -> None:
+def test_run_with_disk_loss_is_classified_as_noticed_harmless_or_unnoticed(
+    has_lost: bool, has_suspicion: bool, law: str, end: str
+) -> None:
     assert amnesiac(has_lost, has_suspicion).check_outcome(Violation(law, "") if law else None) == end
 
 
 @pytest.mark.slow
-def test_a_follower_that_lost_its_disk_is_noticed() -> None:
+def test_follower_with_a_wiped_disk_reports_suspected_log_loss() -> None:
     sim = cluster(quiet(disk_loss=WIPED, ticks=400, intervals={"propose": 1}))
     Workload(sim).begin()
     pass_ticks(sim, 20)
@@ -384,13 +386,13 @@ def test_a_follower_that_lost_its_disk_is_noticed() -> None:
 # -- the list of faults
 
 
-def test_everything_that_a_seed_has_can_be_left_out() -> None:
+def test_every_fault_of_a_seed_can_be_disabled() -> None:
     for seed in range(40):
         options = draw(seed)
         assert faults_of(without(options, faults_of(options))) == []
 
 
-def test_what_does_not_exist_cannot_be_left_out() -> None:
+def test_disabling_an_unknown_fault_raises_value_error() -> None:
     with pytest.raises(ValueError, match="gravity is not a fault that can be disabled"):
         without(draw(1), ["gravity"])
 
@@ -398,7 +400,7 @@ def test_what_does_not_exist_cannot_be_left_out() -> None:
 # -- the end of faults
 
 
-def test_a_disk_that_failed_unnoticed_ends_with_the_faults() -> None:
+def test_healing_restarts_only_a_node_whose_disk_has_failed() -> None:
     """`RawNode.status` hides a failed storage read, so a node can be running with a failed disk when the faults end."""
     sim = cluster(quiet())
     node = sim.nodes[2]
@@ -417,7 +419,7 @@ def test_a_disk_that_failed_unnoticed_ends_with_the_faults() -> None:
         pytest.param(300, "L1", id="too long for this one too"),
     ],
 )
-def test_an_election_that_one_node_alone_can_win_may_take_longer(timeouts: int, law: str) -> None:
+def test_liveness_check_allows_a_longer_but_bounded_election_if_only_one_node_can_win(timeouts: int, law: str) -> None:
     """Without pre-vote, the node with the shorter log keeps raising the term before the electable node campaigns."""
     sim = cluster(quiet(voters=2, pre_vote=False, check_quorum=False))
     workload = Workload(sim)
@@ -445,7 +447,7 @@ def test_an_election_that_one_node_alone_can_win_may_take_longer(timeouts: int, 
         assert sim.schedule.now > end
 
 
-def test_a_new_member_starts_from_a_snapshot_unless_that_is_left_out() -> None:
+def test_new_member_starts_from_a_snapshot_unless_snapshot_start_is_disabled() -> None:
     options = quiet(spares=2, snapshot_start=True, ticks=150, intervals={"change": 1000})
     for left_out in ([], ["snapshot_start"]):
         result = run(1, options=without(options, left_out))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import test_sim_liveness
-from test_sim_borders import BORDERED
+from test_sim_invariant_boundaries import BORDERED
 
 import rafttest
 from raftpb.enums import MSG_HEARTBEAT
@@ -69,7 +69,7 @@ CASES: dict[str, list[Callable[[pytest.MonkeyPatch], None]]] = {
     ("law", "history"),
     [pytest.param(law, history, id=f"{law}-{history.__name__}") for law in CASES for history in CASES[law]],
 )
-def test_a_violating_world_is_caught(
+def test_invalid_history_violates_the_expected_invariant(
     law: str, history: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(Violation) as caught:
@@ -82,21 +82,21 @@ def sources() -> list[Path]:
 
 
 @pytest.mark.parametrize("law", LAWS)
-def test_a_history_breaks_it(law: str) -> None:
+def test_every_invariant_has_a_test_case_that_violates_it(law: str) -> None:
     assert law in BORDERED or test_sim_liveness.CASES.get(law) or CASES.get(law)
 
 
-def test_only_laws_have_histories() -> None:
+def test_violating_cases_name_only_listed_invariants() -> None:
     assert {*BORDERED, *test_sim_liveness.CASES, *CASES} <= set(LAWS)
 
 
-def test_what_is_raised_is_a_law() -> None:
+def test_simulator_raises_violations_only_for_listed_invariants() -> None:
     raised = {name: path.name for path in sources() for name in RAISES.findall(path.read_text())}
     assert {"S1", "S25", "L1", "L8"} <= set(raised)
     assert {name: where for name, where in raised.items() if name not in LAWS} == {}
 
 
-def test_each_law_is_raised_somewhere() -> None:
+def test_every_listed_invariant_appears_in_the_simulator_source() -> None:
     checks = sources()
     checks.remove(Path(invariants.__file__))  # the list itself names them all
     named = {name for path in checks for name in NAME.findall(path.read_text())}

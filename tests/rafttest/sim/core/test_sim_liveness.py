@@ -179,7 +179,7 @@ CASES: dict[str, dict[str, Callable[[], object]]] = {
     ("law", "breaks"),
     [pytest.param(law, breaks, id=f"{law}-{name}") for law in CASES for name, breaks in CASES[law].items()],
 )
-def test_a_violating_cluster_is_caught(law: str, breaks: Callable[[], object]) -> None:
+def test_faulty_cluster_state_violates_the_expected_invariant(law: str, breaks: Callable[[], object]) -> None:
     with pytest.raises(Violation) as caught:
         breaks()
     assert caught.value.law == law
@@ -198,22 +198,22 @@ def test_a_violating_cluster_is_caught(law: str, breaks: Callable[[], object]) -
         lambda view: liveness.not_written(view, 0),
     ],
 )
-def test_a_healthy_cluster_lacks_nothing(question: Question) -> None:
+def test_healthy_cluster_passes_every_liveness_check(question: Question) -> None:
     assert question(HEALTHY) == ""
 
 
-def test_what_comes_in_time_is_returned() -> None:
+def test_liveness_wait_returns_the_cluster_state_that_passes_before_the_deadline() -> None:
     assert within("L1", 2, [LEADERLESS, LEADERLESS, HEALTHY], liveness.no_leader) is HEALTHY
 
 
-def test_a_leader_may_be_replaced_as_often_as_the_watch_says() -> None:
+def test_leader_stability_check_allows_the_configured_number_of_leader_changes() -> None:
     watch = Watch("L8", HEALTHY, changes=1)
     for view in (HEALTHY, LEADERLESS, cluster(2, 5), cluster(2, 5)):
         watch.see(view)
     assert watch.changes == 0
 
 
-def test_a_leader_that_was_removed_may_go() -> None:
+def test_leader_stability_check_allows_replacing_a_removed_leader() -> None:
     without_1 = ConfState((2, 3))
     watch = Watch("L8", HEALTHY)
     watch.see(replace(LEADERLESS, conf=without_1))
@@ -222,21 +222,21 @@ def test_a_leader_that_was_removed_may_go() -> None:
         watch.see(cluster(3, 6, conf=without_1))
 
 
-def test_members_that_do_not_run_are_not_waited_for() -> None:
+def test_liveness_checks_ignore_stopped_members() -> None:
     view = replace(HEALTHY, nodes=HEALTHY.nodes[:2])
     assert liveness.no_leader(view) == liveness.stuck_flow(view) == liveness.disagreement(view) == ""
 
 
-def test_a_new_leader_appends_its_first_entry() -> None:
+def test_idle_check_allows_the_first_entry_of_a_new_leader() -> None:
     after = cluster(leader=2, term=5)
     check_idle(HEALTHY, replace(after, nodes=tuple(replace(one, last=10) for one in after.nodes)), 10)
 
 
-def test_an_idle_cluster_may_send_heartbeats() -> None:
+def test_idle_check_allows_heartbeats() -> None:
     check_idle(HEALTHY, replace(HEALTHY, sent=2 * 2 * 10), 10)
 
 
-def test_without_a_quorum_no_leader_is_owed() -> None:
+def test_missing_leader_is_no_violation_without_a_running_quorum() -> None:
     assert "not a quorum" in prove_end(GONE_HALF, NO_LEADER, everybody_runs=False)
 
 
@@ -249,13 +249,15 @@ def after_removal(*running: int, knowing: tuple[int, ...]) -> View:
 
 
 @pytest.mark.parametrize("running", [(1, 2, 3, 4, 5), (1, 2, 3), (1, 2)], ids=str)
-def test_removed_nodes_with_longer_logs_are_no_excuse(running: tuple[int, ...]) -> None:
+def test_missing_leader_is_a_violation_even_if_removed_nodes_have_longer_logs(running: tuple[int, ...]) -> None:
     with pytest.raises(Violation, match="L11"):
         prove_end(after_removal(*running, knowing=(2, 3, 4, 5)), NO_LEADER, everybody_runs=False)
 
 
 @pytest.mark.parametrize("running", [(1,), (1, 2), (1, 6)], ids=str)
-def test_a_commit_that_no_running_voter_knows_is_one_if_the_old_quorum_is_lost(running: tuple[int, ...]) -> None:
+def test_missing_leader_is_excused_if_the_old_quorum_is_lost_and_no_voter_knows_the_commit(
+    running: tuple[int, ...],
+) -> None:
     view = after_removal(*running, knowing=(3, 4, 5, 6))
     assert "no voter knows that 9 is committed" in prove_end(view, NO_LEADER, everybody_runs=False)
 
@@ -268,38 +270,40 @@ def test_a_commit_that_no_running_voter_knows_is_one_if_the_old_quorum_is_lost(r
         pytest.param((8, 9, 10), [2, 3], id="the shortest gets its own vote only"),
     ],
 )
-def test_who_can_be_elected(lasts: tuple[int, int, int], expected: list[int]) -> None:
+def test_node_is_electable_only_if_its_log_is_as_up_to_date_as_a_quorum(
+    lasts: tuple[int, int, int], expected: list[int]
+) -> None:
     nodes = tuple(node(id, 0, last=last) for id, last in zip((1, 2, 3), lasts, strict=True))
     assert liveness.electable(replace(LEADERLESS, nodes=nodes)) == expected
 
 
-def test_where_all_are_needed_the_longest_log_alone_can_be_elected() -> None:
+def test_only_the_longest_log_is_electable_if_every_running_voter_is_needed() -> None:
     conf = ConfState((1, 2, 3), voters_outgoing=(1, 2, 4))
     nodes = tuple(node(id, 0, last=7 + id, conf=conf) for id in (1, 2))
     assert liveness.electable(replace(LEADERLESS, nodes=nodes, conf=conf)) == [2]
 
 
-def test_nobody_votes_though_everybody_runs_is_no_proof() -> None:
+def test_missing_leader_is_a_violation_if_all_nodes_run_but_none_is_a_voter() -> None:
     view = replace(LEADERLESS, nodes=tuple(node(id, 0, conf=ConfState((9,))) for id in (1, 2, 3)))
     with pytest.raises(Violation, match="L1"):
         prove_end(view, NO_LEADER, everybody_runs=True)
 
 
-def test_a_repeated_trace_passes() -> None:
+def test_determinism_check_accepts_identical_traces() -> None:
     check_repeats(3, lambda seed: (f"{seed} start", "2 tick"))
 
 
-def test_writes_without_answer_that_nobody_saw_cost_nothing() -> None:
+def test_unanswered_and_unread_writes_do_not_exhaust_the_linearizability_budget() -> None:
     lost = [put(value, 0) for value in range(100, 160)]
     assert check_linearizable([*lost, put(1, 0, 1), get(1, 2, 3)], budget=10)
 
 
-def test_a_history_may_be_too_hard() -> None:
+def test_linearizability_check_returns_false_when_its_budget_runs_out() -> None:
     history = [*(put(value, 0) for value in range(8)), *(get(value, 0, 9) for value in range(8)), get(99, 8, 9)]
     assert not check_linearizable(history, budget=50)
 
 
-def test_what_was_acknowledged_may_have_been_overwritten() -> None:
+def test_durability_check_allows_an_acknowledged_write_to_be_overwritten() -> None:
     check_kept({1: 7}, {2: {1: (5, 7)}, 3: {1: (6, 9)}})
 
 
@@ -307,12 +311,12 @@ def request(number: int, value: int = 5, client: int = 1) -> KvRequest:
     return KvRequest(client, number, 2, value)
 
 
-def test_a_request_is_what_it_was_in_the_log() -> None:
+def test_key_value_request_round_trips_through_its_encoding() -> None:
     assert decode(KvRequest(1, 2, 3, 4).encode()) == KvRequest(1, 2, 3, 4)
     assert decode(b"17 ....") is None
 
 
-def test_a_request_that_comes_again_changes_nothing() -> None:
+def test_state_machine_ignores_a_duplicate_request() -> None:
     machine = Machine()
     assert machine.take(request(1, 5), index=3)
     assert machine.take(request(2, 6), index=4)
@@ -322,13 +326,13 @@ def test_a_request_that_comes_again_changes_nothing() -> None:
     assert machine.value(9) is None
 
 
-def test_sessions_are_kept_apart() -> None:
+def test_state_machine_deduplicates_requests_per_client() -> None:
     machine = Machine()
     machine.take(request(3), 3)
     assert machine.take(request(1, 7, client=2), 4)
 
 
-def test_a_snapshot_stands_for_the_machine_as_it_was() -> None:
+def test_snapshot_restores_the_values_and_sessions_from_when_it_was_taken() -> None:
     machines, machine = Machines(), Machine()
     machine.take(request(1, 5), 3)
     machines.keep(b"hash", machine)

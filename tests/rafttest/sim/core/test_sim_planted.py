@@ -18,7 +18,7 @@ def laws_broken() -> set[str]:
 
 
 @pytest.mark.long
-def test_a_read_of_what_happens_to_be_there_is_not_linearizable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_read_without_read_index_is_detected_as_not_linearizable(monkeypatch: pytest.MonkeyPatch) -> None:
     ask = Clients._try_read
 
     def read_at_once(self: Clients, client: _Client, node: SimNode) -> None:
@@ -33,7 +33,9 @@ def test_a_read_of_what_happens_to_be_there_is_not_linearizable(monkeypatch: pyt
 
 
 @pytest.mark.long
-def test_a_write_that_was_only_proposed_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_a_write_that_is_acknowledged_without_being_committed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
 
     def write_at_once(self: Clients, client: _Client, number: int, node: SimNode) -> None:
         if client.write is not None:
@@ -46,7 +48,7 @@ def test_a_write_that_was_only_proposed_is_not_acknowledged(monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_without_sessions_a_repeated_request_has_two_effects(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_a_retried_request_that_is_applied_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     def take(self: Machine, request: KvRequest, index: int) -> bool:
         self.values[request.key] = (request.value, index)
         return True

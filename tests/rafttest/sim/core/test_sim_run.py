@@ -46,12 +46,12 @@ def total(results: list[SimResult], name: str) -> int:
 
 
 @pytest.mark.long
-def test_nothing_is_violated(results: list[SimResult]) -> None:
+def test_sample_seeds_violate_no_invariant(results: list[SimResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 
 
 @pytest.mark.long
-def test_each_schedule_is_long(results: list[SimResult]) -> None:
+def test_every_sample_seed_runs_at_least_1000_events(results: list[SimResult]) -> None:
     assert min(result.events for result in results) >= 1000
 
 
@@ -92,7 +92,7 @@ def test_each_schedule_is_long(results: list[SimResult]) -> None:
         "transfers",
     ],
 )
-def test_what_a_few_seeds_reach(results: list[SimResult], reached: str) -> None:
+def test_sample_seeds_reach_each_common_coverage_point(results: list[SimResult], reached: str) -> None:
     assert total(results, reached) > 0
 
 
@@ -117,7 +117,7 @@ def test_the_same_seed_gives_the_same_events() -> None:
     check_repeats(5, lambda seed: run(seed, keeps_all=True).last_events)
 
 
-def test_seeds_differ_in_what_exists() -> None:
+def test_seeds_draw_different_options_and_fault_sets() -> None:
     drawn = [draw(seed) for seed in range(200)]
     assert len({str(asdict(options) | {"seed": 0}) for options in drawn}) == 200
     for name in HAPPENINGS:
@@ -128,7 +128,7 @@ def test_seeds_differ_in_what_exists() -> None:
 
 
 @pytest.mark.long
-def test_the_whole_trace_can_be_kept() -> None:
+def test_keeps_all_retains_every_event_without_changing_the_trace_hash() -> None:
     whole = run(3, keeps_all=True)
     assert len(whole.last_events) == whole.events
     assert whole.trace_hash == run(3).trace_hash
@@ -162,7 +162,7 @@ def test_an_exception_that_escapes_is_a_violation(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
-def test_the_command_counts(capsys: pytest.CaptureFixture[str]) -> None:
+def test_sim_command_prints_seed_count_violation_count_and_event_rate(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--runs", "2"]) == 0
     last = capsys.readouterr().out.splitlines()[-1]
     assert last.startswith("2 seeds, ")
@@ -171,7 +171,7 @@ def test_the_command_counts(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.long
-def test_several_processes_give_the_same(capsys: pytest.CaptureFixture[str]) -> None:
+def test_parallel_jobs_print_the_same_results_as_one_job(capsys: pytest.CaptureFixture[str]) -> None:
     main(["sim", "--seed", "3", "--runs", "2"])
     alone = capsys.readouterr().out.rpartition(";")[0]
     main(["sim", "--seed", "3", "--runs", "2", "--jobs", "2"])
@@ -179,7 +179,7 @@ def test_several_processes_give_the_same(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.long
-def test_runs_may_be_given_as_a_time_and_then_must_see_every_marker(
+def test_timed_campaign_fails_for_missed_coverage_points_only_after_enough_seeds(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sim, "CORPUS", ())
@@ -194,7 +194,7 @@ def test_runs_may_be_given_as_a_time_and_then_must_see_every_marker(
 
 
 @pytest.mark.long
-def test_what_never_failed_is_told_with_its_confidence(capsys: pytest.CaptureFixture[str]) -> None:
+def test_passing_campaign_prints_a_confidence_bound_and_all_coverage_points(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--runs", "2", "--until", "20"]) == 0
     said = capsys.readouterr().out
     assert "0 of 2 seeds: with 95 % confidence fewer than 78 % of the schedules" in said
@@ -203,7 +203,9 @@ def test_what_never_failed_is_told_with_its_confidence(capsys: pytest.CaptureFix
 
 
 @pytest.mark.long
-def test_the_hash_of_all_traces_tells_two_builds_apart(capsys: pytest.CaptureFixture[str]) -> None:
+def test_combined_trace_hash_depends_on_seeds_and_faults_but_not_on_job_count(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     def trace(*arguments: str) -> str:
         main(["sim", "--until", "20", *arguments])
         return next(line for line in capsys.readouterr().out.splitlines() if line.startswith("trace "))
@@ -214,7 +216,7 @@ def test_the_hash_of_all_traces_tells_two_builds_apart(capsys: pytest.CaptureFix
     assert trace("--seed", "3", "--runs", "1") != trace("--seed", "4", "--runs", "1")
 
 
-def test_what_is_left_out_does_not_happen() -> None:
+def test_disabled_faults_and_limits_show_in_the_options_and_arguments_of_a_run() -> None:
     one = Run(3, ("crash", "clog"), spares=0, until=30)
     options = one.options()
     assert (options.spares, options.ticks) == (0, 30)
@@ -223,12 +225,12 @@ def test_what_is_left_out_does_not_happen() -> None:
 
 
 @pytest.mark.long
-def test_every_event_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_trace_flag_prints_every_event(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--until", "20", "--trace"]) == 0
     assert len(capsys.readouterr().out.splitlines()) > run(3, options=Run(3, until=20).options()).events
 
 
-def test_shrinking_finds_what_matters() -> None:
+def test_shrinking_keeps_only_the_faults_nodes_and_ticks_that_a_failure_needs() -> None:
     """The fake simulator fails with S1 only if the run has crashes, a spare node and at least 57 ticks."""
 
     def invariant_of(one: Run) -> str:
@@ -241,7 +243,7 @@ def test_shrinking_finds_what_matters() -> None:
     assert (small.spares, small.until) == (1, 57)
 
 
-def test_shrinking_ends_after_so_many_runs() -> None:
+def test_shrinking_stops_at_its_run_limit() -> None:
     tried: list[Run] = []
 
     def invariant_of(one: Run) -> str:
@@ -252,7 +254,7 @@ def test_shrinking_ends_after_so_many_runs() -> None:
     assert len(tried) == 7
 
 
-def test_every_coverage_point_is_counted_somewhere() -> None:
+def test_every_coverage_point_appears_in_the_simulator_source() -> None:
     sources = "".join(path.read_text() for path in SIM.rglob("*.py") if path.stem != "coverage_points")
     made = {f"{kind}: {reason.name}" for kind, reasons in COUNTED_BY_REASON.items() for reason in reasons}
     disks = {f"nodes whose disk failed at a {access}" for access in (READ, SYNC, WRITE)}
@@ -260,7 +262,7 @@ def test_every_coverage_point_is_counted_somewhere() -> None:
 
 
 @pytest.mark.parametrize("arguments", [["--runs", "0"], ["--jobs", "0"], ["--runs", "many"], ["--without", "gravity"]])
-def test_bad_numbers_are_refused(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_sim_command_refuses_invalid_arguments(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["sim", *arguments])
     assert "error: argument --" in capsys.readouterr().err

@@ -170,14 +170,14 @@ BUGS = [
 
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
-def test_a_law_fails_for_a_planted_bug(law, plant, first, monkeypatch):
+def test_planted_bug_violates_the_expected_invariant(law, plant, first, monkeypatch):
     """Up to 60 seeds are tried, because changes to the code can shift which seed exposes a planted bug."""
     plant(monkeypatch)
     runs = (ReplicasRun(seed, first.without, first.until) for seed in range(first.seed, first.seed + 60))
     assert any((found := simulate(one).violation) and found.law == law for one in runs)
 
 
-def test_each_law_has_a_planted_bug():
+def test_every_invariant_has_a_planted_bug():
     assert {law for law, _, _ in BUGS} == set(LAWS)
 
 
@@ -190,7 +190,7 @@ def test_each_law_has_a_planted_bug():
         pytest.param(ReplicasRun(1, VOLUMES, 80), "writes acknowledged", id="early-readiness"),
     ],
 )
-def test_a_seed_that_has_shown_a_bug_passes(run, point):
+def test_regression_seed_reaches_its_coverage_point_without_a_violation(run, point):
     """Each seed exposes a bug that tests/mutants plants."""
     result = simulate(run)
     assert result.violation is None
@@ -198,7 +198,7 @@ def test_a_seed_that_has_shown_a_bug_passes(run, point):
 
 
 @pytest.mark.slow
-def test_right_replicas_stay_ready_through_deploys():
+def test_correct_replicas_stay_ready_through_rollouts_and_rollbacks():
     result = simulate(DEPLOYS)
     assert result.violation is None
     assert result.counts.keys() >= {
@@ -211,7 +211,7 @@ def test_right_replicas_stay_ready_through_deploys():
 
 
 @pytest.mark.slow
-def test_low_space_fails_only_the_check():
+def test_low_disk_space_fails_the_health_check_but_violates_no_invariant():
     result = simulate(SMALL_DISKS)
     assert result.violation is None
     assert result.counts.keys() >= {"volumes filled", "checks red for low space"}
@@ -226,7 +226,7 @@ def test_the_operator_empties_a_refused_volume_and_removes_a_member():
 
 
 @pytest.mark.checkout
-def test_the_exemptions_are_what_the_manual_says_cannot_be_known():
+def test_invariant_exemptions_match_the_limits_documented_in_the_manual():
     manual = (Path(__file__).parents[4] / "docs" / "deploying.md").read_text()
     needs_two_deployments = "Whether a joiner is meant for this cluster."
     items = set(re.findall(r"^- \*\*(Whether .+?)\*\*", manual, re.MULTILINE))
@@ -234,7 +234,7 @@ def test_the_exemptions_are_what_the_manual_says_cannot_be_known():
 
 
 @pytest.mark.slow
-def test_a_seed_takes_the_same_course_each_time():
+def test_same_seed_gives_the_same_trace_hash():
     first, second = (simulate(ReplicasRun(3, until=40)) for _ in range(2))
     assert first.violation is None
     assert first.counts["writes acknowledged"] > 0

@@ -64,7 +64,7 @@ async def first_write_after_a_restart(*, mounts_copy, judge_knows):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_an_old_copy_of_the_founder_serves_alone_and_is_exempted(seed):
+def test_founder_on_a_stale_volume_serves_as_sole_voter_and_the_checker_exempts_it(seed):
     checker, voters = run(first_write_after_a_restart(mounts_copy=True, judge_knows=True), seed=seed)
     assert len(voters) == 1
     assert checker.counts[Exemption.OLD_COPY.point] == 1
@@ -72,7 +72,7 @@ def test_an_old_copy_of_the_founder_serves_alone_and_is_exempted(seed):
 
 
 @pytest.mark.slow
-def test_the_same_answer_breaks_the_law_without_the_exemption():
+def test_founder_serving_alone_from_a_stale_volume_is_a_violation_without_the_exemption():
     checker, _ = run(first_write_after_a_restart(mounts_copy=True, judge_knows=False))
     assert checker.violation.law == "T3"
 

@@ -19,7 +19,7 @@ def hard_state(s: DirectedSchedule, n: int) -> HardState:
 # Disks that come back empty, or old
 
 
-def test_wiped_follower_commit_ahead() -> None:
+def test_wiped_follower_reports_log_loss_and_does_not_commit_beyond_its_log() -> None:
     """Node 3 acknowledges entries up to index 5 and then loses its disk, so the leader's commit index is ahead of its
     log.
     """
@@ -43,7 +43,7 @@ def test_wiped_follower_commit_ahead() -> None:
 
 
 @pytest.mark.parametrize("backup", [False, True], ids=["emptied", "an old backup"])
-def test_a_leader_that_answers_at_once_does_not_keep_a_wiped_follower_busy(backup: bool) -> None:
+def test_wiped_follower_causes_no_endless_append_loop_with_a_leader_that_retries_at_once(backup: bool) -> None:
     """Without `retry_lost_acks_at_heartbeat`, a leader retries a rejected append at once, as etcd raft does."""
     s = DirectedSchedule(3, retry_lost_acks_at_heartbeat=False)
     s.elect(1)
@@ -63,7 +63,7 @@ def test_a_leader_that_answers_at_once_does_not_keep_a_wiped_follower_busy(backu
     assert s.data(3) == [b"a", b"b", b"c", b"converged"]
 
 
-def test_restored_backup_follower() -> None:
+def test_follower_restored_from_a_backup_reports_log_loss_and_commits_no_stale_entry() -> None:
     """Node 1's backup holds an entry that was later replaced. Committing to the end of that log would
     revive the entry.
     """
@@ -89,7 +89,7 @@ def test_restored_backup_follower() -> None:
     assert s.data(1) == [b"a", b"b", b"converged"]
 
 
-def test_a_backup_that_is_long_enough_is_not_noticed() -> None:
+def test_restored_backup_with_a_stale_log_of_equal_length_violates_commit_safety() -> None:
     """The leader believes that node 1 has entry 4, and the backup has another entry at that index. Raft cannot detect
     this, which is why a node ID must never be reused with another log.
     """
@@ -109,7 +109,7 @@ def test_a_backup_that_is_long_enough_is_not_noticed() -> None:
         s.pass_time(2)
 
 
-def test_cross_delivered_heartbeat() -> None:
+def test_misdelivered_heartbeat_does_not_advance_the_commit_index_of_a_lagging_follower() -> None:
     """A heartbeat for the up-to-date node 2 reaches the lagging node 3, first unchanged and then readdressed."""
     s = DirectedSchedule(3)
     s.elect(1)
@@ -133,7 +133,7 @@ def test_cross_delivered_heartbeat() -> None:
 
 
 @pytest.mark.parametrize("kept", [True, False], ids=["written", "not-written"])
-def test_full_restart_term_vote(kept: bool) -> None:
+def test_node_votes_again_in_a_term_after_a_restart_only_if_its_first_vote_was_not_saved(kept: bool) -> None:
     """Node 2 votes for node 1, and all nodes restart before the response is sent. Node 3 then campaigns in the same
     term.
     """
@@ -175,7 +175,7 @@ def test_a_vote_that_was_sent_survives_a_full_restart() -> None:
 
 @BOTH_WAYS
 @pytest.mark.parametrize("keep", [0, 1])
-def test_crash_between_term_and_vote(keep: int, asynchronous: bool) -> None:
+def test_crash_keeps_both_term_and_vote_or_neither(keep: int, asynchronous: bool) -> None:
     """Term and vote are stored in one record, so a crash cannot keep the term and allow a second vote in it."""
     s = DirectedSchedule(3, pre_vote=False, async_storage_writes=asynchronous)
     s.campaign(1)
@@ -203,7 +203,7 @@ def test_crash_between_term_and_vote(keep: int, asynchronous: bool) -> None:
 
 @BOTH_WAYS
 @pytest.mark.parametrize("persisted", [False, True], ids=["before-persist", "after-persist"])
-def test_single_node_crash_before_persist(persisted: bool, asynchronous: bool) -> None:
+def test_single_node_commits_an_entry_only_after_persisting_it(persisted: bool, asynchronous: bool) -> None:
     s = DirectedSchedule(1, async_storage_writes=asynchronous)
     s.elect(1)
     s.propose(1, b"x")
@@ -220,7 +220,7 @@ def test_single_node_crash_before_persist(persisted: bool, asynchronous: bool) -
 
 @BOTH_WAYS
 @pytest.mark.parametrize("keep", [0, 1, 2, 9])
-def test_power_cut_with_unsynced_tails(keep: int, asynchronous: bool) -> None:
+def test_applied_entry_survives_a_power_cut_of_all_nodes_with_unsynced_writes(keep: int, asynchronous: bool) -> None:
     """All nodes crash at once, each at another stage of a write, and lose different tails of their logs."""
     s = DirectedSchedule(5, async_storage_writes=asynchronous)
     s.elect(1)
@@ -245,7 +245,7 @@ def test_power_cut_with_unsynced_tails(keep: int, asynchronous: bool) -> None:
 
 
 @ON_OFF
-def test_read_single_voter_after_restart(on: bool) -> None:
+def test_restarted_single_voter_answers_a_read_only_after_committing_in_its_term(on: bool) -> None:
     """Node 1 applies a write and crashes before its commit index is durable. With `single_voter_reads_need_commit` off,
     as in etcd raft, the re-elected node answers a read that misses the write.
     """

@@ -25,7 +25,7 @@ from rafttest.sim.directed.schedule import DirectedSchedule
 
 
 @pytest.mark.parametrize("copies", [1, 4])
-def test_a_vote_that_the_network_copies_counts_once(copies: int) -> None:
+def test_duplicated_vote_response_counts_once(copies: int) -> None:
     """Node 1 has only its own vote and that of node 2, out of five."""
     s = DirectedSchedule(5, **plain())
     s.campaign(1)
@@ -48,7 +48,9 @@ def test_a_vote_that_the_network_copies_counts_once(copies: int) -> None:
     [(MSG_APP_RESP, False), (MSG_VOTE, False), (MSG_PRE_VOTE, False), (MSG_PRE_VOTE_RESP, True)],
     ids=["acknowledgement", "vote", "pre-vote", "pre-vote refused"],
 )
-def test_a_term_out_of_reach_uses_up_no_terms(kind: MessageType, refused: bool, pre_vote: bool) -> None:
+def test_message_with_a_near_maximum_term_does_not_raise_the_receivers_term(
+    kind: MessageType, refused: bool, pre_vote: bool
+) -> None:
     """If the leader or a follower adopted the huge term, it would spread to all nodes and leave no terms
     for elections.
     """
@@ -94,7 +96,7 @@ def test_a_vote_of_an_older_term_does_not_count(restarted: bool) -> None:
     s.converge()
 
 
-def test_a_vote_for_an_earlier_life_of_the_candidate() -> None:
+def test_restarted_candidate_stays_follower_when_a_vote_from_before_its_crash_arrives() -> None:
     s = DirectedSchedule(3, **plain())
     s.campaign(1)
     s.handle(1)
@@ -111,7 +113,9 @@ def test_a_vote_for_an_earlier_life_of_the_candidate() -> None:
 @pytest.mark.parametrize(
     ("hold", "forgives", "law"), [(True, [], ""), (False, [], "S3"), (False, ["S3"], "S8")], ids=["on", "off", "harm"]
 )
-def test_a_candidate_asks_twice_in_one_term_with_two_logs(hold: bool, forgives: list[str], law: str) -> None:
+def test_persist_before_vote_request_prevents_election_with_a_log_lost_in_a_crash(
+    hold: bool, forgives: list[str], law: str
+) -> None:
     """With asynchronous writes, etcd raft sends MsgVote before term and vote are durable. Node 1 requests a vote while
     it is writing a committed entry, crashes, and campaigns in the same term without the entry. The response to the
     first request would elect it.
@@ -160,7 +164,7 @@ def test_a_candidate_asks_twice_in_one_term_with_two_logs(hold: bool, forgives: 
 
 
 @ON_OFF
-def test_a_link_that_is_cut_deposes_nobody(on: bool) -> None:
+def test_one_cut_link_does_not_depose_the_leader_with_pre_vote_and_check_quorum(on: bool) -> None:
     """The link between leader 1 and node 2 is cut, and node 3 reaches both. Without pre-vote and check-quorum, node 2
     keeps raising the term.
     """
@@ -176,7 +180,7 @@ def test_a_link_that_is_cut_deposes_nobody(on: bool) -> None:
     s.converge()
 
 
-def test_asymmetric_cut_of_the_leader() -> None:
+def test_leader_that_can_send_but_not_receive_is_replaced() -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     s.cut(to=1)
@@ -189,7 +193,7 @@ def test_asymmetric_cut_of_the_leader() -> None:
     s.converge()
 
 
-def test_two_leaders_in_different_terms() -> None:
+def test_isolated_old_leader_commits_nothing_and_answers_no_read() -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(1)
@@ -209,7 +213,7 @@ def test_two_leaders_in_different_terms() -> None:
 # Those who must be answered, or must answer, lest nobody is ever elected
 
 
-def test_a_candidate_of_a_higher_term_is_heard_by_the_leader() -> None:
+def test_cluster_converges_after_an_isolated_candidate_rejoins_with_a_higher_term() -> None:
     """The other nodes ignore node 3's vote requests while they have a leader, and node 3 ignores the leader's older
     term. Only node 3's MsgAppResp tells the leader of the higher term.
     """
@@ -240,7 +244,7 @@ def test_a_pre_vote_of_a_lower_term_is_answered() -> None:
     s.converge()
 
 
-def test_a_pre_candidate_has_no_leader_to_protect() -> None:
+def test_pre_candidate_grants_votes_despite_recent_contact_with_the_leader() -> None:
     """Leader 1 crashes, and node 2's pre-vote requests are lost. Node 3 then campaigns and needs node 2's vote."""
     s = DirectedSchedule(3)
     s.elect(1)
@@ -256,7 +260,7 @@ def test_a_pre_candidate_has_no_leader_to_protect() -> None:
     s.converge()
 
 
-def test_a_learner_that_is_promoted_while_cut_off_votes() -> None:
+def test_learner_that_missed_its_own_promotion_still_votes() -> None:
     """Node 3 is promoted while it is isolated. After leader 1 crashes, node 2 needs node 3's vote."""
     s = DirectedSchedule(2, learners=1)
     s.elect(1)
@@ -274,7 +278,7 @@ def test_a_learner_that_is_promoted_while_cut_off_votes() -> None:
 
 
 @BOTH_WAYS
-def test_nobody_campaigns_over_a_snapshot_that_is_not_written(asynchronous: bool) -> None:
+def test_node_does_not_campaign_while_a_received_snapshot_is_unwritten(asynchronous: bool) -> None:
     """Node 3 has the committed entries only in an unwritten snapshot, so it would lose them if it won
     and then crashed.
     """

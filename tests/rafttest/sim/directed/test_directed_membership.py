@@ -42,7 +42,7 @@ def write_only(s: DirectedSchedule, *nodes: int) -> None:
 @pytest.mark.long
 @BOTH_WAYS
 @pytest.mark.parametrize("steps", range(12))
-def test_leader_crash_between_enter_and_leave(steps: int, asynchronous: bool) -> None:
+def test_joint_change_is_completed_or_dropped_wherever_the_leader_crashes(steps: int, asynchronous: bool) -> None:
     """Node 4 replaces leader 1 through a joint configuration with auto-leave. The leader crashes after
     `steps` steps.
     """
@@ -65,7 +65,7 @@ def test_leader_crash_between_enter_and_leave(steps: int, asynchronous: bool) ->
     assert s.checker.conf in (ConfState((1, 2, 3)), ConfState((2, 3, 4)))
 
 
-def test_the_next_leader_leaves_what_it_had_applied_before() -> None:
+def test_new_leader_auto_leaves_a_joint_configuration_that_it_applied_as_follower() -> None:
     """Leader 1 crashes before it proposes to leave the joint configuration. Node 2 has applied the change before its
     election, so applying that entry cannot trigger the auto-leave.
     """
@@ -111,7 +111,7 @@ def test_a_joint_configuration_is_left_once() -> None:
     s.converge()
 
 
-def test_the_only_voter_demotes_itself() -> None:
+def test_sole_voter_can_be_reelected_during_its_own_demotion_and_complete_it() -> None:
     """Node 1 steps down in the joint configuration. When it campaigns, its own vote must count for the
     outgoing voters.
     """
@@ -155,7 +155,9 @@ TRANSFERS_IN_VAIN: dict[str, Callable[[DirectedSchedule], object]] = {
 @BOTH_WAYS
 @ON_OFF
 @pytest.mark.parametrize("end", TRANSFERS_IN_VAIN)
-def test_no_idle_cluster_stays_in_a_joint_configuration(end: str, on: bool, asynchronous: bool) -> None:
+def test_idle_leader_retries_auto_leave_after_a_failed_leadership_transfer(
+    end: str, on: bool, asynchronous: bool
+) -> None:
     """Leader 1 applies the joint change during a transfer whose MsgTimeoutNow is lost, so it cannot propose to leave.
     No later write triggers another attempt.
     """
@@ -190,7 +192,9 @@ def test_no_idle_cluster_stays_in_a_joint_configuration(end: str, on: bool, asyn
         pytest.param(ConfChangeV2((), TRANSITION_JOINT_EXPLICIT), id="joint twice"),
     ],
 )
-def test_an_impossible_change_of_an_older_leader(impossible: AnyConfChange, asynchronous: bool) -> None:
+def test_invalid_conf_change_committed_by_a_non_validating_leader_has_no_effect(
+    impossible: AnyConfChange, asynchronous: bool
+) -> None:
     """Leader 1 does not validate conf changes. Every node applies the invalid change without effect, and again after a
     restart. A validating leader refuses the same change, even if a follower forwards it.
     """
@@ -229,7 +233,7 @@ def test_an_impossible_change_of_an_older_leader(impossible: AnyConfChange, asyn
 
 
 @pytest.mark.parametrize("old_form", [False, True], ids=["v2", "v1"])
-def test_two_confchanges_unapplied_campaign(old_form: bool) -> None:
+def test_node_with_unapplied_conf_changes_refuses_to_campaign_even_on_timeout_now(old_form: bool) -> None:
     """Nodes 2 and 3 have committed but not applied the additions of nodes 4 and 5. They are a majority of the old
     configuration, while nodes 1, 4 and 5 are a majority of the new one.
     """
@@ -261,7 +265,7 @@ def test_two_confchanges_unapplied_campaign(old_form: bool) -> None:
     s.converge()
 
 
-def test_a_new_leader_first_applies_the_change_that_it_found() -> None:
+def test_new_leader_refuses_a_conf_change_while_an_inherited_one_is_unapplied() -> None:
     """Node 2 is elected with a conf change in its log that may be committed. A second change on top of it could produce
     majorities that do not overlap.
     """
@@ -283,7 +287,7 @@ def test_a_new_leader_first_applies_the_change_that_it_found() -> None:
     assert s.checker.conf == ConfState((1, 2, 3, 4))
 
 
-def test_a_snapshot_with_the_configuration_of_another_index() -> None:
+def test_checker_detects_a_snapshot_with_the_configuration_of_a_later_index() -> None:
     """The application wrongly lists node 2 as a learner in a snapshot from before its demotion."""
     s = DirectedSchedule(3)
     s.elect(1)
@@ -300,7 +304,7 @@ def test_a_snapshot_with_the_configuration_of_another_index() -> None:
         s.pass_time(2)
 
 
-def test_changes_are_applied_while_a_snapshot_that_covers_them_waits() -> None:
+def test_apply_conf_change_returns_the_entrys_configuration_despite_a_pending_snapshot() -> None:
     """Node 3 has two unapplied conf changes when a snapshot with a third arrives. It makes its own snapshot from the
     result of `apply_conf_change`, and restarts from that snapshot.
     """
@@ -344,7 +348,7 @@ def test_changes_are_applied_while_a_snapshot_that_covers_them_waits() -> None:
 
 
 @pytest.mark.parametrize("steps_down", [True, False], ids=["steps-down", "leads-on"])
-def test_leader_removes_itself(steps_down: bool) -> None:
+def test_leader_that_removed_itself_drops_proposals_and_can_be_replaced(steps_down: bool) -> None:
     s = DirectedSchedule(3, step_down_on_removal=steps_down)
     s.elect(1)
     s.hold(MSG_APP_RESP, from_=3)
@@ -366,7 +370,7 @@ def test_leader_removes_itself(steps_down: bool) -> None:
 
 
 @pytest.mark.parametrize("steps_down", [True, False], ids=["steps-down", "leads-on"])
-def test_own_removal_is_applied_with_a_write_under_way(steps_down: bool) -> None:
+def test_write_that_finishes_after_the_leaders_removal_is_still_marked_stable(steps_down: bool) -> None:
     """The write finishes when node 1 is no longer a member. Its acknowledgement no longer counts for a quorum, but the
     storage response must still release the unstable entries.
     """
@@ -399,7 +403,7 @@ def test_own_removal_is_applied_with_a_write_under_way(steps_down: bool) -> None
 
 
 @pytest.mark.parametrize("when", ["before it hears", "as candidate", "as leader"])
-def test_transfer_to_a_node_that_crashes(when: str) -> None:
+def test_cluster_has_one_leader_after_the_transfer_target_crashes(when: str) -> None:
     """A transfer blocks proposals for at most one election timeout. Then the old leader continues, or an election
     follows.
     """
@@ -432,7 +436,7 @@ def test_transfer_to_a_node_that_crashes(when: str) -> None:
 
 
 @pytest.mark.parametrize("steps", ["l2", "r2"], ids=["demoted", "removed"])
-def test_transfer_target_goes(steps: str) -> None:
+def test_transfer_is_aborted_when_its_target_is_demoted_or_removed(steps: str) -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     s.hold(to=2)
@@ -448,7 +452,7 @@ def test_transfer_target_goes(steps: str) -> None:
     s.converge()
 
 
-def test_removed_node_is_not_waited_for() -> None:
+def test_removed_node_no_longer_counts_towards_the_quorum_size() -> None:
     """Two of four nodes cannot commit. After the isolated node 4 is removed, the same two nodes can."""
     s = DirectedSchedule(4)
     s.elect(1)

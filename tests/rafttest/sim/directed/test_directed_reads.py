@@ -57,7 +57,7 @@ def read_stale_or_not(s: DirectedSchedule, old: int, new: int, on: bool) -> None
 
 
 @ON_OFF
-def test_a_lease_survives_the_restart_of_who_granted_it(on: bool) -> None:
+def test_restarted_follower_does_not_vote_during_the_lease_that_it_granted(on: bool) -> None:
     """Follower `far` is cut off from the leader and campaigns, and follower `near` restarts. With
     `lease_survives_restart` off, as in etcd raft, `near` votes while the leader still trusts its lease.
     """
@@ -82,7 +82,7 @@ def test_a_lease_survives_the_restart_of_who_granted_it(on: bool) -> None:
 
 
 @ON_OFF
-def test_transfer_aborted_then_lease_read(on: bool) -> None:
+def test_leader_serves_no_stale_lease_read_after_an_aborted_transfer(on: bool) -> None:
     """The leader aborts a transfer, but its MsgTimeoutNow arrives late. The resulting election ignores leases."""
     s, old, target, _ = with_leases({"lease_ends_with_transfer": on})
     s.transfer(old, target)
@@ -146,7 +146,7 @@ def promised_and_then_of_a_later_term(s: DirectedSchedule, old: int, near: int, 
 
 
 @ON_OFF
-def test_a_promise_outlives_its_term(on: bool) -> None:
+def test_follower_does_not_vote_during_a_lease_even_after_learning_a_higher_term(on: bool) -> None:
     """Follower `near` learns of a higher term from the rejection of an old pre-vote. With `lease_outlives_term` off, as
     in etcd raft, it then grants a vote while the leader still serves lease reads.
     """
@@ -167,7 +167,7 @@ def test_a_promise_outlives_its_term(on: bool) -> None:
 
 @ON_OFF
 @pytest.mark.parametrize("later", [False, True], ids=["same-term", "later-term"])
-def test_a_promise_holds_up_the_campaign_of_who_gave_it(on: bool, later: bool) -> None:
+def test_follower_refuses_to_campaign_during_the_lease_that_it_granted(on: bool, later: bool) -> None:
     """A follower that campaigned would break its promise to elect no other leader during the lease."""
     s, old, near, far = with_leases({"pre_vote": later, "lease_outlives_term": on})
     if later:
@@ -186,7 +186,7 @@ def test_a_promise_holds_up_the_campaign_of_who_gave_it(on: bool, later: bool) -
 # What a leader knows
 
 
-def test_read_before_term_commit() -> None:
+def test_new_leader_answers_a_read_only_after_committing_in_its_term() -> None:
     """Node 2 is elected with an entry that the old leader has applied, but does not know that the entry
     is committed.
     """
@@ -213,7 +213,7 @@ def test_read_before_term_commit() -> None:
 
 
 @pytest.mark.parametrize("back", [False, True], ids=["deposed", "leads-again"])
-def test_read_pause_leader_change(back: bool) -> None:
+def test_heartbeat_responses_from_before_a_leader_change_confirm_no_read(back: bool) -> None:
     """Leader 1 starts a read and is paused while node 2 takes over. The old heartbeat responses arrive when node 1 is a
     follower, or when it leads again and has a new read pending.
     """
@@ -276,7 +276,7 @@ def test_a_read_in_a_joint_configuration_is_confirmed_by_both_halves() -> None:
 # Copies
 
 
-def test_a_read_that_the_network_copies_is_answered_once() -> None:
+def test_duplicated_read_index_request_is_answered_once() -> None:
     """Node 2 forwards a read to leader 1 and gets its answer. A duplicate reaches node 1 after node 2 has become
     leader, and is forwarded back to node 2.
     """
@@ -304,7 +304,9 @@ def test_a_read_that_the_network_copies_is_answered_once() -> None:
 @BOTH_WAYS
 @ON_OFF
 @pytest.mark.parametrize("asks", [1, 2], ids=["leader", "follower"])
-def test_a_read_waits_until_its_leader_is_the_only_voter(asks: int, on: bool, asynchronous: bool) -> None:
+def test_pending_read_is_answered_when_the_leader_becomes_the_only_voter(
+    asks: int, on: bool, asynchronous: bool
+) -> None:
     """After node 2 is removed, no follower is left whose heartbeat response could confirm the pending read."""
     s = DirectedSchedule(2, async_storage_writes=asynchronous, recheck_reads=on)
     s.elect(1)
@@ -331,7 +333,7 @@ def test_a_read_waits_until_its_leader_is_the_only_voter(asks: int, on: bool, as
 
 
 @ON_OFF
-def test_a_read_is_confirmed_by_those_who_are_left(on: bool) -> None:
+def test_pending_read_is_answered_when_a_removal_makes_its_acknowledgements_a_quorum(on: bool) -> None:
     """Only node 3 has confirmed the first read when nodes 4 and 5 are removed. The second read, which no follower has
     confirmed, must keep waiting.
     """
@@ -364,7 +366,7 @@ def test_a_read_is_confirmed_by_those_who_are_left(on: bool) -> None:
 
 
 @BOTH_WAYS
-def test_a_leader_that_was_replaced_shrinks_no_quorum_to_answer_a_read(asynchronous: bool) -> None:
+def test_deposed_leader_does_not_answer_a_pending_read_after_committing_a_removal(asynchronous: bool) -> None:
     """Nodes 2 and 3 acknowledge the removal of node 4, and then node 2 is elected and writes. The acknowledgements
     reach the old leader late. It commits the removal, but no other voter has confirmed its read.
     """

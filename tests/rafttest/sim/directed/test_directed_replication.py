@@ -35,7 +35,7 @@ def fail(s: DirectedSchedule, n: int) -> None:
 
 
 @BOTH_WAYS
-def test_older_term_commit_fig8(asynchronous: bool) -> None:
+def test_leader_does_not_commit_an_older_terms_entry_by_counting_replicas(asynchronous: bool) -> None:
     """This is Figure 8 of the Raft paper. An entry of term 2 is on four of five nodes under a leader of term 4. Node 5,
     whose log ends in term 3, can still be elected and replace the entry.
     """
@@ -70,7 +70,7 @@ def test_older_term_commit_fig8(asynchronous: bool) -> None:
     assert s.data(1) == [b"converged"]
 
 
-def test_an_append_vouches_for_no_more_than_it_holds() -> None:
+def test_empty_append_does_not_commit_a_followers_divergent_tail() -> None:
     """Node 3 has stale entries after the index of an empty append, and the leader has committed others there. A pyraft
     leader sends empty appends only to followers that it believes up to date, but other implementations may differ.
     """
@@ -94,7 +94,7 @@ def test_an_append_vouches_for_no_more_than_it_holds() -> None:
     assert s.data(3) == [b"a", b"converged"]
 
 
-def test_stale_acknowledgement_of_an_earlier_term() -> None:
+def test_append_response_from_an_earlier_term_does_not_advance_the_match_index() -> None:
     """Node 2 acknowledges two entries of leader 1, and a later leader replaces them. The acknowledgement arrives when
     node 1 leads again.
     """
@@ -121,7 +121,7 @@ def test_stale_acknowledgement_of_an_earlier_term() -> None:
     s.converge()
 
 
-def test_acknowledgements_in_the_wrong_order() -> None:
+def test_reordered_or_duplicated_append_responses_never_lower_the_match_index() -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     for data in (b"a", b"b"):
@@ -142,7 +142,7 @@ def test_acknowledgements_in_the_wrong_order() -> None:
 
 @BOTH_WAYS
 @pytest.mark.parametrize("written", [True, False], ids=["written", "being-written"])
-def test_snapshot_conflicting_tail(written: bool, asynchronous: bool) -> None:
+def test_snapshot_discards_a_followers_longer_conflicting_log(written: bool, asynchronous: bool) -> None:
     s = DirectedSchedule(3, **plain(async_storage_writes=asynchronous))
     s.elect(3)
     s.hold(MSG_APP, from_=3)
@@ -164,7 +164,7 @@ def test_snapshot_conflicting_tail(written: bool, asynchronous: bool) -> None:
     assert s.data(3) == [b"a", b"converged"]
 
 
-def test_append_aba() -> None:
+def test_stale_storage_response_does_not_mark_a_replaced_and_restored_entry_stable() -> None:
     """Node 3 receives entry "a", then another entry at that index, then "a" again. Only then does its storage confirm
     the first write. The disk holds the other entry, so "a" must not be applied yet.
     """
@@ -202,7 +202,7 @@ def test_append_aba() -> None:
 # Windows and limits
 
 
-def test_a_window_of_bytes_that_was_full_is_empty_afterwards() -> None:
+def test_replication_resumes_after_report_unreachable_with_a_full_inflight_byte_window() -> None:
     s = DirectedSchedule(3, max_size_per_msg=20, max_inflight_bytes=20)
     s.elect(1)
     s.cut(to=2)
@@ -241,7 +241,7 @@ def test_a_snapshot_that_did_not_arrive_is_sent_again() -> None:
     assert s.data(3) == [b"a", b"b", b"converged"]
 
 
-def test_uncommitted_size_across_terms() -> None:
+def test_uncommitted_size_resets_for_each_new_leader_and_is_zero_after_commit() -> None:
     s = DirectedSchedule(3, max_uncommitted_entries_size=10)
     ten = b"0123456789"
 
@@ -291,7 +291,7 @@ def handed_out(s: DirectedSchedule, n: int) -> list[int]:
     return [index for index, _ in s.node(n).raw.export_state().log.handed_out]
 
 
-def test_a_snapshot_that_overtakes_an_application_gives_back_what_was_handed_out() -> None:
+def test_snapshot_that_covers_entries_being_applied_frees_their_apply_quota() -> None:
     """Node 3 is still applying an entry that fills `max_committed_size_per_ready` when a snapshot covers the entry. The
     snapshot frees those bytes, and the late apply response must not free them again.
     """

@@ -23,13 +23,23 @@ TESTS = Path(__file__).parent
 TRACES = TESTS.parents[2] / "traces" / "interaction"
 
 STORIES = {
-    "wiped_follower_commit_ahead": ("test_directed_disks.py::test_wiped_follower_commit_ahead"),
-    "restored_backup_follower": ("test_directed_disks.py::test_restored_backup_follower"),
-    "cross_delivered_heartbeat": ("test_directed_disks.py::test_cross_delivered_heartbeat"),
-    "full_restart_term_vote": ("test_directed_disks.py::test_full_restart_term_vote"),
-    "crash_between_term_and_vote": ("test_directed_disks.py::test_crash_between_term_and_vote"),
+    "wiped_follower_commit_ahead": (
+        "test_directed_disks.py::test_wiped_follower_reports_log_loss_and_does_not_commit_beyond_its_log"
+    ),
+    "restored_backup_follower": (
+        "test_directed_disks.py::test_follower_restored_from_a_backup_reports_log_loss_and_commits_no_stale_entry"
+    ),
+    "cross_delivered_heartbeat": (
+        "test_directed_disks.py::test_misdelivered_heartbeat_does_not_advance_the_commit_index_of_a_lagging_follower"
+    ),
+    "full_restart_term_vote": (
+        "test_directed_disks.py::test_node_votes_again_in_a_term_after_a_restart_only_if_its_first_vote_was_not_saved"
+    ),
+    "crash_between_term_and_vote": ("test_directed_disks.py::test_crash_keeps_both_term_and_vote_or_neither"),
     "read_before_term_commit": "read_before_term_commit.txt",
-    "read_single_voter_after_restart": ("test_directed_disks.py::test_read_single_voter_after_restart"),
+    "read_single_voter_after_restart": (
+        "test_directed_disks.py::test_restarted_single_voter_answers_a_read_only_after_committing_in_its_term"
+    ),
     "read_retry_same_ctx": "read_retry_same_context.txt",
     "read_pause_leader_change": "read_leader_change.txt",
     "two_confchanges_unapplied_campaign": "two_confchanges_campaign.txt",
@@ -47,9 +57,13 @@ STORIES = {
     "snapshot_not_in_confstate": "snapshot_not_in_confstate.txt",
     "snapshot_report_never_called": "snapshot_report_never_called.txt",
     "probe_recovers_by_heartbeat": "probe_recovers_by_heartbeat.txt",
-    "uncommitted_size_across_terms": ("test_directed_replication.py::test_uncommitted_size_across_terms"),
+    "uncommitted_size_across_terms": (
+        "test_directed_replication.py::test_uncommitted_size_resets_for_each_new_leader_and_is_zero_after_commit"
+    ),
     "divergent_tail_rounds": "divergent_tail_rounds.txt",
-    "single_node_crash_before_persist": ("test_directed_disks.py::test_single_node_crash_before_persist"),
+    "single_node_crash_before_persist": (
+        "test_directed_disks.py::test_single_node_commits_an_entry_only_after_persisting_it"
+    ),
     "append_aba": "append_aba.txt",
     "removed_node_campaigns": "removed_node_campaigns.txt",
     "prevote_checkquorum_mixed": "prevote_checkquorum_mixed.txt",
@@ -69,12 +83,12 @@ def scripts() -> dict[str, set[str]]:
     return {file.name: {*re.findall(r"^def (test_\w+)", file.read_text(), re.MULTILINE)} for file in files}
 
 
-def test_all_stories_are_listed() -> None:
+def test_list_of_known_raft_failures_has_36_scenarios() -> None:
     assert len(STORIES) == 36
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_the_story_is_told(name: str) -> None:
+def test_every_known_raft_failure_has_a_trace_or_a_test(name: str) -> None:
     place = STORIES[name]
     if place.endswith(".txt"):
         assert (TRACES / place).is_file()
@@ -96,12 +110,12 @@ def steps() -> DirectedSchedule:
     return s
 
 
-def test_a_script_is_the_same_each_time() -> None:
+def test_schedule_gives_the_same_trace_hash_on_every_run() -> None:
     assert steps().trace_hash() == steps().trace_hash()
 
 
 @pytest.mark.long
-def test_a_script_is_the_same_in_every_process() -> None:
+def test_schedule_gives_the_same_trace_hash_in_another_process() -> None:
     program = "import test_directed_schedules as it; print(it.steps().trace_hash())"
     environment = {**os.environ, "PYTHONHASHSEED": "1"}
     told = subprocess.run(
@@ -110,7 +124,7 @@ def test_a_script_is_the_same_in_every_process() -> None:
     assert told.stdout.strip() == steps().trace_hash()
 
 
-def test_a_script_says_when_there_is_nothing_to_do() -> None:
+def test_impossible_step_raises_schedule_error() -> None:
     s = DirectedSchedule(3)
     for nothing in (
         lambda: s.deliver(MSG_VOTE),
@@ -132,7 +146,7 @@ def test_a_script_says_when_there_is_nothing_to_do() -> None:
 
 
 @pytest.mark.parametrize(("keep", "entries"), [(0, 0), (1, 0), (2, 1), (3, 2), (9, 2)])
-def test_a_crash_keeps_as_many_records_as_the_script_says(keep: int, entries: int) -> None:
+def test_crash_keeps_the_requested_number_of_unsynced_records(keep: int, entries: int) -> None:
     """The first unsynced record is an earlier commit index, so keeping one record keeps no new entry."""
     s = DirectedSchedule(1)
     s.elect(1)
@@ -144,7 +158,7 @@ def test_a_crash_keeps_as_many_records_as_the_script_says(keep: int, entries: in
     assert s.status(1).last_index == before + entries
 
 
-def test_held_mail_waits_and_cut_mail_is_lost() -> None:
+def test_held_messages_wait_and_messages_on_a_cut_link_are_lost() -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     s.hold(MSG_APP, to=2)
@@ -165,7 +179,7 @@ def propose_unseen(s: DirectedSchedule) -> None:
     s.node(1).raw.propose(b"unseen")
 
 
-def test_a_violation_tells_the_end_of_the_story() -> None:
+def test_violation_carries_the_last_steps_in_an_exception_note() -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     propose_unseen(s)
@@ -174,7 +188,7 @@ def test_a_violation_tells_the_end_of_the_story() -> None:
     assert "deliver MsgAppResp 2->1" in broken.value.__notes__[0]
 
 
-def test_what_a_script_forgives_is_listed() -> None:
+def test_violations_of_a_forgiven_invariant_are_listed_instead_of_raised() -> None:
     s = DirectedSchedule(3, forgives=["S21"])
     s.elect(1)
     propose_unseen(s)

@@ -52,7 +52,9 @@ C2 = [
 
 
 @pytest.mark.parametrize("forgets", [False, True], ids=["kept", "forgotten"])
-def test_it_sees_a_promise_that_is_forgotten_with_its_term(monkeypatch: pytest.MonkeyPatch, forgets: bool) -> None:
+def test_lease_check_detects_a_follower_that_forgets_its_lease_on_a_term_change(
+    monkeypatch: pytest.MonkeyPatch, forgets: bool
+) -> None:
     """The test replays a schedule in which the planted bug lets a follower vote just after it has granted a lease."""
     if forgets:
         if COMPILED:
@@ -76,7 +78,7 @@ def test_it_sees_a_promise_that_is_forgotten_with_its_term(monkeypatch: pytest.M
 
 
 @pytest.mark.long
-def test_it_finds_a_promise_that_its_own_node_takes_back() -> None:
+def test_search_finds_a_follower_that_campaigns_during_the_lease_that_it_granted() -> None:
     """With `lease_outlives_term` off, `campaign()` proceeds although the node has just granted a lease
     to the leader.
     """
@@ -103,7 +105,7 @@ def test_it_finds_a_promise_that_its_own_node_takes_back() -> None:
 @pytest.mark.histories
 @pytest.mark.parametrize("variant", VARIANTS)
 @pytest.mark.parametrize("name", STARTS)
-def test_it_finds_nothing(variant: str, name: str) -> None:
+def test_search_finds_no_lease_violation_from_any_start_state(variant: str, name: str) -> None:
     for election_tick in (3, 4):
         setting = setting_of(variant, election_tick, 6)
         first = start(name, setting, NONE)
@@ -114,7 +116,7 @@ def test_it_finds_nothing(variant: str, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", STARTS)
-def test_a_start_has_a_leader_and_no_broken_lease(name: str) -> None:
+def test_every_start_state_has_a_leader_and_no_lease_violation(name: str) -> None:
     state = start(name, SETTING, NONE)
     assert any(part.core.role is Role.StateLeader for part in state.parts)
     assert broken(state) == ""
@@ -122,7 +124,7 @@ def test_a_start_has_a_leader_and_no_broken_lease(name: str) -> None:
 
 
 @pytest.mark.long
-def test_a_small_search_comes_to_its_end() -> None:
+def test_search_of_a_small_state_space_completes() -> None:
     """Every message is lost, so the nodes only tick until no leader is left."""
     setting = setting_of("defaults", 3, 6)
     first = start("elected", setting, NONE)._replace(wire=())
@@ -165,7 +167,7 @@ def is_assumed(order: tuple[int, ...], n: int) -> bool:
 
 
 @pytest.mark.parametrize("election_tick", [3, 4])
-def test_the_clock_admits_just_the_orders_that_a_lease_assumes(election_tick: int) -> None:
+def test_clock_model_allows_exactly_the_tick_orders_that_leases_assume(election_tick: int) -> None:
     length = 8
     admitted = set(orders(election_tick, length))
     for order in product(range(clock.NODES), repeat=length):
@@ -175,7 +177,7 @@ def test_the_clock_admits_just_the_orders_that_a_lease_assumes(election_tick: in
 # What makes two states the same
 
 
-def test_a_state_and_its_renaming_are_one() -> None:
+def test_states_that_differ_only_by_swapped_followers_have_the_same_search_key() -> None:
     state = start("elected", SETTING, BUDGETS["two campaigns"])
     budget = BUDGETS["two campaigns"]
     state = state._replace(wire=(), clock=clock.begin(3))
@@ -189,7 +191,7 @@ def test_a_state_and_its_renaming_are_one() -> None:
     assert key(SETTING, one) != key(SETTING, two)
 
 
-def test_time_that_has_passed_makes_no_difference() -> None:
+def test_search_key_of_a_steady_group_does_not_depend_on_elapsed_ticks() -> None:
     early = start("elected", SETTING, NONE)
     late = early
     for _ in range(99):
@@ -206,7 +208,7 @@ def test_time_that_has_passed_makes_no_difference() -> None:
     assert key(SETTING, late._replace(clock=early.clock)) == key(SETTING, early)
 
 
-def test_nodes_that_differ_in_their_knobs_are_not_renamed() -> None:
+def test_followers_with_different_options_are_not_treated_as_symmetric() -> None:
     setting = setting_of("node by node", 3, 6)
     state = start("elected", setting, NONE)._replace(wire=())
     two, three = (act(setting, state, node, Move("tick", node, NONE)) for node in (2, 3))
@@ -230,7 +232,7 @@ def test_every_start_is_searched_under_every_setting() -> None:
     assert {task.budget for task in every} == set(BUDGETS)
 
 
-def test_the_command_tells_what_it_searched(capsys: pytest.CaptureFixture[str]) -> None:
+def test_lease_search_command_exits_0_and_reports_no_broken_lease(capsys: pytest.CaptureFixture[str]) -> None:
     few = ["--states", "50", "--election-tick", "3", "--variant", "defaults", "--start", "quiet", "--jobs", "1"]
     assert main(["lease-search", *few]) == 0
     assert "0 found a broken lease" in capsys.readouterr().out
@@ -239,13 +241,15 @@ def test_the_command_tells_what_it_searched(capsys: pytest.CaptureFixture[str]) 
 @pytest.mark.parametrize(
     "arguments", [["--states", "0"], ["--depth", "0"], ["--variant", "defaults", "--budget", "a forgotten leader"]]
 )
-def test_a_search_of_nothing_does_not_pass(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_arguments_that_leave_nothing_to_search_exit_2(
+    arguments: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["lease-search", *arguments]) == 2
     assert "nothing would be searched" in capsys.readouterr().err
 
 
 @pytest.mark.long
-def test_the_command_shows_the_schedule_and_fails(capsys: pytest.CaptureFixture[str]) -> None:
+def test_lease_search_command_prints_the_violating_schedule_and_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--states", "60000", "--election-tick", "3", "--variant", "defaults", "--start", "quiet"]
     code = main(
         ["lease-search", *arguments, "--budget", "two campaigns", "--off", "lease_outlives_term", "--jobs", "1"]

@@ -63,7 +63,7 @@ BUGS = [
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
 @pytest.mark.extended
-def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
+def test_planted_bug_violates_the_expected_invariant(law, plant, suits, monkeypatch):
     plant(monkeypatch)
     report = Checker.report  # another law may see the bug sooner
     monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
@@ -72,6 +72,6 @@ def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_seed_skips_commands_and_keeps_the_laws():
+def test_run_that_skips_failing_commands_violates_no_invariant():
     result = simulate_failing(PartsRun(2, ("level",)))
     assert (result.violation, "commands skipped" in result.counts) == (None, True)

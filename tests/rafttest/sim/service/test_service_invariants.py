@@ -397,7 +397,7 @@ REPORT_BUGS = [
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize(("law", "plant"), REPORT_BUGS)
-def test_a_law_of_reports_fails_for_a_planted_bug(law, plant, monkeypatch):
+def test_planted_bug_violates_the_expected_invariant_with_slow_transactions(law, plant, monkeypatch):
     plant(monkeypatch)
     violations = (simulate_reports(PartsRun(seed)).violation for seed in range(1, 30))
     assert any(found is not None and found.law == law for found in violations)
@@ -442,7 +442,7 @@ RIVAL_BUGS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("law", "plant"), RIVAL_BUGS)
-def test_a_law_fails_for_a_planted_bug_beside_a_rival(law, plant, monkeypatch):
+def test_planted_bug_violates_the_expected_invariant_with_a_competing_writer(law, plant, monkeypatch):
     plant(monkeypatch)
     runs = islice((one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds")), 30)
     assert any(found is not None and found.law == law for found in (simulate_rivals(one).violation for one in runs))
@@ -473,7 +473,7 @@ POINTS_OF_PAGES_AND_WATCHES = {
         (simulate_rivals, POINTS_OF_PAGES_AND_WATCHES),
     ],
 )
-def test_seeds_cross_the_thresholds_and_restart_from_snapshots(simulate_one, points):
+def test_seeds_with_lowered_size_thresholds_reach_their_coverage_points_without_violations(simulate_one, points):
     runs = (one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds", "away", "reload"))
     missing = set(points)
     for result in map(simulate_one, islice(runs, 20)):
@@ -484,14 +484,14 @@ def test_seeds_cross_the_thresholds_and_restart_from_snapshots(simulate_one, poi
     assert not missing
 
 
-def test_each_law_has_a_planted_bug():
+def test_every_invariant_has_a_planted_bug():
     assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failure_invariants.BUGS)} == LAWS.keys()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
 @pytest.mark.extended
-def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
+def test_planted_bug_violates_the_expected_invariant(law, plant, suits, monkeypatch):
     plant(monkeypatch)
     report = Checker.report  # another law may see the bug sooner
     monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
@@ -501,7 +501,7 @@ def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_the_command_finds_nothing_and_a_seed_is_the_same_run_in_another_process():
+def test_seed_passes_and_gives_the_same_trace_hash_from_the_command_line():
     result = simulate(PartsRun(3, until=30))
     assert result.violation is None
     assert result.counts.keys() >= {"locks held", "turns", "keys expired"}
@@ -511,7 +511,7 @@ def test_the_command_finds_nothing_and_a_seed_is_the_same_run_in_another_process
 
 
 @pytest.mark.long
-def test_a_run_with_a_restore_keeps_the_laws():
+def test_run_with_a_restore_from_backup_violates_no_invariant():
     runs = islice((one for one in map(PartsRun, count(1)) if restores(one.options())), 10)
     result = next(one for one in map(simulate, runs) if one.violation or "restores" in one.counts)
     assert result.violation is None
@@ -529,7 +529,7 @@ def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_networ
     assert simulate_parts(PartsRun(940035, ("away", "reload", "thresholds"))).violation is None
 
 
-def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_the_wait():
+def test_waiting_for_a_quorum_does_not_lengthen_the_timeout_of_a_lease_clock_query():
     """Both members have just started, so neither knows the lease time. No key expires while a node waits
     to learn it.
     """

@@ -1,0 +1,54 @@
+"""The Makefile and the scripts in `.ci`, with stand-ins for the programs that install packages."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+pytestmark = [pytest.mark.checkout, pytest.mark.posix]
+
+
+def run(folder, *command, **stand_ins):
+    """Run a command in `folder`. Each keyword names a program, and gives the shell script that stands in for it."""
+    for name, script in stand_ins.items():
+        (folder / name).write_text(f"#!/bin/sh\n{script}\n")
+        (folder / name).chmod(0o755)
+    environment = {"PATH": f"{folder}:{os.environ['PATH']}"}
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+
+
+def test_install_script_enables_system_certificates_for_uv_by_variables_not_by_a_flag(tmp_path):
+    done = run(tmp_path, ROOT / ".ci/install", "python", "six", uv='echo "$UV_NATIVE_TLS $UV_SYSTEM_CERTS $*"')
+    assert done.stdout == "true true pip install --quiet --python python six\n"
+
+
+def test_no_command_runs_if_its_python_cannot_be_installed(tmp_path):
+    done = run(tmp_path, ROOT / ".ci/python", "3.14", "echo", "it ran", micromamba="exit 1")
+    assert (done.returncode, done.stdout) == (77, "")
+
+
+def test_an_extended_step_fails_without_its_python_and_names_its_commit(tmp_path):
+    done = run(tmp_path, ROOT / ".ci/extended", "python-3.12", micromamba="exit 1", make="", git="echo abc")
+    assert done.returncode != 0
+    assert "python-3.12 failed at commit abc" in done.stdout
+
+
+def test_an_unknown_extended_step_is_refused_before_any_step_runs(tmp_path):
+    done = run(tmp_path, ROOT / ".ci/extended", "interop", "intrerop", make="echo it ran")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "intrerop" in done.stderr
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="needs make")
+@pytest.mark.parametrize(("packages", "installs"), [("aiohttp pytest", 0), ("aiohttp", 1), ("", 2)])
+def test_make_installs_again_what_was_removed_from_its_environment(tmp_path, packages, installs):
+    for name in ("pip", *packages.split()):
+        (tmp_path / f".venv/lib/python3.11/site-packages/{name}-1.0.dist-info").mkdir(parents=True)
+    for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml", ".venv/.runs", ".venv/.ready"):
+        (tmp_path / name).touch()
+    done = run(tmp_path, "make", "--file", ROOT / "Makefile", "--dry-run", "test")
+    assert (done.returncode, done.stdout.count(" -r requirements")) == (0, installs)

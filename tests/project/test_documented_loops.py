@@ -1,0 +1,312 @@
+"""The Ready loops of short-loops.md and ready.md, and the program of first-tables.md, run as they are printed."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from collections import deque
+from functools import cache
+from pathlib import Path
+from random import Random
+from textwrap import indent
+from types import CodeType
+from typing import Any
+
+import pytest
+from code_blocks import code_of
+from waiting import blocking_until
+
+import pyraft
+import raftpb
+from pyraft import Config, MemoryStorage, NullLogger, Progress, ProgressState, RawNode, ReadDropReason, Role
+from pyraft.processes import Child, Supervisor, free_ports
+from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot, SnapshotMetadata, decode_message
+
+README = Path(__file__).parents[2] / "README.md"
+READY = README.parent / "docs" / "ready.md"
+FIRST_TABLES = READY.parent / "guide" / "first-tables.md"
+SNAPSHOTS = READY.with_name("snapshots.md")
+SHORT_LOOPS = READY.with_name("short-loops.md")
+NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}
+
+
+@cache
+def loop_parts() -> tuple[CodeType, CodeType, CodeType]:
+    """What comes before the functions, `while running()`, and the functions: all there is."""
+    text = code_of(READY, "The Ready loop")
+    start, *functions, loop = re.split(r"^(?=while running\(\)|def )", text, flags=re.MULTILINE)
+    rest = "".join(functions)
+    return compile(start, "start", "exec"), compile(loop, "loop", "exec"), compile(rest, "functions", "exec")
+
+
+class Member:
+    """A node in the loop, and what the loop calls."""
+
+    def __init__(self, group: Group, id: int, *, founds: bool = True) -> None:
+        self.group = group
+        self.id = id
+        self.log = MemoryStorage()
+        self.inbox: deque[bytes] = deque()
+        self.applied: list[bytes] = []
+        self.applied_index = 0
+        self.conf = ConfState()
+        self.served: list[bytes] = []
+        self.failed: list[object] = []
+        self.syncs = 0
+        self.left = 0
+        self.scope: dict[str, Any] = {**NAMES, "log": self.log, "Config": self.config, "running": self.running}
+        for name in ("feed", "sync", "send", "restore", "apply", "serve", "fail", "keep"):
+            self.scope[name] = getattr(self, name)
+        start, self.loop, functions = loop_parts()
+        exec(functions, self.scope)
+        if founds:
+            exec(start, self.scope)
+        else:
+            self.scope["node"] = RawNode(self.config())
+
+    @property
+    def node(self) -> RawNode:
+        node = self.scope["node"]
+        assert isinstance(node, RawNode)
+        return node
+
+    def config(self, **_: object) -> Config:
+        return Config(id=self.id, storage=self.log, random=Random(self.id), logger=NullLogger())
+
+    def round(self) -> None:
+        self.left = 1
+        exec(self.loop, self.scope)
+
+    def compact(self, spare: int) -> None:
+        exec(code_of(SNAPSHOTS, "compact.py"), self.scope)
+        self.scope["snapshot_and_compact"](self.node, self.log, b" ".join(self.applied), spare)
+
+    def running(self) -> bool:
+        self.left -= 1
+        return self.left >= 0
+
+    def feed(self, node: RawNode) -> None:
+        node.tick()
+        while self.inbox:
+            node.step(decode_message(self.inbox.popleft()))
+
+    def sync(self) -> None:
+        self.syncs += 1
+
+    def send(self, to: int, data: bytes) -> bool:
+        if to not in self.group.members or {self.id, to} & self.group.cut:
+            return False
+        self.group.members[to].inbox.append(data)
+        return True
+
+    def restore(self, snapshot: Snapshot) -> None:
+        self.applied = snapshot.data.split()
+        self.applied_index, self.conf = snapshot.metadata.index, snapshot.metadata.conf_state
+
+    def apply(self, entry: Entry) -> None:
+        self.applied += [entry.data] if entry.data else []
+        self.applied_index = entry.index
+
+    def keep(self, conf: ConfState) -> None:
+        self.conf = conf
+
+    def serve(self, read: pyraft.ReadState) -> None:
+        self.served.append(read.context)
+
+    def fail(self, *asked: tuple[object, ...]) -> None:
+        self.failed += [one for some in asked for one in some]
+
+
+class Group:
+    """Three members, and a leader among them."""
+
+    def __init__(self) -> None:
+        self.members: dict[int, Member] = {}
+        self.cut: set[int] = set()
+        for id in (1, 2, 3):
+            self.members[id] = Member(self, id)
+        self.rounds(60)
+        (self.leader,) = (one for one in self.members.values() if self.role(one) is Role.StateLeader)
+
+    @staticmethod
+    def role(member: Member) -> Role:
+        return member.node.basic_status().soft_state.role
+
+    def rounds(self, count: int) -> None:
+        for _ in range(count):
+            for member in self.members.values():
+                member.round()
+
+    def progress(self, follower: Member) -> Progress:
+        """How far the leader believes a follower to be."""
+        return self.leader.node.status().progress[follower.id]
+
+    @property
+    def applied(self) -> dict[int, list[bytes]]:
+        return {id: member.applied for id, member in self.members.items()}
+
+
+@pytest.mark.parametrize(("file", "title"), [(SHORT_LOOPS, "loop.py"), (READY, "ready_loop.py")])
+def test_example_loop_prints_the_output_in_its_final_comment(
+    file: Path, title: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = code_of(file, title)
+    exec(compile(text, file.name, "exec"), {})
+    assert capsys.readouterr().out == text.rpartition("# ")[2]
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/index.md"])
+def test_readme_and_index_show_a_verbatim_excerpt_of_the_durable_loop(page):
+    assert indent(code_of(page, "From durable.py"), "    ") in code_of(SHORT_LOOPS, "durable.py")
+
+
+@pytest.mark.long
+def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path):
+    program = code_of(SHORT_LOOPS, "durable.py")
+    for id, port in enumerate(free_ports(3), 1):
+        program = program.replace(f':710{id}"', f':{port}"')
+
+    def run_until(count):
+        logs = {id: tmp_path / f"{id}-{count}.log" for id in (1, 2, 3)}
+        nodes = {id: Child([sys.executable, "-c", program, str(id)], log=logs[id], cwd=tmp_path) for id in logs}
+
+        def greetings():
+            return [re.findall(r"\d+ b'hello from \d'", log.read_text())[:count] for log in logs.values()]
+
+        with Supervisor(nodes) as supervisor:
+            for id in nodes:
+                supervisor.start(id)
+            blocking_until(lambda: min(map(len, greetings())) == count, every=0.1)
+            for id in nodes:
+                supervisor.kill(id)
+        first, second, third = greetings()
+        assert first == second == third
+        return first
+
+    assert run_until(1) == run_until(2)[:1]
+
+
+def test_members_replicate_and_answer_reads() -> None:
+    group = Group()
+    group.leader.node.propose(b"written")
+    group.leader.node.read_index(b"read")
+    group.rounds(5)
+    assert group.applied == {id: [b"written"] for id in (1, 2, 3)}
+    assert group.leader.served == [b"read"]
+    assert all(member.conf == ConfState((1, 2, 3)) for member in group.members.values())
+    assert all(member.syncs for member in group.members.values())
+    assert {member.log.initial_state()[0].commit for member in group.members.values()} == {group.leader.applied_index}
+
+
+def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
+    """The new member is unreachable at first, so the leader has to try again."""
+    group = Group()
+    leader = group.leader
+    leader.node.propose(b"one")
+    leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 4))
+    group.rounds(5)
+    leader.compact(spare=0)
+    group.members[4] = Member(group, 4, founds=False)
+    group.cut = {4}
+    group.rounds(30)
+    assert group.members[4].applied == []
+    group.cut = set()
+    leader.node.propose(b"two")
+    group.rounds(30)
+    assert group.applied == {id: [b"one", b"two"] for id in (1, 2, 3, 4)}
+    assert group.members[4].conf == ConfState((1, 2, 3), (4,))
+
+
+@pytest.mark.parametrize("spare", [0, 2, 1000])
+def test_a_compacted_log_keeps_spare_entries_and_restarts(spare: int) -> None:
+    group = Group()
+    words = [b"%d" % number for number in range(5)]
+    for word in words:
+        group.leader.node.propose(word)
+    group.rounds(5)
+    for member in group.members.values():
+        member.compact(spare)
+        member.compact(spare)  # nothing was applied since
+        assert member.log.first_index() == max(1, member.applied_index - spare + 1)
+        member.applied = []
+        member.restore(member.log.snapshot())
+        member.scope["node"] = RawNode(member.config())
+    group.rounds(60)
+    group.leader.node.propose(b"later")
+    group.rounds(5)
+    assert group.applied == {id: [*words, b"later"] for id in (1, 2, 3)}
+
+
+def test_snapshot_is_sent_again_after_a_failed_send() -> None:
+    group = Group()
+    leader = group.leader
+    follower = next(member for member in group.members.values() if member is not leader)
+    group.cut = {follower.id}
+    leader.node.propose(b"one")
+    group.rounds(3)
+    assert group.progress(follower).state is ProgressState.StateProbe, "it was told that the follower is unreachable"
+    leader.compact(spare=0)
+    lost: list[raftpb.MessageType] = []
+    send = leader.scope["send"]
+
+    def lose_one_snapshot(to: int, data: bytes) -> bool:
+        kind = decode_message(data).type
+        if kind is raftpb.MessageType.MsgSnap and not lost:
+            lost.append(kind)
+            return False
+        return bool(send(to, data))
+
+    leader.scope["send"] = lose_one_snapshot
+    group.cut = set()
+    while not lost:
+        group.rounds(1)
+    assert group.progress(follower).next == group.progress(follower).match + 1, "it was told that the snapshot is lost"
+    group.rounds(30)
+    assert group.applied == {id: [b"one"] for id in (1, 2, 3)}
+
+
+def test_loop_reports_a_refused_conf_change_and_an_aborted_read() -> None:
+    """The leader gets a conf change while another is pending, and later steps down with a read pending."""
+    group = Group()
+    leader = group.leader
+    for id in (4, 5):
+        leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, id))
+    group.rounds(5)
+    (refused,) = leader.failed
+    assert isinstance(refused, pyraft.RefusedConfChange)
+    group.cut = {leader.id}
+    leader.node.read_index(b"read")
+    group.rounds(60)
+    assert leader.failed[1:] == [pyraft.AbortedRead(b"read", ReadDropReason.ROLE_CHANGED)]
+    assert leader.served == []
+
+
+def test_committed_conf_change_that_removes_all_voters_is_skipped(capsys: pytest.CaptureFixture[str]) -> None:
+    """The log has an invalid conf change, as if a leader had committed it without checking."""
+    log = MemoryStorage()
+    log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 1, 1)))
+    change = raftpb.encode_conf_change(ConfChange(ConfChangeType.ConfChangeRemoveNode, 1))
+    log.append([Entry(EntryType.EntryConfChange, 1, 2, change), Entry(EntryType.EntryNormal, 1, 3, b"next")])
+    log.set_hard_state(raftpb.HardState(1, 0, 3))
+    group = Group()
+    member = Member(group, 1, founds=False)
+    member.scope["node"] = RawNode(Config(id=1, storage=log, logger=NullLogger()))
+    member.scope["log"] = log
+    member.round()
+    assert capsys.readouterr().out == "entry 2 is skipped: removed all voters\n"
+    assert member.applied == [b"next"]
+
+
+def test_service_example_keeps_its_count_across_a_restart(tmp_path: Path) -> None:
+    nodes, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
+    environ = {**os.environ, "PYRAFT_LISTEN": nodes, "PYRAFT_CLIENT_LISTEN": clients, "PYRAFT_ADDRESSES": clients}
+    program = [sys.executable, "-W", "error", "-c", code_of(FIRST_TABLES, "sell.py")]
+    for number in (1, 2):
+        with subprocess.Popen([sys.executable, "-m", "pyraft", "serve"], cwd=tmp_path, env=environ) as node:
+            try:
+                printed = subprocess.check_output(program, env=environ, text=True, timeout=60)
+            finally:
+                node.kill()
+        assert printed == f"{number}\nno other process is in here\n"

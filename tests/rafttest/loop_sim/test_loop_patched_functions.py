@@ -1,0 +1,31 @@
+"""The simulator replaces exactly the functions that its decision record lists."""
+
+import re
+from types import ModuleType
+from unittest.mock import Mock
+
+from code_blocks import ROOT
+
+from rafttest.loop_sim.stdlib import replace_stdlib
+
+RECORD = ROOT / "docs/contributing/decisions/0011-what-sim-loop-replaces.md"
+NOT_EVERYWHERE = {"fcntl.fcntl", "os.fdatasync", "os.fork", "os.pwritev", "os.sync", "anyio.to_thread.run_sync"}
+
+
+def test_decision_record_lists_exactly_the_functions_that_the_simulator_patches(monkeypatch):
+    for name in ("random.seed", "sys.set_asyncgen_hooks", "rafttest.loop_sim.clocks._read_time_zone"):
+        monkeypatch.setattr(name, Mock())
+    patches, simulation = Mock(), Mock()
+    simulation.options.seconds = 1
+    replace_stdlib(patches, simulation)
+
+    calls = [call.args[:2] for call in patches.substitute.call_args_list]
+    replaced = {f"{owner.__name__}.{name}" for owner, name in calls if not is_own(owner)}
+    replaced |= {f"asyncio.{call.args[0].__name__}" for call in patches.replace.call_args_list}
+    rows = [line for line in RECORD.read_text("utf-8").splitlines() if line.startswith("|")]
+    listed = set(re.findall("`(.+?)`", "".join(rows)))
+    assert replaced - NOT_EVERYWHERE == listed - NOT_EVERYWHERE
+
+
+def is_own(owner):
+    return isinstance(owner, ModuleType) and owner.__name__.startswith("pyraft.")

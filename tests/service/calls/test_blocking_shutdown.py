@@ -1,0 +1,202 @@
+"""How blocking programs end: with workers that outlive the main thread, under gevent, and at Ctrl-C."""
+
+import asyncio
+import gc
+import subprocess
+import sys
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+from waiting import blocking_until
+
+from pyraft.host import BlockingHost, HostOptions
+from pyraft.service import BlockingNode, NotServedError, Service, Settings, connect
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory):
+    ports = {"listen": "127.0.0.1:0", "client_listen": "127.0.0.1:0"}
+    return Service(settings=Settings(data_dir=tmp_path_factory.mktemp("node"), tick_seconds=0.02, **ports))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def node(app):
+    with BlockingNode(app) as node:
+        yield node
+
+
+def output_of(program, app):
+    command = [sys.executable, "-c", program, app.node.client_address.replace("127.0.0.1", "localhost")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+LATE_WORKER = """
+import asyncio, socket, sys, threading
+from pyraft.service import connect
+
+client = connect(addresses=sys.argv[1], seconds=10)
+getaddrinfo, failures = socket.getaddrinfo, [socket.gaierror("try again")]
+
+def look_up(*arguments, **more):
+    client.run(lambda _: asyncio.sleep(0))  # The loop is free meanwhile.
+    if failures:
+        raise failures.pop()
+    return getaddrinfo(*arguments, **more)
+
+def work():
+    threading.main_thread().join()
+    print(client.kv.get("absent", "served"), failures)
+
+socket.getaddrinfo = look_up
+threading.Thread(target=work).start()
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_thread_can_connect_by_hostname_after_the_main_thread_has_ended(app):
+    assert output_of(LATE_WORKER, app) == "served []\n"
+
+
+UNDER_GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import gc, socket, sys, time, psutil
+from pyraft.service import connect
+
+def wait_until(condition):
+    end = time.monotonic() + 10
+    while not condition() and time.monotonic() < end:
+        time.sleep(0.05)
+
+def resources():
+    return psutil.Process().num_fds(), psutil.Process().num_threads()
+
+gc.disable()  # By a later collection, a daemon may have reused the numbers of the descriptors.
+time.sleep(0.01)  # This makes the main thread's hub.
+before = resources()
+"""
+
+MANY_CLIENTS = """
+for _ in range(10):
+    with connect(addresses=sys.argv[1]) as client:
+        client.kv.get("a")
+wait_until(lambda: resources() == before)
+print([now - then for now, then in zip(resources(), before)])
+"""
+
+
+@pytest.mark.slow
+def test_closed_clients_leave_no_descriptor_or_thread_under_gevent(app):
+    pytest.importorskip("gevent")
+    assert output_of(UNDER_GEVENT + MANY_CLIENTS, app) == "[0, 0]\n"
+
+
+KEPT_SOCKETS = """
+async def open_sockets(_):
+    return socket.socketpair()
+
+with connect(addresses=sys.argv[1]) as client:
+    sender, receiver = client.run(open_sockets)
+wait_until(lambda: resources()[1] == before[1])
+with sender, receiver:
+    sender.sendall(b"late")
+    print(receiver.recv(4).decode())
+kept = resources()
+del sender, receiver
+gc.collect()
+assert resources() == kept, "a collection has closed descriptors"
+"""
+
+
+@pytest.mark.slow
+def test_a_socket_that_was_opened_in_the_clients_thread_outlives_the_client_under_gevent(app):
+    pytest.importorskip("gevent")
+    assert output_of(UNDER_GEVENT + KEPT_SOCKETS, app) == "late\n"
+
+
+@contextmanager
+def tasks_are_freed_on_the_loop(loop, *functions):
+    """Check the new tasks of these functions. Freed in the caller's thread, a task can swallow a Ctrl-C.
+
+    The node's own tasks do not count, since they begin at any time and may run until it stops.
+    """
+    finalizers, threads = [], set()
+
+    def make_task(loop, coroutine, **more):
+        task = asyncio.Task(coroutine, loop=loop, **more)
+        if getattr(coroutine, "__qualname__", "").startswith(functions):
+            finalizers.append(weakref.finalize(task, lambda: threads.add(threading.current_thread())))
+        return task
+
+    gc.disable()
+    loop.set_task_factory(make_task)
+    try:
+        yield
+        blocking_until(lambda: threads and not any(one.alive for one in finalizers), seconds=10)
+    finally:
+        loop.set_task_factory(None)
+        gc.enable()
+    assert threading.current_thread() not in threads
+
+
+async def running_loop(*_):
+    return asyncio.get_running_loop()
+
+
+async def fail(*_):
+    raise LookupError
+
+
+def test_the_task_of_a_call_is_freed_in_the_loops_thread(node):
+    with tasks_are_freed_on_the_loop(node.run(running_loop), "LoopThread.run"):
+        for _ in range(20):
+            node.run(running_loop)
+            with pytest.raises(LookupError):
+                node.run(fail)
+
+
+def test_the_task_of_a_lock_is_freed_in_the_loops_thread(node):
+    block = node.lock("a")
+    with tasks_are_freed_on_the_loop(node.run(running_loop), "BlockingHold"), block:
+        pass
+
+
+def test_a_blocking_hosts_future_keeps_no_finished_task():
+    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})
+    with (
+        BlockingHost(options) as host,
+        tasks_are_freed_on_the_loop(host.call(running_loop()).result(), "sleep", "running_loop", "fail"),
+    ):
+        futures = [host.call(asyncio.sleep(100)), host.call(running_loop()), host.call(fail())]
+        assert isinstance(futures[2].exception(), LookupError)
+        assert futures[0].cancel()
+
+
+def test_a_cancelled_call_does_not_report_an_open_node_as_closed(node):
+    async def cancelled(_):
+        raise asyncio.CancelledError
+
+    with pytest.raises(NotServedError, match="the call was cancelled") as raised:
+        node.run(cancelled)
+    assert raised.value.may_still_happen
+    assert node.kv.get("absent") is None
+
+
+def test_a_call_that_close_interrupts_after_its_write_says_that_it_may_still_happen(app):
+    has_written = threading.Event()
+
+    async def write_and_hang(inner):
+        await inner.kv.set("written before close", True)
+        has_written.set()
+        await asyncio.Future()
+
+    with ThreadPoolExecutor() as pool, connect(addresses=app.node.client_address) as client:
+        call = pool.submit(client.run, write_and_hang)
+        blocking_until(has_written.is_set)
+    assert isinstance(call.exception(), NotServedError)
+    assert call.exception().may_still_happen

@@ -1,0 +1,296 @@
+"""The replicated lease clock, expiry in batches, and the limits of locks and jobs."""
+
+import asyncio
+from hashlib import blake2b
+from random import Random
+
+import pytest
+
+from pyraft.blocks import Leases
+from pyraft.host import GroupOptions
+from pyraft.service import Service
+from pyraft.service.calls.lease_time import share_time
+from pyraft.service.store import state
+from pyraft.service.store.errors import LocksFullError
+from pyraft.service.store.state import PartsState, Place
+from rafttest.service import run, start_cluster
+
+
+def service():
+    app = Service()
+    if share_time not in app.running_tasks:
+        app.while_running(share_time)
+    return app
+
+
+def lifetimes(ttl, disturb, *, latency=0.001, size=3, seed=0):
+    """Return the least and the most seconds that a key, the lock of a dead holder and the pause of a job last."""
+
+    async def main():
+        nodes = await start_cluster(service(), size, replay=False)
+        leader, clock = await nodes.leader(), asyncio.get_running_loop().time
+        token, _ = await leader.call(PartsState.enqueue, "job", 1000 * ttl, True)
+        began = clock()
+        await asyncio.gather(
+            leader.kv.set("key", 1, ttl=ttl),
+            leader.call(PartsState.claim, "job", token, 1000 * ttl),
+            leader.call(PartsState.renew, "job", token, 1000 * ttl),
+        )
+        disturbing, lived = asyncio.create_task(disturb(nodes)), {}
+        while len(lived) < 3:
+            await asyncio.sleep(0.02)
+            for parts in (node.state(PartsState) for node in nodes if node.is_up):
+                if parts.turns and parts.revision() > 1:
+                    ended = (not parts.find("key"), not parts.place("job", token), parts.is_due("job", 1000 * ttl))
+                    lived = {n: clock() - began for n, has in enumerate(ended) if has} | lived
+        disturbing.cancel()
+        return min(lived.values()), max(lived.values())
+
+    return run(main(), latency=latency, seed=seed, seconds=10 * ttl)
+
+
+async def write(nodes, seconds):
+    async def one(key):
+        await asyncio.gather((await nodes.leader()).kv.set(key, 1, ttl=5), return_exceptions=True)
+
+    async with asyncio.TaskGroup() as writes:
+        for number in range(10**9):
+            writes.create_task(one(str(number)))
+            await asyncio.sleep(seconds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("ttl", "pause"), [(10, 0.1), pytest.param(120, 0.01, marks=[pytest.mark.long, pytest.mark.extended])]
+)
+def test_leases_end_on_time_beside_writes_with_a_ttl(ttl, pause):
+    least, most = lifetimes(ttl, lambda nodes: write(nodes, pause), latency=0.025)
+    assert ttl <= least <= most <= ttl + 1
+
+
+@pytest.mark.slow
+def test_high_write_latency_delays_lease_expiry_by_at_most_a_few_round_trips():
+    least, most = lifetimes(60, lambda nodes: write(nodes, 0.5), latency=0.3)
+    assert 60 <= least <= most <= 63
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pause", [0, 0.33, 1.7])
+def test_requests_for_the_leaders_lease_time_do_not_delay_expiry(pause):
+    """The leader is asked to advance the lease clock while its previous clock update is still being replicated."""
+
+    async def disturb(nodes):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write(nodes, 0.5))
+            while True:
+                await asyncio.sleep(pause)
+                await (await nodes.leader()).call(PartsState.step, state.ASK, 0)
+
+    least, most = lifetimes(60, disturb, latency=0.3)
+    assert 60 <= least <= most <= 63
+
+
+@pytest.mark.long
+def test_leases_expire_on_time_across_repeated_elections():
+    async def disturb(nodes):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write(nodes, 0.1))
+            for _ in range(6):
+                await asyncio.sleep(3.03)
+                nodes.partition([await nodes.leader()])
+                await asyncio.sleep(4)
+                nodes.heal()
+
+    least, most = lifetimes(60, disturb, latency=0.025)
+    assert 60 <= least <= most <= 61
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_leases_expire_on_time_across_rolling_restarts(is_clean, seed):
+    async def disturb(nodes):
+        await asyncio.sleep(100)
+        for node in [*await nodes.followers(), await nodes.leader()] * 2:
+            await asyncio.sleep(4)
+            if is_clean:
+                await node.stop()
+            await node.restart()
+
+    least, most = lifetimes(140, disturb, seed=seed)
+    assert 140 <= least <= most <= 141
+
+
+@pytest.mark.parametrize(("is_clean", "latest"), [(True, 17), (False, 30)])
+def test_leases_expire_on_a_single_node_that_restarts_repeatedly(is_clean, latest):
+    async def disturb(nodes):
+        while True:
+            await asyncio.sleep(7)
+            if is_clean:
+                await nodes[1].stop()
+            await nodes[1].restart()
+
+    least, most = lifetimes(15, disturb, size=1)
+    assert 15 <= least <= most <= latest
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage", [2, 2.5, 3, 3.5, 4, 4.5])
+def test_a_key_expires_soon_after_restarted_members_have_found_each_other(outage):
+    """The members restart while partitioned, so their first requests for each other's lease time fail."""
+
+    async def main():
+        nodes = await start_cluster(service(), options=GroupOptions(request_seconds=2), replay=False)
+        await nodes[1].kv.set("key", 1, ttl=0.05)
+        for node in nodes:
+            node.kill()
+        nodes.partition([1], [2], [3])
+        for node in nodes:
+            await node.restart()
+        await asyncio.sleep(outage)
+        nodes.heal()
+        leader = await nodes.leader()
+        await asyncio.sleep(0.5)
+        assert await leader.kv.get("key") is None
+
+    run(main())
+
+
+def test_an_epoch_setting_below_the_wall_clock_does_not_lower_the_epoch_or_tokens():
+    async def main():
+        await asyncio.sleep(1000)
+        nodes = await start_cluster(Service(), replay=False)
+        assert 0 < nodes[1].settings.epoch < 1000
+        async with nodes[1].lock("a") as lock:
+            assert lock.token > 1000 * state.PER_EPOCH
+        assert nodes[1].node.machine.epoch >= 1000
+
+    run(main())
+
+
+# -- the state
+
+
+def at_level_2():
+    parts = PartsState()
+    parts.level = 2
+    return parts
+
+
+def step(parts, elapsed, uncounted=0):
+    parts.full_step(parts.leases.steps, elapsed, uncounted)
+
+
+def take_turn(parts, name, every=0):
+    token, _ = parts.enqueue(name, 1000, True)
+    try:
+        return parts.claim(name, token, every)
+    finally:
+        parts.release(name, token)
+
+
+def test_uncounted_time_is_not_charged_to_a_lease_that_began_with_the_last_step():
+    parts = at_level_2()
+    parts.put("old", b"", 1000, None)
+    step(parts, 0)
+    parts.put("new", b"", 1000, None)
+    step(parts, 0)
+    step(parts, 999, 3000)
+    assert (parts.find("old"), bool(parts.find("new"))) == (None, True)
+    step(parts, 1)
+    assert parts.find("new") is None
+    with pytest.raises(ValueError, match="at_once"):
+        Leases().make_up(1)
+
+
+def test_many_keys_expire_in_slices_and_locks_do_not_wait_for_them(monkeypatch):
+    monkeypatch.setattr(state, "AT_ONCE", 10)
+    parts = at_level_2()
+    for number in range(100):
+        parts.put(str(number), b"", 1000, None)
+    token, _ = parts.enqueue("lock", 2000, True)
+    for _ in range(11):
+        step(parts, 0)
+    step(parts, 2000)
+    assert (len(parts.scan("")[1]), parts.place("lock", token)) == (90, Place.GONE)
+    for number in range(45):  # writes go on with the work, however long the next step takes
+        assert parts.put(f"new {number}", b"", 1000, None) == parts.find(f"new {number}")[1]
+    assert len(parts.scan("")[1]) == 45
+
+
+@pytest.mark.slow
+def test_the_leader_expires_batches_of_keys_without_pausing_between_them(monkeypatch):
+    monkeypatch.setattr(state, "AT_ONCE", 2)
+
+    async def main():
+        leader = await (await start_cluster(service(), replay=False)).leader()
+        await asyncio.gather(*(leader.kv.set(str(number), 1, ttl=5) for number in range(100)))
+        await asyncio.sleep(6)
+        assert not await leader.kv.items()
+
+    run(main())
+
+
+def test_lock_and_job_names_have_a_total_size_limit_and_idle_jobs_are_forgotten(monkeypatch):
+    monkeypatch.setattr(state, "MAX_NAME_BYTES", 1600)
+    parts = at_level_2()
+    assert [take_turn(parts, "idle"), take_turn(parts, "rare", state.IDLE_JOB), take_turn(parts, "long")] == [1, 1, 1]
+    with pytest.raises(LocksFullError, match="jobs"):
+        take_turn(parts, "more")
+    tokens = [parts.enqueue(name, 2 * state.IDLE_JOB, True)[0] for name in ("long", "a", "a")]
+    with pytest.raises(LocksFullError, match="locks"):
+        parts.enqueue("b", 1000, True)
+    parts.release("a", tokens[2])
+    step(parts, 0)
+    step(parts, state.IDLE_JOB)
+    assert parts.claim("long", tokens[0], 0) == 2
+    assert [take_turn(parts, "idle"), take_turn(parts, "rare")] == [1, 2]
+    assert parts.enqueue("b", 1000, True)[0] > tokens[2]
+
+
+def draw_call(random, parts):
+    name, length = random.choice("abcdefgh"), random.randrange(30)
+    token = random.choice(parts.queues.get(name, [0]))
+    return random.choice(
+        [
+            *[("put", name, b"", length, None)] * 3,
+            ("delete", name, None),
+            ("enqueue", name, length, True),
+            ("renew", name, token, length),
+            ("release", name, token),
+            ("claim", name, token, length),
+            ("step", parts.leases.steps, length // 3),
+        ]
+    )
+
+
+@pytest.mark.slow
+def test_protocol_version_1_keeps_its_released_results_snapshots_and_digests():
+    random, parts, whole = Random(1), PartsState(), blake2b(digest_size=8)
+    for _ in range(3000):
+        name, *args = draw_call(random, parts)
+        whole.update(repr(getattr(parts, name)(*args)).encode() + parts.capture()() + parts.digest())
+    assert whole.hexdigest() == "6b87f7bc2733c74f"
+
+
+@pytest.mark.slow
+def test_a_state_loaded_from_a_snapshot_behaves_like_the_original(monkeypatch):
+    monkeypatch.setattr(state, "AT_ONCE", 1)
+    monkeypatch.setattr(state, "IDLE_JOB", 40)
+    random, parts = Random(2), PartsState()
+    for number in range(3000):
+        loaded = PartsState.from_snapshot(parts.capture()())
+        parts.level = loaded.level = 1 if number < 300 else 2
+        name, *args = draw_call(random, parts)
+        if name == "step" and parts.level > 1:
+            name, args = "full_step", [*args, random.randrange(5)]
+        assert getattr(parts, name)(*args) == getattr(loaded, name)(*args)
+        assert (parts.digest(), parts.capture()()) == (loaded.digest(), loaded.capture()())
+
+
+def test_states_with_different_lock_or_job_names_have_different_digests():
+    states = [at_level_2() for _ in range(3)]
+    for parts, (lock, job) in zip(states, ["ac", "bc", "ad"], strict=True):
+        parts.enqueue(lock, 1000, True)
+        take_turn(parts, job)
+    assert len({parts.digest() for parts in states}) == 3
