@@ -257,7 +257,10 @@ def main() -> int:
     except (NodeDiedError, ProtocolError, RefusedError, UnknownOutcomeError, TimeoutError) as error:
         scenario.check(f"the scenario goes on ({type(error).__name__}: {error})", False)
     except KeyboardInterrupt as interrupt:
-        remove_tree(directory)
+        if scenario.failures:
+            print(f"\nThe nodes' logs are in {directory}.")
+        else:
+            remove_tree(directory)
         # Only an unhandled interrupt makes Python die of SIGINT, which tells a calling script to stop too.
         sys.tracebacklimit = 0
         raise interrupt from None
