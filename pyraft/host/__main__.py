@@ -48,8 +48,8 @@ _LISTED = (
     "empty replicas look for it nowhere else, and may bootstrap a new cluster without its data"
 )
 _REMOVED = (
-    "warning: this node was removed from its groups, so this command recovers none of them. Recover another survivor, "
-    "or give this one a new id with --as ID"
+    "warning: this node was removed from its groups, so the new cluster has none of them. To keep their data, recover "
+    "another survivor, or give this one a new id with --as ID"
 )
 _BACKUP = "the backup file of one group, or a directory written by `backup --all`"
 _DIRECTORY = "the data directory of a stopped node"
