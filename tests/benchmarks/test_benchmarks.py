@@ -422,7 +422,9 @@ class TestInstructions:
 
 
 def test_the_baseline_is_a_commit_of_this_project() -> None:
-    """With an unknown baseline commit, the check of instruction counts would pass without comparing anything."""
+    """A performance check compares CPU instruction counts with those of a pinned baseline commit. If that commit were
+    missing from the git history, the check would pass without comparing anything.
+    """
     first_release = "ae89cbd"
     if not instructions.has_commit(ROOT, first_release):
         pytest.skip("needs a clone with all commits")

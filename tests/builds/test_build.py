@@ -28,7 +28,9 @@ def compiled_modules() -> list[str]:
 @pytest.mark.slow
 @pytest.mark.checkout
 def test_constants_of_compiled_modules_are_final() -> None:
-    """mypyc looks up a constant without `Final` in the module's dict at each use, which takes over 100 instructions."""
+    """In code that mypyc compiles, each use of a module constant without `Final` is a dict lookup of over 100
+    instructions. For speed, every constant of a compiled module must therefore be `Final`.
+    """
     found = {
         f"{module}: {target.id}"
         for module in compiled_modules()
@@ -43,8 +45,8 @@ def test_constants_of_compiled_modules_are_final() -> None:
 @pytest.mark.slow
 @pytest.mark.checkout
 def test_compiled_coroutines_bind_each_exception_type_to_its_own_variable() -> None:
-    """In a coroutine or a generator, mypyc 2.4.1 gives a name the type of its first `except`, and another one raises
-    TypeError.
+    """In a coroutine or generator, mypyc 2.4.1 fixes the type of `error` at the first `except A as error`. A later
+    `except B as error` then raises TypeError, so each exception type needs its own variable.
     """
     found = []
     for module in compiled_modules():
@@ -92,7 +94,9 @@ def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, o
 
 @pytest.mark.slow
 def test_help_shows_the_docstrings_of_the_source() -> None:
-    """mypyc drops all docstrings, so c_passes.py puts them back into the compiled build."""
+    """The mypyc compiler drops all docstrings, so a build step (c_passes.py) puts them back. `help()` must show the
+    same text for a compiled module as for its source.
+    """
     wrong = []
     for name, path in sources():
         found = list(documented(import_module(name), ast.parse(path.read_text(encoding="utf-8")), name))
@@ -147,10 +151,10 @@ def callables(thing: object, tree: ast.Module | ast.ClassDef) -> Iterator[tuple[
 
 @pytest.mark.slow
 def test_runtime_signatures_match_the_source() -> None:
-    """Signatures are compared by the names and order of their parameters, and by which have a default."""
     trees = {name: ast.parse(path.read_text(encoding="utf-8")) for name, path in sources()}
     wrong = []
     for found, arguments in (one for name, tree in trees.items() for one in callables(import_module(name), tree)):
+        # Only the names and order of the parameters are compared, and which of them have a default.
         given = [(one.name, one.default is not one.empty) for one in inspect.signature(found).parameters.values()]
         by_place = [*arguments.posonlyargs, *arguments.args]
         without = len(by_place) - len(arguments.defaults)
@@ -176,7 +180,9 @@ def test_compiled_attribute_has_its_docstring() -> None:
 @pytest.mark.slow
 @pytest.mark.checkout
 def test_compiled_modules_chain_exceptions_through_with_cause():
-    """If an exception loses its `__cause__`, a full disk is mistaken for a damaged directory."""
+    """The mypyc compiler drops the cause in `raise ... from`, so compiled modules must set it with the helper
+    `with_cause`. Without its cause, an error from a full disk would be mistaken for a damaged data directory.
+    """
     lacking = [
         f"{module}:{node.lineno}"
         for module in compiled_modules()
@@ -188,7 +194,9 @@ def test_compiled_modules_chain_exceptions_through_with_cause():
 
 
 def test_a_property_with_a_setter_cannot_be_deleted():
-    """`mock.patch.object` deletes the attribute that it has patched, and mypyc's own setter would crash on that."""
+    """Deleting a property of a class that mypyc compiled would crash the interpreter, so the build adds a check that
+    raises AttributeError. Users meet this case because `mock.patch.object` deletes an attribute that it has patched.
+    """
     node = pyraft.RawNode(pyraft.Config(id=1, storage=pyraft.MemoryStorage()))
     with pytest.raises(AttributeError):
         del node.max_entry_size

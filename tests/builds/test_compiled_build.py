@@ -121,7 +121,9 @@ def test_either_all_modules_listed_in_setup_are_compiled_or_none():
 
 
 def test_above_the_core_nothing_public_is_compiled():
-    """Users subclass, patch and copy the public classes above the core, and pass them values of any type."""
+    """Users subclass, patch and copy public classes, and pass them values of any type, all of which compiling with
+    mypyc restricts. Outside the Raft core, only internal code may therefore be compiled.
+    """
     above_the_core = {name for name in compiled_modules() if not name.startswith(("raftpb.", "pyraft.core."))}
     assert len(public_things()) > 400
     compiled = [

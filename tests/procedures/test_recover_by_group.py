@@ -89,7 +89,9 @@ def test_survivor_with_the_highest_last_term_is_chosen_over_a_longer_log(log, tm
 
 @pytest.mark.slow
 def test_a_log_that_lacks_a_committed_entry_is_not_chosen(tmp_path):
-    """Node 2 led a later term alone; the older entry of node 1 was committed after that."""
+    """Two nodes survive a loss of quorum. Node 2 has uncommitted entries of a later term, but lacks an entry that node
+    1 knows to be committed. Recovery must therefore continue from node 1's log, despite its lower last term.
+    """
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3, 4, 5]})
@@ -162,7 +164,9 @@ def test_member_dropped_by_a_recovery_gets_removed_error_and_keeps_its_other_gro
 
 @pytest.mark.long
 def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(tmp_path):
-    """Node 4 joins while the survivor is down, leads the old group in a higher term, and takes it for a follower."""
+    """While node 1 is down, node 4 joins its group and becomes leader in a higher term. Node 1 is then forcibly
+    recovered as a group of one. Node 4 still treats node 1 as its follower, but must not depose it.
+    """
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
@@ -192,7 +196,10 @@ def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(
 @pytest.mark.parametrize("groups", [None, ["g"]])
 @pytest.mark.parametrize("remove", [[2, 3], [1, 2, 3]])
 def test_recovery_cancels_a_membership_change_that_has_not_begun(groups, remove, tmp_path):
-    """The target membership names no node that the recovery removes, so only the recovery can cancel the change."""
+    """All voters die after a membership change is requested, but before its first step, and node 1 is forcibly
+    recovered alone. The requested membership includes neither of the lost voters, so dropping them does not cancel the
+    change: recovery must do that explicitly.
+    """
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
@@ -214,7 +221,9 @@ def test_recovery_cancels_a_membership_change_that_has_not_begun(groups, remove,
 
 @pytest.mark.parametrize("groups", [None, ["g"]])
 def test_recovery_commits_a_pending_removal_of_the_other_voter(groups, tmp_path):
-    """Node 1's last entry removes node 2. Until that entry is committed, node 1 still needs the vote of node 2."""
+    """In a group of two, node 1's last entry removes node 2, but is uncommitted. Node 1 thus has no quorum alone, so a
+    forced recovery must still remove node 2.
+    """
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2]})
@@ -254,7 +263,9 @@ def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_
 
 @pytest.mark.long
 def test_survivor_with_a_damaged_snapshot_is_refused_until_it_fetches_one_from_a_peer(tmp_path):
-    """After a recovery, no other member would be left to send the survivor an intact snapshot."""
+    """A forced recovery from quorum loss makes one node the only member. If that node's snapshot is damaged, no peer
+    would be left to send an intact one, so `recover` must refuse.
+    """
 
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3, 4, 5]})

@@ -146,8 +146,8 @@ async def type_in(words):
 @pytest.mark.long
 @pytest.mark.extended
 def test_backup_under_load_while_a_group_joins_restores_all_earlier_writes(tmp_path):
-    """Set SHARDKV_TEST_STATE=rocksdb to run the nodes with another state backend than SQLite."""
     backup, verify, restore_line = commands("examples/shardkv/manual.md", "Back up and verify", "Restore node 1")
+    # Set SHARDKV_TEST_STATE=rocksdb to run the nodes with another state backend than SQLite.
     file, options = tmp_path / "store.backup", ["--state", os.environ.get("SHARDKV_TEST_STATE", "sqlite")]
     port = free_ports(12)[0]
     old = Processes(tmp_path / "old", 3, port, port + 3, options=options)

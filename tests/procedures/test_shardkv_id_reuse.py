@@ -65,7 +65,9 @@ def test_restoring_a_backup_twice_reuses_no_session_id_or_map_version(tmp_path, 
 
 @pytest.mark.slow
 def test_restore_after_the_clock_is_set_back_reuses_no_session_id_or_map_version(tmp_path, monkeypatch):
-    """The second backup has a map version from the earlier clock, which the clock that was set back has not reached."""
+    """After a restore, shardkv takes the next version of its shard map from the wall clock. Here the clock is set back
+    to before the version stored in a backup. Two restores of that backup must still get different versions.
+    """
 
     async def scenario(cluster):
         async def back_up(name):

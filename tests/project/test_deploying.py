@@ -254,7 +254,9 @@ def test_compose_and_systemd_clusters_bootstrap_and_replace_an_emptied_replica(d
 
 
 def test_the_manifest_lets_pods_find_each_other_and_keeps_their_volumes():
-    """The manifest's fields are read directly, because processes on one machine cannot show their effect."""
+    """The other deployment tests run pods as local processes, where the Kubernetes settings for DNS and for volume
+    retention have no effect. This test therefore reads those settings from `kubernetes.yaml`.
+    """
     found = resources("kubernetes.yaml")
     stateful = found["StatefulSet", "shop"]["spec"]
     labels, (container,) = stateful["template"]["metadata"]["labels"], stateful["template"]["spec"]["containers"]

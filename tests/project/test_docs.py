@@ -147,20 +147,19 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
 
 
 def test_differences_page_lists_the_config_defaults_that_differ_from_etcd() -> None:
-    """Options under "Corrections" in docs/reference/options.md need no row in docs/differences.md."""
     table = (DOCS / "differences.md").read_text().partition("| option |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE))
     storage = MemoryStorage()
     ours, theirs = Config(id=1, storage=storage), Config.reference_defaults(id=1, storage=storage)
     differing = {field.name for field in fields(Config) if getattr(ours, field.name) != getattr(theirs, field.name)}
     options = (DOCS / "reference" / "options.md").read_text()
+    # Options under "Corrections" in options.md need no row in differences.md.
     corrections = set(re.findall(r"^### `Config\.(\w+)`", options.partition("## Corrections")[2], re.MULTILINE))
     assert listed == differing - corrections - {"random", "logger"}
     assert corrections < differing
 
 
 def test_local_messages_cannot_be_encoded() -> None:
-    """docs/transport.md says that a message to a local storage thread cannot be encoded."""
     with pytest.raises(EncodeError):
         encode_message(Message(MSG_STORAGE_APPEND, LOCAL_APPEND_THREAD, 1))
 
@@ -185,7 +184,7 @@ def test_every_python_m_command_in_the_manual_names_a_runnable_module(module: st
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: path.stem)
 @pytest.mark.checkout
 def test_every_file_path_mentioned_in_a_page_exists(path: Path) -> None:
-    """A path in backticks may be relative to the project's root, to a package, or to its page."""
+    # A path in backticks may be relative to the project's root, to a package, or to its page.
     folders = [
         ROOT,
         ROOT / "pyraft",
@@ -205,9 +204,9 @@ def test_every_file_path_mentioned_in_a_page_exists(path: Path) -> None:
 @pytest.mark.checkout
 @pytest.mark.parametrize("page", STORE_PAGES, ids=lambda page: f"{page.parent.name}-{page.stem}")
 def test_links_in_the_example_stores_pages_resolve_in_the_checkout(page):
-    """Links are resolved against the checkout's files here. `make docs` checks them on the built site."""
     for link in re.findall(r"\]\(([^)\s:]+)\)", page.read_text()):
         name, _, anchor = link.partition("#")
+        # `make docs` checks the same links on the built site.
         target = page.parent / name if name else page
         assert target.exists(), link
         if anchor:
@@ -217,13 +216,13 @@ def test_links_in_the_example_stores_pages_resolve_in_the_checkout(page):
 
 @pytest.mark.checkout
 def test_a_link_to_the_api_has_an_anchor_unless_it_names_the_whole_page():
-    """A link into an API page only needs to have an anchor here. `make docs` checks that the anchor exists."""
     without_anchor = [
         f"{page.relative_to(ROOT)}: {label}"
         for page in [*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *ROOT.glob("examples/*/*.md")]
         for label, name in re.findall(r"\[([^\[\]]*)\]\([\w./]*api/(\w+)\.md\)", page.read_text())
         if name != "index" and label.strip("`") not in (name, f"pyraft.{name}")
     ]
+    # `make docs` checks that each anchor exists.
     assert without_anchor == []
 
 

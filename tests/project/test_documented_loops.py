@@ -201,7 +201,6 @@ def test_members_replicate_and_answer_reads() -> None:
 
 
 def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
-    """The new member is unreachable at first, so the leader has to try again."""
     group = Group()
     leader = group.leader
     leader.node.propose(b"one")
@@ -209,6 +208,7 @@ def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
     group.rounds(5)
     leader.compact(spare=0)
     group.members[4] = Member(group, 4, founds=False)
+    # The new member is unreachable at first, so the leader has to try again.
     group.cut = {4}
     group.rounds(30)
     assert group.members[4].applied == []
@@ -268,7 +268,9 @@ def test_snapshot_is_sent_again_after_a_failed_send() -> None:
 
 
 def test_loop_reports_a_refused_conf_change_and_an_aborted_read() -> None:
-    """The leader gets a conf change while another is pending, and later steps down with a read pending."""
+    """A leader refuses a conf change because another is pending, and later steps down with a ReadIndex request pending.
+    The manual's Ready loop must report both failures to the application.
+    """
     group = Group()
     leader = group.leader
     for id in (4, 5):
@@ -284,9 +286,9 @@ def test_loop_reports_a_refused_conf_change_and_an_aborted_read() -> None:
 
 
 def test_committed_conf_change_that_removes_all_voters_is_skipped(capsys: pytest.CaptureFixture[str]) -> None:
-    """The log has an invalid conf change, as if a leader had committed it without checking."""
     log = MemoryStorage()
     log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 1, 1)))
+    # Removing the only voter is invalid. The log looks as if a leader had committed that without checking.
     change = raftpb.encode_conf_change(ConfChange(ConfChangeType.ConfChangeRemoveNode, 1))
     log.append([Entry(EntryType.EntryConfChange, 1, 2, change), Entry(EntryType.EntryNormal, 1, 3, b"next")])
     log.set_hard_state(raftpb.HardState(1, 0, 3))

@@ -45,7 +45,9 @@ def test_missing_unknown_repeated_or_unclosed_block_markers_are_refused(text, co
 
 @pytest.mark.parametrize("cls", [Config, HostOptions, GroupOptions])
 def test_every_option_is_in_the_manual(cls):
-    """The generator of the options page skips a field without a docstring, so an option could be missing."""
+    """docs/reference/options.md is generated from the docstrings of the option classes' fields. A field without a
+    docstring would silently be missing from that page.
+    """
     page = (ROOT / "docs/reference/options.md").read_text()
     names = [field.name for field in dataclasses.fields(cls) if field.init]
     assert [name for name in names if f"### `{cls.__name__}.{name}`" not in page] == []

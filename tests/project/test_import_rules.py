@@ -173,7 +173,9 @@ def test_core_imports_no_io_or_nondeterministic_module_beyond_the_listed_excepti
 
 
 def test_core_calls_no_nondeterministic_or_io_builtin_except_id_in_storage_lock() -> None:
-    """Builtins such as `id` and `hash` differ between runs. Only calls count, since `id` also names node ids."""
+    """The Raft core must be deterministic, but builtins such as `id` and `hash` give different results in each run. The
+    source is searched only for calls, because `id` is also a common variable name for a node id.
+    """
     forbidden = {"id", "hash", "open", "input", "print", "__import__", "exec", "eval", "globals", "vars"}
 
     def forbidden_calls(module):

@@ -104,8 +104,8 @@ def test_shardkv_local_serves_without_the_extra_for_its_web_page(folder, tmp_pat
 
 @pytest.mark.extended
 def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
-    """The fake compiler passes the build's compiler check and builds the first module, and then fails."""
     compiler = tmp_path / "cc"
+    # This fake compiler passes the build's compiler check and builds the first module, and then fails.
     compiler.write_text(
         '#!/bin/sh\ncase "$*" in *enums.c*) exit 4 ;; esac\n'
         'while [ $# -gt 0 ]; do [ "$1" != -o ] || echo nonsense > "$2"; shift; done\n'

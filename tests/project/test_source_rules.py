@@ -19,7 +19,7 @@ pytestmark = pytest.mark.checkout
 
 @pytest.mark.slow
 def test_modules_have_no_import_cycles() -> None:
-    """Imports inside functions and imports for type checking also count towards a cycle."""
+    # The graph includes imports inside functions and imports for type checking.
     graph = grimp.build_graph(*PACKAGES, cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) - {module} for module in graph.modules}
     TopologicalSorter(imports).prepare()  # raises CycleError, which names the modules
@@ -37,7 +37,9 @@ def test_host_calls_transfer_leader_in_exactly_one_place() -> None:
 
 
 def test_no_regular_expression_repeats_a_group_possessively():
-    """Python 3.11.0 to 3.11.4, so Debian 12, matches `(?:...)*+` wrongly (CPython gh-106052). Write `(?>(?:...)*)`."""
+    """Python 3.11.0 to 3.11.4, which includes Debian 12's Python, matches a possessive regex group such as `(?:...)*+`
+    wrongly (CPython gh-106052). The library must use the equivalent atomic group `(?>(?:...)*)` instead.
+    """
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for package in PACKAGES

@@ -157,7 +157,9 @@ def run_convert(*directories, code=0):
 
 @long
 def test_conversion_keeps_acknowledged_writes_after_member_changes_and_diverged_logs(tmp_path, convert):
-    """A member has joined, one has left, one is behind, and a former leader has entries that nobody else has."""
+    """In a cluster of release 0.1, one member joins, one leaves, and a leader is killed with an uncommitted entry and
+    falls behind. Converting the data directories to the current format must keep every acknowledged write.
+    """
     with Nodes(tmp_path, 4, ["--tick-ms", "50", "--snapshot-count", "20", "--cluster-name", "my store"]) as nodes:
         joiner = nodes.add(5)
         ends = {}

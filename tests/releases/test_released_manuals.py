@@ -85,7 +85,6 @@ def test_program_of_a_released_manual_still_runs_with_the_expected_output(reader
 
 @pytest.mark.parametrize("steps", variants(listed.STEPS), ids=str)
 def test_each_step_prints_what_the_page_shows(reader, steps):
-    """In a page's output, `...` stands for any text. A command must succeed, unless the page marks it as failing."""
     assert fences_of(steps.release, steps.page, "console")
     for block in [*blocks_used_by(steps.release, steps.page), *fences_of(steps.release, steps.page)]:
         if block.title:
@@ -93,6 +92,7 @@ def test_each_step_prints_what_the_page_shows(reader, steps):
         elif block.language == "console":
             for command, expected in commands_in(block.code):
                 done = reader.shell(command)
+                # In a page's output, `...` stands for any text.
                 pattern = ".*".join(re.escape(part.strip()) for part in reader.here(expected).split("..."))
                 assert bool(done.returncode) == block.must_fail(command), f"$ {command}\n{done.stdout}"
                 assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), f"$ {command}\n{done.stdout}"
@@ -206,7 +206,9 @@ def test_ready_loop_tutorial_keeps_its_keys_through_a_member_replacement_and_a_k
 
 @pytest.mark.parametrize("release", cases_since(V0_6))
 def test_released_own_loop_example_passes_its_simulation_tests(reader, release):
-    """The simulator guide tells users to copy `examples/own_loop`, so some have the copy of an earlier release."""
+    """The manual tells users to copy `examples/own_loop` into their project. A copy taken from an earlier release must
+    therefore still pass its tests with the current library.
+    """
     shutil.copytree(source_of(release) / "examples" / "own_loop", reader.folder / "my_store")
     assert " passed " in reader.run("-m", "pytest", "my_store")
 
@@ -272,8 +274,8 @@ def test_released_pytest_example_for_the_shop_service_still_passes(reader):
 @pytest.mark.extended
 @pytest.mark.parametrize("code", listed.TESTS_OF_STORAGES, ids=str)
 def test_released_pytest_example_for_a_storage_still_passes(reader, code):
-    """The manual's storage tests go through pytest here, because running them as programs only defines them."""
     reader.save("test_storage.py", *code.blocks())
+    # Running the file as a program would only define its test, so it goes through pytest.
     assert " 1 passed " in reader.run("-m", "pytest", "test_storage.py")
 
 
