@@ -77,8 +77,6 @@ def test_low_disk_space_is_reported_as_a_problem_but_the_node_stays_ready(free, 
     ("sizes", "needed", "without_first"), [((2, 2), 74, 70), ((3, 1, 2), 79, 72), ((1, 3), 75, 73)]
 )
 def test_the_needed_space_counts_the_snapshot_of_every_open_group(sizes, needed, without_first):
-    """A host needs 64 MiB of free space, plus its largest snapshot, plus twice the sum of all its snapshots."""
-
     async def scenario(hosts):
         host = await hosts.start(1)
         for number, size in enumerate(sizes):
@@ -87,6 +85,7 @@ def test_the_needed_space_counts_the_snapshot_of_every_open_group(sizes, needed,
             await hosts.on(1, group.snapshot())
         hosts.disks[1].files.free = lambda: (needed - 1) * MIB
         read = Metrics(host).registry.get_sample_value
+        # A host needs 64 MiB of free space, plus its largest snapshot, plus twice the sum of all its snapshots.
         assert read("pyraft_disk_needed_bytes") // MIB == needed
         assert [one.code for one in (await hosts.on(1, describe(host, ()))).problems] == ["low_space"]
         await hosts.on(1, host.close_group("g0"))

@@ -285,7 +285,9 @@ def test_learners_do_not_count_towards_the_quorum_that_decides_which_states_dive
 
 
 def test_status_reports_a_membership_change_that_only_some_nodes_have_applied():
-    """Nodes answer a status request, and apply a membership change, at different moments."""
+    """Nodes apply a membership change, and answer a status request, at different moments. The cluster's status must
+    therefore report the change for every mix of answers in which at least one node has applied it.
+    """
 
     async def scenario(hosts: Hosts) -> None:
         async def answers() -> list:
@@ -320,7 +322,9 @@ def test_drain_does_not_count_learners_towards_the_quorum():
 
 @pytest.mark.parametrize(("caller", "called"), [(2, 3), (3, 2)])
 def test_status_check_fails_if_two_followers_connect_in_one_direction_only(caller, called, monkeypatch):
-    """With a one-way link between the followers, all nodes are ready, but no new leader could be elected."""
+    """If one of two followers cannot connect to the other, all three nodes report ready, but no new leader could be
+    elected after a leader failure. `pyraft status --check` must therefore report the broken link.
+    """
 
     async def scenario(hosts: Hosts) -> None:
         connect = hosts.network.connect

@@ -46,8 +46,8 @@ async def status(url, **headers):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ALL)
 def test_unauthenticated_connections_are_capped_and_evict_no_authenticated_one(tmp_path, name):
-    """The unauthenticated connections send nothing, begin a TLS handshake, or stay open after a refused request."""
     refused = b"GET /-/status HTTP/1.1\r\nHost: other.example\r\n\r\n"
+    # The unauthenticated connections send nothing, begin a TLS handshake, or stay open after a refused request.
     sayings = [b"", b"\x16\x03\x01"] if name in WITH_TLS else [b"", refused]
 
     async def scenario():
@@ -70,8 +70,6 @@ def test_unauthenticated_connections_are_capped_and_evict_no_authenticated_one(t
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["admin, TLS", "raftexample, TLS"])
 def test_connections_that_only_did_a_health_check_are_capped_as_unauthenticated(tmp_path, name):
-    """Half of the clients make the server close the connection, and then never finish the TLS shutdown."""
-
     async def scenario():
         async with opened(name, tmp_path) as port:
             known, context, writers = port.sockets(), trusting(), []
@@ -80,6 +78,7 @@ def test_connections_that_only_did_a_health_check_are_capped_as_unauthenticated(
                 writers.append(writer)
                 writer.write(b"GET /-/health HTTP/1.1\r\nHost: x\r\n\r\n")
                 assert b" 200 " in await reader.readline()
+                # Half of the clients make the server close the connection, and then never finish the TLS shutdown.
                 if number % 2:
                     writer.transport.pause_reading()
                     writer.write(b"GET /-/health HTTP/1.0\r\n\r\n")
@@ -94,8 +93,6 @@ def test_connections_that_only_did_a_health_check_are_capped_as_unauthenticated(
 
 @pytest.mark.long
 def test_a_connection_that_does_not_finish_its_tls_handshake_is_closed(tmp_path):
-    """All ports are tested concurrently, because each waits for the real TLS handshake timeout."""
-
     async def check(name):
         (tmp_path / name).mkdir()
         async with opened(name, tmp_path / name) as port:
@@ -108,6 +105,7 @@ def test_a_connection_that_does_not_finish_its_tls_handshake_is_closed(tmp_path)
             await port.call()
 
     async def scenario():
+        # All ports are tested concurrently, because each waits for the real TLS handshake timeout.
         await asyncio.gather(*map(check, WITH_TLS))
 
     run(scenario())

@@ -139,7 +139,10 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
 @pytest.mark.parametrize("groups", [None, ["service"]])
 @pytest.mark.parametrize("clock", [time.time, lambda: 1_800_000_000], ids=["running clock", "stopped clock"])
 def test_fencing_tokens_keep_rising_after_a_recovery_from_an_outdated_directory(tmp_path, groups, clock):
-    """Each term raises fencing tokens to the wall clock. With a stopped clock, only a recovery's new epoch does."""
+    """A node that is recovered from an outdated copy of its data must issue higher fencing tokens than any issued since
+    the copy. A running wall clock ensures that anyway, because each term raises tokens to the current time. The case
+    with a stopped clock checks that the recovery itself raises them.
+    """
     settings, names = local(tmp_path), iter(range(3))
 
     async def token(settings, has_learner=False):

@@ -198,7 +198,10 @@ def test_loaders():
 
 @pytest.mark.long
 def test_pytest_rewrites_no_module_that_an_editable_install_lists(tmp_path):
-    """`pip install -e .` leaves an egg-info in the checkout, with the files of the source distribution."""
+    """pytest rewrites asserts in all packages that ship with a plugin, and `runpy` cannot run a rewritten module. After
+    `pip install -e .`, pytest finds those packages in an egg-info that lists the whole source distribution, so pyraft's
+    plugin must exempt all of them.
+    """
     sources = [*(f"{name}/__init__.py" for name in ("pyraft", "raftpb", "rafttest", "examples")), "c_passes.py"]
     files = {
         **dict.fromkeys(sources, ""),

@@ -60,7 +60,10 @@ async def test_surviving_learners_keep_wiped_voters_from_bootstrapping_a_new_clu
 
 @virtual
 async def test_surviving_learners_keep_a_replica_at_a_newly_listed_address_from_bootstrapping():
-    """No member ever had the new replica's address, so the learners find it only through their founders list."""
+    """A cluster's only voter dies, and an empty replica starts at an address that no member ever had. The surviving
+    learners must contact that replica so that it bootstraps no second cluster, and they know its address only from
+    their `founders` setting.
+    """
     cluster = await founded(1)
     learners = [cluster.scale_up(), cluster.scale_up()]
     await cluster.start()

@@ -349,7 +349,9 @@ async def test_the_volume_of_a_replaced_member_is_refused_when_it_returns(cure):
 @pytest.mark.parametrize("snapshot_entries", [10_000, 4], ids=["by the log", "by a snapshot"])
 @virtual
 async def test_a_replaced_volume_is_told_of_its_removal_after_all_its_peers_were_replaced_too(snapshot_entries):
-    """A replaced node must not advise `pyraft recover`, which would make a second cluster from outdated data."""
+    """All three members of a cluster are replaced in turn, and then the first one restarts from its old volume. It must
+    report that it was removed, and not advise `pyraft recover`, which would make a second cluster from outdated data.
+    """
     cluster = Replicas(APP, 3, replace(QUICK, snapshot_entries=snapshot_entries, catch_up_entries=0))
     await cluster.start()
     await ready(cluster)

@@ -243,7 +243,10 @@ def test_a_buggy_deploy_does_not_skip_an_acknowledged_command():
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_buggy_deploy_does_not_skip_a_command_acknowledged_just_before_all_members_crash(size):
-    """After the crash, the members' logs have the acknowledged command, but do not record that it is committed."""
+    """All members lose power just after a command is acknowledged, so their logs hold the command but do not record
+    that it is committed. They restart with buggy code in which the command raises. They must not skip it, because that
+    would lose an acknowledged write.
+    """
 
     async def test():
         nodes = await start(CORRECT, size)
@@ -265,7 +268,6 @@ def test_a_buggy_deploy_does_not_skip_a_command_acknowledged_just_before_all_mem
 @pytest.mark.parametrize("service", [BUGGY, CORRECT], ids=["buggy", "corrected"])
 @pytest.mark.parametrize("writes", [0, 40])
 def test_a_member_that_missed_the_decision_to_skip_a_command_skips_it_after_a_restart(service, writes, caplog):
-    """After 40 further writes, the restarted member learns from a snapshot that the failed command was skipped."""
     caplog.set_level(logging.INFO, "pyraft")
 
     async def test():
@@ -274,6 +276,7 @@ def test_a_member_that_missed_the_decision_to_skip_a_command_skips_it_after_a_re
         marked.kill()
         await away.restart()
         assert await totals([leader]) == [1]
+        # After 40 writes, the killed member learns from a snapshot that the failed command was skipped.
         for _ in range(writes):
             await pay(leader, 1)
         await marked.restart(service)
@@ -332,7 +335,10 @@ def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["node", "client", "changed", "state"])
 def test_no_reader_sees_the_partial_changes_of_a_failed_command(way):
-    """Pauses make the leader apply a large entry, release the reads, and apply the failing command in one step."""
+    """A command that changes the state and then raises is undone, and no read may see its changes in the meantime. To
+    provoke such a read, the test pauses the leader so that it applies a large entry, releases waiting reads and applies
+    a failing command in one step.
+    """
     bank = BUGGY.schema.classes[""]
 
     async def after_a_change(node):

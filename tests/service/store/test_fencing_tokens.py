@@ -118,13 +118,12 @@ def test_no_fencing_token_is_issued_before_the_new_term_raises_tokens_to_the_clo
 @pytest.mark.parametrize("asks", ["client", "node"])
 @pytest.mark.parametrize("leaves", ["killed", "stopped"])
 def test_a_repeat_callers_fencing_token_exceeds_the_time_of_the_leader_change(clock, asks, leaves):
-    """Each caller takes a lock before the leader changes, because a node sends repeated commands by a fast path."""
-
     async def main():
         nodes = await start_cluster(Service())
         await asyncio.sleep(10)
         leader = await nodes.leader()
         callers = {str(id): nodes.client() if asks == "client" else nodes[id] for id in {1, 2, 3} - {leader.id}}
+        # Each caller takes a lock before the leader changes, because a node sends repeated commands by a fast path.
         for name, caller in callers.items():
             await token(caller, name)
         await asyncio.sleep(10)

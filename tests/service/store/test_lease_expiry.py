@@ -77,7 +77,10 @@ def test_high_write_latency_delays_lease_expiry_by_at_most_a_few_round_trips():
 @pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 0.33, 1.7])
 def test_requests_for_the_leaders_lease_time_do_not_delay_expiry(pause):
-    """The leader is asked to advance the lease clock while its previous clock update is still being replicated."""
+    """Leases expire by a replicated clock, which the leader advances through log entries. On a slow network, a request
+    to advance that clock can arrive while the previous update is still being replicated. Leases must expire on time
+    despite such overlapping updates.
+    """
 
     async def disturb(nodes):
         async with asyncio.TaskGroup() as tasks:
@@ -137,13 +140,12 @@ def test_leases_expire_on_a_single_node_that_restarts_repeatedly(is_clean, lates
 @pytest.mark.slow
 @pytest.mark.parametrize("outage", [2, 2.5, 3, 3.5, 4, 4.5])
 def test_a_key_expires_soon_after_restarted_members_have_found_each_other(outage):
-    """The members restart while partitioned, so their first requests for each other's lease time fail."""
-
     async def main():
         nodes = await start_cluster(service(), options=GroupOptions(request_seconds=2), replay=False)
         await nodes[1].kv.set("key", 1, ttl=0.05)
         for node in nodes:
             node.kill()
+        # The members restart while partitioned, so their first requests for each other's lease time fail.
         nodes.partition([1], [2], [3])
         for node in nodes:
             await node.restart()

@@ -218,7 +218,9 @@ def test_a_scan_takes_no_range_lock_while_earlier_writers_are_waiting():
 
 
 def test_a_writer_commits_although_the_range_locks_queue_never_empties():
-    """Clients of release 0.4 can keep the queue of a range lock from ever becoming empty."""
+    """A transaction that writes into a locked key range waits for the range's lock to become free. Clients of release
+    0.4 do not yield to waiting writers, so they can keep that lock busy forever. The transaction must commit anyway.
+    """
 
     async def keep_queueing(client):
         while True:

@@ -51,8 +51,6 @@ def test_a_page_reflects_the_transactions_own_writes_and_deletes():
 
 @pytest.mark.slow
 def test_pages_in_any_order_conflict_only_with_what_they_have_read():
-    """A page also reads the next key, so a page of one key after "b" reads up to "d", and after "f" up to "h"."""
-
     async def test(app):
         for starts, key in product(permutations("bfg"), "acegk"):
             runs = []
@@ -67,6 +65,7 @@ def test_pages_in_any_order_conflict_only_with_what_they_have_read():
                 tx.set(numbers, "z", 1)
 
             await app.transact(once)
+            # A page also reads the next key: a page of one key after "b" reads up to "d", and after "f" up to "h".
             assert len(runs) == (2 if key in "cg" else 1), (starts, key)
 
     with_keys("abcdefghijk", test)
@@ -75,14 +74,11 @@ def test_pages_in_any_order_conflict_only_with_what_they_have_read():
 @pytest.mark.parametrize("other_reads", [0, 20])
 @pytest.mark.parametrize("has_writes", [False, True])
 def test_a_page_conflicts_with_each_change_up_to_the_key_that_follows_it(other_reads, has_writes):
-    """The test reads a page with the key "d", which lies between the keys "b" and "f".
-
-    After many other reads, the caller checks a transaction for conflicts, and not the node.
-    """
-
     async def read(tx, change, runs):
         runs.append(tx)
+        # After many other reads, the caller checks the transaction for conflicts, instead of the node.
         await asyncio.gather(*(tx.get(numbers, f"x{number}") for number in range(other_reads)))
+        # This page holds only the key "d", which lies between the stored keys "b" and "f".
         await tx.items(numbers, after="b", limit=1)
         if len(runs) == 1:
             await change
