@@ -75,7 +75,10 @@ def test_malformed_request_is_refused_and_the_server_keeps_serving(servers: Serv
 
 @pytest.mark.long
 def test_increments_count_once_while_leaders_are_killed(tmp_path: Path) -> None:
-    """Eight clients increment the counter while the current leader is killed and restarted three times."""
+    """Eight clients increment a replicated counter while the current leader is killed and restarted three times.
+
+    The final value must count each increment exactly once, despite retries.
+    """
 
     async def add(servers: Servers, count: int) -> list[int]:
         client = CounterClient(list(servers.clients.values()), seconds=60)

@@ -138,7 +138,10 @@ def test_a_joiner_that_knows_no_address_catches_up_through_one_copy_of_a_large_s
 
 
 def test_a_node_that_was_down_while_the_new_leader_joined_catches_up(tmp_path):
-    """In the end only nodes 3, 4 and 5 run. Node 3 has heard of neither of the others, and each write needs it."""
+    """Node 3 is down while nodes 4 and 5 join, and restarts after nodes 1 and 2 are killed.
+
+    A quorum now needs node 3, so a write commits only if node 3 answers peers that it has never heard of.
+    """
     with Cluster(tmp_path, founders=3) as cluster:
         cluster.launch(1, 2, 3)
         cluster.call(3, "put", "colour", "red")

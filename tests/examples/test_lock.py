@@ -91,7 +91,10 @@ def test_lock_lease_runs_its_full_time_across_a_leader_crash(seconds: float) -> 
 
 
 def test_deposed_leader_cannot_shorten_a_lock_lease() -> None:
-    """The partitioned leader keeps proposing countdown steps for the lease, and none may take effect later."""
+    """A lock's lease runs down through clock entries that the leader proposes once a second.
+
+    A partitioned leader keeps proposing them, and none may count against the lease after the partition heals.
+    """
 
     async def scenario() -> None:
         cluster = await LockCluster.open()
@@ -114,9 +117,10 @@ def test_deposed_leader_cannot_shorten_a_lock_lease() -> None:
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", range(8))
 def test_lock_leases_never_overlap_under_random_partitions_and_crashes(seed: int) -> None:
-    """Three owners take the lock in turn and never release it, while nodes are partitioned and crash at random.
+    """Three clients compete for a lock with a 3 s lease and never release it, while nodes are partitioned and crash.
 
-    An owner relies on its lease from the reply until 3 seconds after its request.
+    Each client assumes that it holds the lock from the grant until 3 s after its request. No two such periods may
+    overlap.
     """
 
     async def own(cluster: LockCluster, owner: str, leases: list[tuple[float, float]]) -> None:
@@ -206,7 +210,10 @@ def test_malformed_request_gets_a_usage_reply_and_takes_no_lock(request_: bytes)
 
 @pytest.mark.long
 def test_lock_is_renewed_while_its_holder_lives_and_passes_on_when_the_holder_is_killed(tmp_path: Path) -> None:
-    """The lock holder is killed together with the Raft leader, so the next client must wait for the lease to expire."""
+    """A process that holds a lock is killed together with the Raft leader.
+
+    It never unlocks, so another client can get the lock only when its lease expires under a new leader.
+    """
 
     async def hold_long(servers: Servers) -> int:
         client = LockClient(list(servers.clients.values()))

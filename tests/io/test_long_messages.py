@@ -141,7 +141,10 @@ async def test_proposal_above_a_peers_size_limit_is_dropped(network, caplog):
 @pytest.mark.parametrize("bulk", ["snapshot", "entries"])
 @virtual
 async def test_large_transfer_over_a_slow_link_causes_no_election(network, bulk):
-    """Sending the 4 MB takes 20 s, which is longer than every timeout."""
+    """A leader sends a 4 MB snapshot or entry over a link so slow that it takes 20 s, longer than every timeout.
+
+    The follower must keep its leader and term throughout.
+    """
     network.bytes_per_second[2] = 200_000
     data = Random(1).randbytes(4 * 10**6)
     if bulk == "snapshot":
@@ -255,7 +258,11 @@ async def test_a_snapshot_reaches_a_member_in_any_role(network, members):
 @pytest.mark.parametrize("fate", ["sent", "split", "too large", "cut off"])
 @virtual
 async def test_queue_capacity_is_restored_after_a_message_is_sent_or_dropped(network, fate):
-    """Leaked queue capacity would add up, until the peer gets heartbeats and no entries."""
+    """Each peer has a send queue with a byte limit.
+
+    If a sent or dropped message still counted against that limit, the queue would fill up over time, until the peer got
+    only heartbeats and no entries.
+    """
     Member(network, 2, None, limits=SMALL)
     spy, lost = Spy(), []
     spy.report_unreachable = lost.append
@@ -290,7 +297,10 @@ async def test_queue_capacity_is_restored_after_a_message_is_sent_or_dropped(net
 @pytest.mark.parametrize("outage", [0.2, 1, 8, 30, 120])
 @virtual
 async def test_leader_reconnects_to_a_joining_peer_within_the_retry_interval_after_an_outage(network, outage):
-    """A joining node or a learner never campaigns, so it waits for the leader's next connection attempt."""
+    """A joining node or a learner never campaigns, so after downtime it stays idle until the leader dials it again.
+
+    The leader's reconnection backoff must therefore stay bounded, however long the node was down.
+    """
     limits = Limits(first_retry_seconds=0.1, last_retry_seconds=2)
 
     async def beat():
@@ -332,7 +342,10 @@ def test_snapshot_missing_its_last_chunk_raises_decode_error():
 
 @pytest.mark.parametrize("is_released", [False, True])
 def test_a_snapshot_is_never_copied_as_a_whole(is_released):
-    """Copying a whole snapshot would block the event loop, and would show as twice its size in peak memory."""
+    """Copying a large snapshot in one step would block the event loop.
+
+    The test detects such a copy by peak memory use, which would reach twice the snapshot's size.
+    """
     m = Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot_of(bytes(4 * MIB)))
     released = [encode_message(m)]
     tracemalloc.start()

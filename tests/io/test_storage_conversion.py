@@ -184,9 +184,10 @@ def moments_of_conversions(tree, home, faults):
     [(1, 3, 40), *(pytest.param(format, 12, 3, marks=pytest.mark.extended) for format in (0, 1))],
 )
 def test_the_conversion_survives_a_crash_at_any_point(format, states, every, tmp_path, caplog):
-    """The power fails before each sync of a file conversion.
+    """A power failure is simulated before each fsync while a storage file is converted from an old format.
 
-    In further runs, the converting process is killed or finds the disk full, and the power fails in the next attempt.
+    In further runs, a first conversion is killed or finds the disk full, and the power fails during the second. The
+    file must always reopen with all its data.
     """
     caplog.set_level(logging.ERROR)
     size, chance = INLINE_BYTES + 1, random.Random(format)

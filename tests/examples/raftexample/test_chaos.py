@@ -155,7 +155,7 @@ class TestLoad:
 def test_chaos_run_with_node_kills_stays_linearizable_and_ends_with_equal_replicas(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The time limits of `make chaos` are relaxed here, because other tests share the processors."""
+    # Relax the time limits of `make chaos`, because other tests share the processors.
     monkeypatch.setattr(membership, "CHANGE_SECONDS", 300.0)
     monkeypatch.setattr(snapshots, "CAUGHT_UP_SECONDS", 300.0)
     monkeypatch.chdir(tmp_path.parent)  # The nodes start elsewhere, and must still find a relative directory.

@@ -119,7 +119,11 @@ def test_backup_starts_over_after_history_lost_error(tmp_path: Path) -> None:
 
 
 def test_idle_watch_resumes_at_its_revision_after_its_node_fails(capsys: pytest.CaptureFixture[str]) -> None:
-    """The watch has received only a revision when its node dies, and its first reconnection fails too."""
+    """A watch learns the store's revision, but sees no change before its node dies.
+
+    Its first reconnection fails too. Each reconnection must ask for the changes after that revision, so that none is
+    missed.
+    """
 
     async def scenario() -> None:
         streams = [[Changes(4, {})], [], [Changes(4, {}), Changes(5, {b"\xff": b"x"})]]
@@ -168,9 +172,9 @@ def status_of(changes, *, behind=()):
 
 
 def test_status_labels_learners_and_members_that_do_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
-    """The Raft core reports a learner's role as follower."""
     assert not status_of({3: None})
     rows = [line.split("http://")[0].split(maxsplit=1) for line in capsys.readouterr().out.splitlines()[1:]]
+    # The Raft core reports a learner as a follower, so `ctl status` must tell the two apart itself.
     assert [(id, role.strip()) for id, role in rows] == [("1", "leader"), ("2", "learner"), ("3", "no answer")]
 
 

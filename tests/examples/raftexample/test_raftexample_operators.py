@@ -26,8 +26,6 @@ def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) ->
 @pytest.mark.long
 @pytest.mark.extended
 def test_cluster_recovers_when_all_nodes_restart_at_new_addresses(tmp_path: Path) -> None:
-    """The new addresses are given with `--cluster`. test_operating_the_store.py covers `--join`."""
-
     async def scenario() -> None:
         async with running(tmp_path, 2) as at:
             await at.client.put(1, "key", b"value")
@@ -37,6 +35,7 @@ def test_cluster_recovers_when_all_nodes_restart_at_new_addresses(tmp_path: Path
             new = ",".join(node.peer_url for node in at.cluster.nodes.values())
             for id in at.cluster.nodes:
                 command = at.cluster.command(id)
+                # Give the new addresses with `--cluster`. test_operating_the_store.py covers `--join`.
                 place = command.index("--join")
                 command[place : place + 2] = ["--cluster", new]
                 at.cluster.start(id, command)

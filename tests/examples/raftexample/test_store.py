@@ -137,7 +137,10 @@ def test_equal_stores_have_equal_digests(
 
 
 def test_paged_scan_plus_later_changes_equals_the_current_state() -> None:
-    """Each page of a scan is read at a different revision. The history has the changes made in between."""
+    """Keys are written and deleted between the pages of a scan, so each page shows a different revision.
+
+    Replaying all changes since the scan began on top of those pages must give the store's current contents.
+    """
     store = Store()
     apply(store, *(command(put(b"%03d" % number, b"old")) for number in range(100)))
     since = store.revision + 1

@@ -43,7 +43,7 @@ def client_of(ask: Client) -> StoreClient:
 
 @pytest.mark.slow
 def test_requests_honour_if_match_and_if_none_match(tmp_path: Path) -> None:
-    """Each row has a method, a conditional header, the expected status and the expected ETag."""
+    # Method, conditional header, expected status, expected ETag.
     steps: list[tuple[str, str, int, str]] = [
         ("PUT", "If-None-Match: *", 204, '"2"'),
         ("PUT", "If-None-Match: *", 412, ""),
@@ -286,8 +286,6 @@ def test_a_watch_whose_client_does_not_read_is_ended(tmp_path: Path, monkeypatch
 
 @pytest.mark.slow
 def test_client_raises_unavailable_error_for_an_unreachable_node() -> None:
-    """Node 1 answers no packet, like a machine that is switched off. Node 2 has a malformed URL."""
-
     async def scenario() -> None:
         with socket.create_server(("127.0.0.1", 0), backlog=0) as full, ExitStack() as waiting:
             place = full.getsockname()
@@ -295,6 +293,7 @@ def test_client_raises_unavailable_error_for_an_unreachable_node() -> None:
                 one = waiting.enter_context(socket.socket())
                 one.setblocking(False)
                 one.connect_ex(place)
+            # Node 1 answers no packet, like a machine that is switched off. Node 2 has a malformed URL.
             urls = {1: f"http://127.0.0.1:{place[1]}", 2: "http://a:b"}
             async with StoreClient(urls, seconds=1) as client:
                 for node in urls:
@@ -334,7 +333,7 @@ def test_lease_reads_return_the_latest_write(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("path", ["/key", "/key?forward=true"], ids=["usual", "with a query"])
 def test_conditional_writes_follow_http_etag_comparison_rules(tmp_path, path):
-    """Each row has request headers, in which N stands for the current revision, and the expected status."""
+    # Request headers, in which N stands for the current revision, and the expected status.
     rows = [
         ([("If-Match", '"1", "N"')], 204),
         ([("If-Match", '"1"'), ("if-match", '"N"')], 204),
@@ -384,7 +383,6 @@ def test_write_with_several_if_match_etags_is_applied_once(tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
 def test_watch_fails_only_if_changes_to_its_own_keys_exceed_the_history_limit(tmp_path, monkeypatch, own, is_ended):
-    """All writes are applied at once, so the watch cannot run before the history drops them."""
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(watches, "MAX_EVENTS", 10)
     keys = [key for number in range(40) for key in [b"other", b"quiet/%d" % number][: 1 + (number < own)]]
@@ -393,6 +391,7 @@ def test_watch_fails_only_if_changes_to_its_own_keys_exceed_the_history_limit(tm
         async with serving(tmp_path) as ask, client_of(ask) as client:
             async with aclosing(client.watch(1, "quiet/", until=1 + len(keys))) as watch:
                 await anext(watch)
+                # One batch, so the watch cannot run before the history drops the oldest of these writes.
                 ask.node.store.apply([Request(1, 1, command(put(key, b""))) for key in keys])
                 seen = []
                 with pytest.raises(HistoryLostError) if is_ended else nullcontext():

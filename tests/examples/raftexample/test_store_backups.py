@@ -127,7 +127,9 @@ def test_restore_of_an_empty_file_succeeds_and_warns_that_nothing_was_restored(t
 @pytest.mark.long
 @pytest.mark.parametrize("is_first_version", [False, True])
 def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_first_version):
-    """A restore must invalidate revisions in the backup, those written after it, and those of earlier restores."""
+    """A backup is restored into a new cluster, while clients may still hold revisions from the original cluster or from
+    an earlier restore. Conditional writes and watches that use such a revision must fail.
+    """
     file = tmp_path / "backup"
     with StoreCluster(tmp_path / "old", 1) as old:
         assert ctl(old, "put", "balance", "1")[0] == 0

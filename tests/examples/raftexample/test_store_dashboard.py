@@ -143,10 +143,10 @@ def test_refused_membership_change_shows_a_notice(page: Browser) -> None:
 
 
 def test_member_row_shows_the_software_version_only_if_members_run_different_versions(page: Browser) -> None:
-    """Members run different versions during a rolling upgrade."""
     until(page, "Boolean(state.overview)", True)
     place = row(1, ".url")
     assert "version" not in str(page.run(place))
+    # Imitate a rolling upgrade, in which node 1 already runs a newer version.
     newer = "one.id === 1 ? { ...one, node: { ...one.node, version: '9.9' } } : one"
     draw = f"drawMembers({{ members: state.overview.members.map((one) => {newer}) }}, leaderOf(state.overview))"
     assert str(page.run(f"{draw}; {place}")).endswith(", version 9.9")
@@ -165,8 +165,8 @@ def test_theme_follows_the_system_until_the_user_selects_a_theme(page: Browser) 
 
 
 def test_page_contacts_only_its_node_and_causes_no_browser_errors(page: Browser, cluster: StoreCluster) -> None:
-    """The browser is shared, so its recorded requests and errors include those of the earlier tests in this file."""
     until(page, text("#by"), "seen by node 1")
+    # The browser is shared, so its recorded requests and errors include those of the earlier tests in this file.
     assert [one for one in page.complaints if "409 (Conflict)" not in one] == []
     assert {url.split("/")[2] for url in page.requests if url.startswith("http")} == {cluster.url(1)[7:]}
 

@@ -146,7 +146,10 @@ def test_readiness_fails_without_a_quorum_while_health_stays_ok(
 
 @pytest.mark.long
 def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sixteen clients keep writing, and each moves on to the next node when a request is refused."""
+    """Sixteen clients keep writing while the leader shuts down, and each moves to another node when it is refused.
+
+    No client may be left without an answer, since it would not know whether its write was applied.
+    """
     monkeypatch.setattr(clients, "_NEXT_REQUEST_SECONDS", 0.5)  # they are slow on a busy machine
     with StoreCluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
@@ -187,7 +190,9 @@ def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: p
 
 @pytest.mark.long
 def test_stopping_node_answers_cluster_overview_with_503(tmp_path: Path) -> None:
-    """An open dashboard keeps polling a node while that node shuts down."""
+    """An open dashboard keeps polling a node for the cluster overview, so such a request can arrive while the node
+    shuts down and must get a clear error.
+    """
     with StoreCluster(tmp_path, 2) as cluster:
         assert get(cluster, 1, "/-/overview?all=true")[0] == 200
         cluster.run(cluster.nodes[1].operation.close())
@@ -198,7 +203,11 @@ def test_stopping_node_answers_cluster_overview_with_503(tmp_path: Path) -> None
 @pytest.mark.long
 @pytest.mark.parametrize("address", ["http://[::1]@", "http://xn--a", "http://a:b", "http://127.0.0.1:9"])
 def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, address: str) -> None:
-    """The client URL that a member announces is passed to the HTTP client library."""
+    """A node builds its cluster overview by querying the URL that each member announces.
+
+    A malformed or unreachable URL must count as a silent member, and not raise an exception from the HTTP client
+    library.
+    """
 
     async def scenario() -> None:
         async with serving(tmp_path) as ask:

@@ -224,7 +224,10 @@ def test_callers_token_is_forwarded_for_overview_and_leader_transfer(folder: Pat
 def test_token_used_over_tls_is_never_forwarded_over_plain_http(
     secured: StoreCluster, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Node 2 announces an http:// client URL. Neither node 1 nor a client may send a token there."""
+    """One member of a TLS cluster announces a plain http:// URL.
+
+    Neither another node nor a client may send an access token to that URL, because the token would travel unencrypted.
+    """
     heard: list[bytes] = []
 
     async def scenario() -> str:

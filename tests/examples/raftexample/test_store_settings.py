@@ -46,7 +46,10 @@ def test_precedence_is_flag_then_environment_then_file_then_default(
 def test_settings_are_validated_from_flags_environment_and_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Each source of settings gets an invalid value, and an error that names the source proves that it was read."""
+    """An invalid value is given for a setting by flag, by environment variable and by config file in turn.
+
+    Each error must name where the value came from, which proves that all three sources are read.
+    """
     for field in fields(Settings):
         name = field.name.replace("_", "-")
         if field.metadata["read"].__name__ in ("typed_text", "typed_path", "name", "host", "listening_address"):
@@ -186,7 +189,7 @@ def test_default_client_url_uses_https_only_with_a_certificate() -> None:
     ("said", "url"), [("https://store.example/", "https://store.example"), ("a:1", "http://a:1"), ("", "")]
 )
 def test_client_url_gains_a_scheme_and_loses_its_trailing_slash(said: str, url: str) -> None:
-    """A trailing slash in the client URL would become part of each key."""
+    """Clients append a key to a node's URL, so a trailing slash in `--client-url` would become part of each key."""
     assert parse(["--client-url", said], {}).client_url == url
 
 

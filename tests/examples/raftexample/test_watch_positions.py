@@ -63,12 +63,12 @@ def test_watch_counts_changes_across_reads_to_send_periodic_positions(tmp_path, 
 
 @pytest.mark.slow
 def test_idle_watch_sends_a_resumable_revision_when_its_last_revision_is_compacted(tmp_path):
-    """The large value is evicted from the history at once, and the rest fills less than an eighth of the history."""
-
     async def scenario():
         async with serving(tmp_path) as ask, Client({1: ask.base}) as client:
             async with aclosing(client.watch(1, "quiet")) as watch:
                 await anext(watch)
+                # The history holds 64,000 bytes, so the second value evicts the first. The second alone is below an
+                # eighth of that limit, at which the watch would send its revision anyway.
                 apply_at_once(ask, [(b"other", b"x" * 63_000), (b"other", b"x" * 2000)])
                 revision = (await anext(watch)).revision
             assert (await ask("GET", f"/-/watch?from={revision}&to=3"))[0] == 410

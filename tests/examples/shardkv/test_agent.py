@@ -138,7 +138,11 @@ class SettlingRoutes:
 def test_membership_change_settles_only_after_unwanted_nodes_are_removed(
     reached: tuple[int, ...], is_settled: bool
 ) -> None:
-    """An earlier change is still adding node 4, which must not stay a voter after it deletes its log."""
+    """A membership change that excludes node 4 begins while an earlier change is still adding that node.
+
+    Excluded nodes delete their logs once a change is reported complete, so the report must wait until node 4 is no
+    member.
+    """
 
     async def scenario() -> None:
         group, wanted = ChangingGroup(reached), ShardGroup((1, 2, 5), change=9)
@@ -152,9 +156,10 @@ def test_membership_change_settles_only_after_unwanted_nodes_are_removed(
 
 
 def test_removed_node_does_not_report_the_membership_change_as_settled() -> None:
-    """Removed nodes delete their logs once a membership change is settled.
+    """Removed nodes delete their logs once a membership change is reported complete.
 
-    A removed node cannot know whether the remaining members can elect a leader without those logs.
+    A removed leader cannot know whether the remaining members can elect a leader without those logs, so it leaves the
+    report to its successor.
     """
 
     async def scenario() -> None:
@@ -170,7 +175,10 @@ def test_removed_node_does_not_report_the_membership_change_as_settled() -> None
 
 
 def test_superseded_membership_change_is_skipped() -> None:
-    """The group may already have the members of a later change, and a node removed by mistake can never rejoin."""
+    """A node is about to carry out a membership change that a later change has superseded.
+
+    Going ahead could remove a member that the later change wants, and a removed node can never rejoin.
+    """
 
     async def scenario() -> None:
         group = ChangingGroup((1, 2, 5))

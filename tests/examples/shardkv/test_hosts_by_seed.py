@@ -14,9 +14,9 @@ from rafttest.virtual.fault_loop import COMMON_FAULTS
 
 @pytest.mark.long
 def test_no_write_is_lost_when_processes_crash_during_slot_moves() -> None:
-    """A seed's events change with the host's code, so minimum counts apply only to the sum over all seeds."""
     outcomes = [simulate(SeededShards(seed)) for seed in (1, 2, 4, 6)]
     assert [outcome.violation for outcome in outcomes] == [None] * 4
+    # Check that the runs did enough. What one seed does changes with the host's code, so sum over all seeds.
     for name, least in (("additions", 80), ("move", 4), ("crashes", 4)):
         assert sum(outcome.counts.get(name, 0) for outcome in outcomes) >= least, name
 

@@ -65,7 +65,10 @@ def test_slot_moves_to_a_group_without_a_quorum_do_not_block_other_moves(timeout
 
 
 def test_unexpected_mover_error_is_reported_to_the_failure_callback() -> None:
-    """If the mover failed silently, slots would wait for ever on a node that looks healthy."""
+    """The background task that moves hash slots between shard groups raises an unexpected exception.
+
+    If it died silently, slot moves would wait for ever on a node that looks healthy.
+    """
 
     class NoMap(TwoGroups):
         def learn(self, found: ClusterMap) -> None:
@@ -122,7 +125,10 @@ def test_a_group_that_was_lost_before_it_owned_a_slot_can_leave(owner: int) -> N
 
 
 def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quorum() -> None:
-    """The receiving group may already own a frozen slot, and may have acknowledged writes to it."""
+    """A hash slot is frozen at its source for a move to another shard group, which has lost its quorum.
+
+    That group may already own the slot and have acknowledged writes to it, so rolling the move back could lose them.
+    """
     meta, routes = leaving_without_a_quorum(2)
     freeze(routes.shard, 7)
     move_for_a_while(meta, routes)
@@ -131,7 +137,9 @@ def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quor
 
 
 def test_move_of_an_unowned_slot_is_not_rolled_back_if_the_receiver_owns_the_previous_slot() -> None:
-    """The receiving group may already serve a slot that has no owner in the map, and a scan would miss its keys."""
+    """A shard group without a quorum owns hash slot 7 and is being assigned slot 8, of which it may already serve an
+    empty copy. If slot 8 went to another group, a scan would run from slot 7 into that copy and miss keys.
+    """
     meta, routes = leaving_without_a_quorum(META)
     meta.apply([Request(1, 1, end_command(7, 5, True))])
     move_for_a_while(meta, routes)

@@ -57,7 +57,10 @@ def test_put_add_append_and_delete_return_their_replies_and_update_the_value(
 
 
 def test_shard_over_its_size_limit_accepts_only_writes_that_do_not_grow_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The slots of a group that has left may fill the remaining groups beyond their size limit."""
+    """A shard group can exceed its size limit by inheriting data from a group that leaves the cluster.
+
+    It must then still accept overwrites that need no more space.
+    """
     shard = owning(SLOT)
     give(shard, Operation(Kind.PUT, KEY, b"10"))
     monkeypatch.setattr(machine, "MAX_BYTES", shard.size() - 10)
@@ -112,7 +115,10 @@ def orders() -> st.SearchStrategy[tuple[Step, int, bytes]]:
 def test_random_commands_never_raise_and_the_state_survives_a_snapshot(
     sent: list[tuple[Step, int, bytes] | Kind],
 ) -> None:
-    """An exception from `apply` would stop every node of the group, and again at each restart."""
+    """A shard's state machine must apply any command without raising.
+
+    An exception would stop every node of the Raft group, and again whenever a restart replays the command.
+    """
     shard, copy = Shard(), Shard()
     for one in sent:
         if isinstance(one, Kind):
@@ -155,7 +161,11 @@ def test_request_retried_in_a_session_is_applied_once() -> None:
 
 
 def test_session_is_valid_only_in_the_slot_that_opened_it() -> None:
-    """If slots shared session ids, a request to the wrong slot could use up another client's request numbers."""
+    """Each hash slot keeps its own client sessions to deduplicate writes.
+
+    If two slots issued the same session id, a write sent to the wrong slot could use up another client's request
+    numbers.
+    """
     other = b"{b}"
     shard = owning(SLOT, slot_of(other))
     session, innocent = (int(give(shard, Operation(Kind.OPEN, key)).data) for key in (KEY, other))

@@ -83,7 +83,11 @@ def refuse() -> None:
 
 
 def test_later_write_opens_the_session_after_earlier_attempts_failed() -> None:
-    """The first write is cancelled while its session is being opened, and the second write is refused."""
+    """A client opens a session on its first write.
+
+    One attempt to open it is cancelled and another is refused, and neither failure may keep a third write from
+    succeeding.
+    """
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -101,7 +105,10 @@ def test_later_write_opens_the_session_after_earlier_attempts_failed() -> None:
 
 
 def test_writes_waiting_for_one_session_to_open_keep_their_own_timeouts() -> None:
-    """Opening the session takes 2 s. One write has a timeout of 1 s, and the other of 30 s."""
+    """Two writes wait for the same client session, which takes 2 s to open.
+
+    The write with a 1 s timeout must fail without also failing the write with a 30 s timeout.
+    """
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -159,7 +166,10 @@ def test_unanswered_write_times_out_with_may_still_happen() -> None:
 
 
 def test_writes_queued_behind_unanswered_writes_keep_their_timeout() -> None:
-    """A slot keeps 64 replies per session, so the client holds back further writes until one of the 64 ends."""
+    """A server keeps 64 replies per session, so a client sends at most 64 writes at once and queues the others.
+
+    If the server never answers, time spent in that queue must count towards each write's timeout.
+    """
 
     async def scenario() -> None:
         routes = OneGroup()
@@ -177,12 +187,11 @@ def test_writes_queued_behind_unanswered_writes_keep_their_timeout() -> None:
 
 
 def test_slow_slot_map_refresh_does_not_delay_a_write() -> None:
-    """The delays imitate a shard group that is electing a leader, and a meta group without a quorum."""
-
     async def scenario() -> None:
         routes = OneGroup()
         client = ShardClient(routes)
         await client.put(KEY, b"x")
+        # The delays imitate a shard group that is electing a leader, and a meta group without a quorum.
         routes.before = lambda: asyncio.sleep(0.3)
         routes.map_seconds = 20.0
         async with asyncio.timeout(1):
@@ -192,14 +201,13 @@ def test_slow_slot_map_refresh_does_not_delay_a_write() -> None:
 
 
 def test_client_reads_from_the_old_owner_while_the_new_group_imports_the_slot() -> None:
-    """The client has cached the importing group as the slot's location, as after an earlier move."""
-
     async def scenario() -> None:
         routes = OneGroup()
         client = ShardClient(routes, 1.0)
         await client.put(KEY, b"x")
         routes.receiver = Shard()
         routes.receiver.apply([Request(1, 1, Order(Step.PREPARE, slot_of(KEY), 2, b"").encode())])
+        # The client has cached the importing group as the slot's location, as after an earlier move.
         client._places[slot_of(KEY)] = 2
         assert await client.get(KEY) == b"x"
 
@@ -219,7 +227,11 @@ def test_applied_change_gets_status_unknown_if_the_map_refresh_times_out() -> No
 
 
 def test_client_refreshes_its_map_to_find_a_slot_that_moved_twice() -> None:
-    """The slot moved from group 1 to 2 to 3, and group 2 is importing it again, so redirects alone go in a circle."""
+    """A hash slot has moved from shard group 1 to 2 to 3, and group 2 is importing it again.
+
+    A client with stale routes is sent back and forth between groups 1 and 2, so it must fetch the current slot map to
+    reach group 3.
+    """
 
     class Moving(OneGroup):
         async def refresh(self) -> ClusterMap:
@@ -287,7 +299,11 @@ def test_failed_batch_gets_status_unknown_only_if_it_already_applied_a_write(fir
 
 
 def test_unserved_write_with_a_client_token_gets_status_unknown() -> None:
-    """A write with a client token may be a retry, and the node cannot know whether an earlier attempt was applied."""
+    """A write that carries a deduplication token may be a retry.
+
+    A node that cannot serve it does not know whether an earlier attempt was applied, so it must report the outcome as
+    unknown.
+    """
 
     async def scenario() -> None:
         routes = OneGroup()

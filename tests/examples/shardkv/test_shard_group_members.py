@@ -16,7 +16,10 @@ from pyraft.host import GroupOptions
 
 @pytest.mark.slow
 def test_delayed_membership_change_does_not_undo_a_later_change() -> None:
-    """The old leader is partitioned while adding node 4. It returns after a new leader has added node 5 instead."""
+    """A leader is partitioned while adding node 4, and a new leader adds node 5 instead.
+
+    When the partition heals, the old leader's pending change must neither add node 4 nor remove node 5.
+    """
 
     async def scenario() -> None:
         cluster, settled = await Cluster.open(), list[str]()

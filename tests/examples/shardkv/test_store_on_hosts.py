@@ -164,7 +164,11 @@ def test_slot_moves_finish_after_the_meta_group_leader_stops(tmp_path: Path) -> 
 
 @pytest.mark.long
 def test_restarted_node_serves_its_shards_while_the_meta_group_has_no_quorum(tmp_path: Path) -> None:
-    """A node keeps the slot map on disk, because a shard group may need that node for its quorum."""
+    """A node restarts while the Raft group that stores shard assignments has no quorum.
+
+    The node must open its shards from its own on-disk copy of the assignments, because those shards may need it for
+    their quorums.
+    """
 
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes):
@@ -198,14 +202,13 @@ def test_restarted_node_serves_its_shards_while_the_meta_group_has_no_quorum(tmp
 
 @pytest.mark.long
 def test_group_keeps_its_data_while_all_its_members_are_replaced_under_load(tmp_path: Path) -> None:
-    """The group moves from nodes 1 and 2 to nodes 3 and 4. Node 4 is not an initial member of the cluster."""
-
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes):
             await routes.change("join 1,2 1")
             client = ShardClient(routes, 60.0)
             sums = {key: await client.add(key, 1) for key in KEYS}
             async with newcomer(tmp_path, nodes, routes) as fourth:
+                # Move group 1 from nodes 1 and 2 to nodes 3 and 4. Node 4 is not an initial member of the cluster.
                 await routes.change("members 1 3,4")
 
                 def has_moved() -> bool:
@@ -288,7 +291,9 @@ def test_malformed_or_leader_only_meta_command_is_refused_and_the_node_keeps_run
 
 
 def test_wildcard_client_address_is_refused() -> None:
-    """If a node announced 0.0.0.0, each client would look for that node on the client's own machine."""
+    """A node must refuse to advertise 0.0.0.0 as its address, because each client would then look for that node on the
+    client's own machine.
+    """
 
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, client_address="0.0.0.0:8301")
