@@ -83,7 +83,7 @@ def test_operation_that_ends_before_it_begins_raises_value_error() -> None:
 
 
 def test_history_that_exceeds_the_search_budget_is_undecided() -> None:
-    """Ten writes without answer may come in any order, and no order explains the read."""
+    # Ten unanswered writes may take effect in any order, and no order explains the read of 99.
     history = [*(put(value, 0) for value in range(10)), get(99, 1, 2)]
     assert judge(history, budget=100).verdict is Verdict.UNDECIDED
     assert judge(history).verdict is Verdict.ILLEGAL

@@ -284,8 +284,8 @@ def test_a_malformed_trace_is_not_rewritten(here: Path, shell: Shell) -> None:
 
 @pytest.mark.long
 def test_rewrite_exits_1_and_leaves_the_trace_unchanged_if_a_command_raises(here: Path, shell: Shell) -> None:
-    """The trace commits more entries than `stabilize` has passes and applies one per pass, so `stabilize` raises."""
     text = "add-nodes 1 voters=(1) index=2 max-committed-size-per-ready=1\n----\nok\n\ncampaign 1\n----\nok\n\n"
+    # The node applies one entry per pass of `stabilize`, which raises after MAX_PASSES passes.
     text += "stabilize log-level=none\n----\nok\n\n" + "propose 1 x\n----\nok\n\n" * (MAX_PASSES + 1)
     text += "stabilize log-level=none\n----\nok\n"
     path = write(here / "a.txt", text)

@@ -70,7 +70,9 @@ class Recorder(StateTraceWriter):
 
 
 def test_state_trace_has_one_line_per_event_and_keeps_its_order_when_sorted(tmp_path: Path) -> None:
-    """The trace validator of etcd raft sorts lines by the text after their second colon."""
+    """A state trace is a file of Raft events, one per line. etcd raft's validator sorts such a file by the text after
+    each line's second colon, so that sort must not reorder the events.
+    """
     path = tmp_path / "run.ndjson"
     with path.open("w", encoding="utf-8") as stream:
         recorder = Recorder(stream)

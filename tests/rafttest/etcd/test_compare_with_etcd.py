@@ -306,7 +306,7 @@ def test_documented_difference_from_etcd_is_reported_and_exits_0(text, cause, mo
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_undocumented_difference_from_etcd_exits_1(monkeypatch, capfd) -> None:
-    """The script has a refused conf change, but its size limit is too high to cause the documented difference."""
+    # This size limit is too high for the refused conf change to cause the documented difference from etcd raft.
     text = script("max-committed-size-per-ready=40", *REFUSED, "raft-state")
     monkeypatch.setattr(compare_generated, "random_script", lambda seed, restarts: text)
     assert main(["compare", "--generated", "1"]) == 0

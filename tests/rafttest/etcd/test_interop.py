@@ -400,7 +400,9 @@ def test_checker_reports_each_invalid_history_under_the_expected_invariant(
 
 
 def test_checker_allows_an_old_leader_to_lack_entries_committed_in_a_later_term() -> None:
-    """Node 2 was elected before the commit in term 3, and writes its first entry late."""
+    """Node 2 is elected in term 2, but writes its first entry only after another entry was committed in term 3. Leader
+    Completeness binds only leaders of later terms, so this history is legal.
+    """
     made = checker()
     made.check(2, Answer(term=2, role=LEADER))
     made.check(1, Answer(term=3, commit=3, entries=[entry(3)], committed=[entry(3)]))

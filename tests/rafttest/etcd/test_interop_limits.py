@@ -190,7 +190,9 @@ def test_read_with_an_empty_context_is_answered_by_etcd_3_7_but_not_by_3_6(proce
 def test_only_node_without_pre_vote_and_check_quorum_cannot_rejoin_after_a_partition(
     process: GoProcess, libraries: str
 ) -> None:
-    """Node 3 has raised its term and ignores the leader. The other nodes deny it votes while the leader is alive."""
+    """Node 3, the only node without pre-vote and check-quorum, raises its term during a partition. Afterwards it
+    ignores the leader's lower term, and its peers deny it votes while their leader is alive, so it never catches up.
+    """
     group = Three(process, libraries, {3: UNGUARDED})
     group.elect(1)
     term = group.shown[1].term
@@ -313,7 +315,9 @@ def test_pyraft_leader_refuses_the_removal_of_all_voters_and_keeps_committing(pr
 
 @pytest.mark.parametrize("libraries", ["pgg", "gpp"])
 def test_follower_refuses_the_read_response_of_a_removed_leader(process: GoProcess, libraries: str) -> None:
-    """Both libraries refuse responses from a non-member, which is why `step_down_on_removal` should be on."""
+    """With `step_down_on_removal` off, a leader that removes itself keeps leading. Followers in both pyraft and etcd
+    raft refuse responses from a non-member, so their reads go unanswered. This is why the option should be on.
+    """
     group = Three(process, libraries, dict.fromkeys((1, 2, 3), replace(SETTINGS, step_down_on_removal=False)))
     group.elect(1)
     group.take(1, group.nodes[1].change(encode_conf_change_v2(ConfChangeV2(parse_changes("r1")))))

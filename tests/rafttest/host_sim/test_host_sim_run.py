@@ -140,9 +140,9 @@ def test_sim_host_stores_results_and_resumes_from_a_truncated_results_file(
 def test_a_planted_bug_is_found_shrunk_and_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The planted bug proposes each applied request a second time, outside its session."""
     propose = Group.propose
 
+    # The planted bug: each applied request is proposed a second time, outside its session.
     async def propose_twice(self, data, **more):
         await propose(self, data, **more)
         return await propose(self, data)
@@ -199,8 +199,7 @@ def test_leave_out_removes_faults_from_the_options_and_adds_the_without_flag() -
 
 
 def test_shrinking_keeps_only_the_faults_and_duration_that_a_failure_needs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The fake simulator fails only if crashes are enabled and the run lasts at least two seconds."""
-
+    # A fake simulator that fails only if crashes are enabled and the run lasts at least two seconds.
     def pretend(one: SeededRun) -> object:
         class Result:
             violation = None

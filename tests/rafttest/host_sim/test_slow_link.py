@@ -54,7 +54,9 @@ async def start(machine: HostMachine, values: Values) -> Group:
 
 @pytest.mark.long
 def test_a_follower_behind_a_slow_link_catches_up_while_writes_go_on() -> None:
-    """The snapshot transfer outlasts the leader's next snapshot. The follower must still need only one snapshot."""
+    """Sending a snapshot to a follower takes so long that the leader makes a newer snapshot meanwhile. The follower
+    must still catch up without being sent a second snapshot.
+    """
     loop = VirtualLoop()
     network = loop.network = VirtualNetwork(loop, Random(1), lambda *_: 0.001, lambda _: None)
     network.bytes_per_second[3] = LINK

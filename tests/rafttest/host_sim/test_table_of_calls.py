@@ -58,8 +58,8 @@ def listed():
 
 
 def test_every_public_call_parameter_and_option_is_simulated_or_explicitly_exempt():
-    """Add a missing name to ROWS or REASONS in rafttest/host_sim/calls/table.py, or to VALUES in settings.py."""
     missing = sorted(public() - listed())
+    # Add a missing name to ROWS or REASONS in rafttest/host_sim/calls/table.py, or to VALUES in settings.py.
     assert not missing, str(missing)
 
 

@@ -60,7 +60,9 @@ def test_lowered_thresholds_are_restored_after_an_exception():
 
 @pytest.mark.checkout
 def test_thresholds_in_compiled_modules_are_not_declared_final():
-    """The compiler puts the value of a `Final` constant into the code, so the builds would have different histories."""
+    """The simulator lowers some size constants of the library at run time. The compiled build inlines `Final`
+    constants, so it would ignore the lowered values and run a seed differently from the interpreted build.
+    """
     compiled = set(runpy.run_path(str(ROOT / "setup.py"))["HOST_MODULES"])
     for one in THRESHOLDS:
         paths = [f"pyraft/host/{module.replace('.', '/')}.py" for module in one.modules]

@@ -167,7 +167,9 @@ def test_failure_that_does_not_reproduce_is_reported_as_nondeterministic(tmp_pat
 
 
 def test_every_simulator_wrapper_around_a_pyraft_function_is_called(monkeypatch, tmp_path):
-    """A wrapper that pyraft no longer calls would silently disable one of the simulator's checks."""
+    """The simulator checks a program by wrapping some of pyraft's functions. If pyraft stopped calling one of them, the
+    check in its wrapper would be silently disabled, so every wrapper must be seen to run.
+    """
     used = set()
 
     class Recorded(Simulated):

@@ -178,7 +178,6 @@ def test_player_reads_back_the_recorded_time_and_notes(tmp_path: Path) -> None:
 
 
 def test_data_of_large_snapshots_is_left_out_of_the_recording(tmp_path: Path) -> None:
-    """A placeholder replaces large snapshot data in Storage results, messages, Readys and exported states."""
     data = Random(1).randbytes(20 * LARGE_BYTES)
     snapshot = Snapshot(data, SnapshotMetadata(ConfState((1, 2)), 10, 1))
     node = RecordingNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()), tmp_path, segment_bytes=1024)
@@ -190,6 +189,7 @@ def test_data_of_large_snapshots_is_left_out_of_the_recording(tmp_path: Path) ->
     assert node.ready().snapshot is snapshot
     node.close()
     files = sorted(tmp_path.iterdir())
+    # A placeholder replaces large snapshot data in Storage results, messages, Readys and exported states.
     assert sum(file.stat().st_size for file in files) < LARGE_BYTES * len(files)
     players = [play_all(file) for file in files]
     assert len(players) > 1
@@ -444,7 +444,9 @@ def test_calls_with_invalid_arguments_are_recorded_as_notes_and_replay_still_mat
 
 
 def test_unencodable_message_begins_a_new_segment(tmp_path: Path) -> None:
-    """The node refuses and counts a message that is nested too deeply to encode. A new segment begins after it."""
+    """A message that is nested too deeply to encode cannot be recorded, yet it changes the node, which counts it as
+    refused. The recorder must therefore begin a new segment file, so that a replay still ends in the node's state.
+    """
     alone = Alone(tmp_path)
     alone.lead()
     odd = Message(MSG_HEARTBEAT, 1, 1, 1)
@@ -484,7 +486,9 @@ def test_core_state_round_trips_through_its_encoding(setting: str) -> None:
 
 
 def test_decoding_a_state_with_an_inconsistent_last_index_is_refused() -> None:
-    """A node restored with a wrong last index would look for entries that do not exist."""
+    """An encoded node state whose last index disagrees with its log must not decode, because a node restored from it
+    would look for entries that do not exist.
+    """
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     values = encode_state(node.export_state()) | {"log.unstable.last": codecs.NUMBER.encode(9)}
     with pytest.raises(BadValueError, match=r"^log\.unstable\.last is 9; expected 0$"):
@@ -498,7 +502,7 @@ def around() -> Surroundings:
 
 
 def test_config_round_trips_through_its_encoding() -> None:
-    """The Config has a non-default value in nearly every field."""
+    # Give nearly every field a non-default value.
     other: dict[str, object] = {"id": 7, "conf_state": ConfState((1, 2), (3,)), "election_tick": 51}
     for knob in dataclasses.fields(Config):
         if isinstance(knob.default, bool):

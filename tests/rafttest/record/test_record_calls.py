@@ -72,7 +72,7 @@ def test_storage_random_and_logger_calls_are_numbered_consecutively() -> None:
 
 
 def test_recorded_outgoing_calls_cover_storage_random_and_logger() -> None:
-    """`Storage.initial_state` is left out, because only the node's constructor calls it, and that is not recorded."""
+    # Only the node's constructor calls `initial_state`, and the constructor is not recorded.
     assert {question.name for question in QUESTIONS} == (methods(Storage) - {"initial_state"}) | {"randrange", "log"}
 
 

@@ -86,7 +86,7 @@ def test_each_segment_replays_to_the_starting_state_of_the_next_segment(
 def test_recordings_of_a_simulated_cluster_replay_without_differences(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The recorded simulation includes crashes, lost messages and membership changes."""
+    # This seed has crashes, lost messages and membership changes.
     unrecorded = simulate(3)
     made: list[RecordingNode] = []
 
@@ -199,8 +199,8 @@ def test_missing_input_is_reported_as_a_difference_or_as_damage(scenario: Path) 
 
 @pytest.mark.parametrize("change", ["another answer", "another question", "no answer", "one answer more"])
 def test_altered_random_draws_are_reported_as_a_difference(change: str, tmp_path: Path) -> None:
-    """A bootstrapped node draws a random election timeout, and campaigns when that timeout has passed."""
     alone = Alone(tmp_path)
+    # Bootstrapping draws a random election timeout, and the node campaigns when that timeout has passed.
     alone.node.bootstrap([Peer(1)])
     alone.work()
     while alone.node.basic_status().soft_state.role is not Role.StateLeader:
@@ -278,7 +278,9 @@ def test_damage_in_the_middle_raises_with_the_offset_of_the_record(scenario: Pat
 
 
 def test_damaged_length_of_a_large_record_is_not_taken_for_a_torn_tail(tmp_path: Path) -> None:
-    """A damaged length hides where the next record begins. The marker of a later write shows that the file goes on."""
+    """A corrupt length field in the middle of a recording hides where the next record begins, so it resembles a write
+    torn at the end of the file. The parser must find the marker of a later write, and report damage.
+    """
     alone = Alone(tmp_path)
     alone.lead()
     alone.write(Random(2).randbytes(200_000))
@@ -592,7 +594,9 @@ def test_folder_replay_runs_both_traces_and_recordings_and_lists_skipped_files(
 def test_recordings_of_killed_node_processes_replay_without_differences(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Three nodes run under load. The leader is killed with SIGKILL and restarted, and finally all nodes are killed."""
+    """Three node processes record their inputs while they serve writes. The leader is killed with SIGKILL and
+    restarted. Finally one node is stopped and the others are killed, and all four recordings must replay.
+    """
     recording = tmp_path / "recording"
 
     async def scenario() -> None:

@@ -126,8 +126,9 @@ def test_fdatasync_of_an_in_place_overwrite_persists_no_directory_entries() -> N
 
 @pytest.mark.parametrize("has_journal", [False, True])
 def test_crash_state_that_keeps_all_pending_changes_equals_the_page_cache(has_journal: bool) -> None:
-    """A file change that the model held neither durable nor pending would be lost in every crash state,
-    and never torn.
+    """The disk model must track every file change as either durable or pending. An untracked change would be lost in
+    every simulated crash, and never torn. So a crash that keeps all pending changes must leave exactly what was
+    written.
     """
     for seed in range(20):
         chance, disk = Random(seed), Disk("/root", has_journal, numbers={100: 0})

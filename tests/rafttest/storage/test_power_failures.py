@@ -68,7 +68,8 @@ def test_crash_check_fails_when_file_syncs_are_ignored(name, seed, monkeypatch):
 
 @pytest.mark.parametrize(("name", "seed"), cases([one for one in NAMES if "rocksdb" not in one], {"segments_log"}))
 def test_crash_check_fails_when_directory_syncs_are_ignored(name, seed, monkeypatch):
-    """RocksDB is left out: with a file system journal, syncing a file also makes the directory entries durable."""
+    # RocksDB has no case here: it is checked with a file system journal, where syncing a file also makes the directory
+    # entries durable.
     ignore_syncs(monkeypatch, of_files=False)
     with pytest.raises(CrashError, match="were not synced, and were lost"):
         check(name, seed)

@@ -283,12 +283,12 @@ line_text = st.text(st.characters(exclude_characters="\n", exclude_categories=["
 @pytest.mark.slow
 @given(st.lists(line_text, min_size=1), st.data())
 def test_output_comparison_detects_a_changed_character(lines: list[str], data: st.DataObject) -> None:
-    """The replacement character is neither a space nor part of a log level, since the comparison ignores those."""
     output = "".join(line + "\n" for line in lines)
     kept = [at for at, line in enumerate(lines) if significant_lines(line + "\n") == [line.rstrip(" ")] and line]
     if kept:
         at = data.draw(st.sampled_from(kept))
         position = data.draw(st.integers(0, len(lines[at]) - 1))
+        # No space and no letter of a log level, since the comparison ignores trailing spaces and log lines.
         character = data.draw(st.sampled_from("zq7-").filter(lambda c: c != lines[at][position]))
         changed = lines[at][:position] + character + lines[at][position + 1 :]
         other = "".join(line + "\n" for line in [*lines[:at], changed, *lines[at + 1 :]])

@@ -277,12 +277,10 @@ def test_conf_change_context_is_applied_as_application_data() -> None:
 
 
 def test_installing_a_snapshot_leaves_the_application_snapshot_empty() -> None:
-    """As in etcd raft's test environment, the application's snapshot is the state after the last entry
-    that it applied.
-    """
     env = run("add-nodes 1", "propose-conf-change 1\nl2", "stabilize", env=led(1))
     node = env.nodes[1]
     assert node.storage.last_index() == 4
+    # As in etcd raft's test environment, this is the application's state after the last entry that it applied.
     assert node.storage.snapshot() == Snapshot()
     assert node.storage.initial_state() == (HardState(1, 0, 4), ConfState((1,), (2,)))
 

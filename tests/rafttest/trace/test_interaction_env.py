@@ -111,7 +111,7 @@ def test_command_without_output_prints_ok() -> None:
 
 @pytest.mark.long
 def test_stabilize_raises_after_the_maximum_number_of_passes() -> None:
-    """The node applies one entry per pass of `stabilize`, and has more entries than the limit of passes."""
+    # With this limit, the node applies one entry per pass of `stabilize`.
     env = led(1, "max-committed-size-per-ready=1")
     for _ in range(ready.MAX_PASSES + 1):
         env.nodes[0].raw.propose(b"")

@@ -58,7 +58,6 @@ def test_every_command_that_differs_is_reported(tmp_path: Path) -> None:
 @pytest.mark.parametrize("text", [GOOD_CHANGES, GOOD_QUORUM], ids=["configuration", "quorum"])
 @pytest.mark.parametrize("replacement", ["#", " ", "\n", "-", ""], ids=["other", "space", "newline", "dash", "gone"])
 def test_a_trace_with_a_changed_character_never_matches(tmp_path: Path, text: str, replacement: str) -> None:
-    """Each character from the trace's first `----` on is replaced in turn, except the last character of the file."""
     path = tmp_path / "a.txt"
     for position in range(text.index("----"), len(text) - 1):
         if text[position] == replacement:

@@ -546,7 +546,9 @@ def heartbeat(term: int = 1) -> Message:
 
 
 def test_equal_messages_from_unrecorded_peers_are_separate_timeline_messages() -> None:
-    """A recording does not show what the peers sent, so each received message counts as a new one."""
+    """A recording of one node has no send events of its peers to match received messages with. The timeline must
+    therefore treat each received message as a new one, even if it equals an earlier one.
+    """
     recorder = Recorder(Timeline(""), lambda _: None)
     events = [recorder.came_from_outside(Kind.RECEIVE, moment, heartbeat(), "", 1) for moment in range(3)]
     assert [event.message for event in events] == [0, 1, 2]

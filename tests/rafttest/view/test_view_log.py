@@ -65,7 +65,9 @@ MOVES = st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.integers(0, 
 
 @given(MOVES)
 def test_shared_logs_match_independent_copies_under_random_operations(moves: list[tuple[int, int, int, bool]]) -> None:
-    """Each log is derived from an earlier one by truncating, appending and compacting. No earlier log may change."""
+    """`SharedLog` objects share entries with the logs that they are derived from. Deriving new logs by random
+    truncation, appending and compaction must still leave every earlier log unchanged.
+    """
     logs = [SharedLog(1)]
     copies: list[tuple[int, list[tuple[int, int]]]] = [(1, [])]
     term = 1

@@ -39,7 +39,9 @@ def test_ending_the_loop_runs_cleanup_despite_task_groups_and_awaits_in_finally_
 
 @pytest.mark.long
 def test_process_killed_in_compiled_code_leaves_no_exception_in_the_thread(monkeypatch):
-    """The receiver of a snapshot awaits in a `finally` block, and an installed pyraft has compiled it."""
+    """A simulated process is killed while it receives a snapshot, in code that awaits in a `finally` block and that is
+    compiled in an installed pyraft. Unwinding that code must not leave `sys.exception()` set for the caller.
+    """
     write_block, killed = Transfers._write_block, []
 
     def kill_once(transfers, connection, partial, *arguments):

@@ -69,8 +69,7 @@ def uncompared_methods():
 
 @pytest.mark.parametrize(("owner", "name"), [one for one in uncompared_methods() if one[1] != "getsockbyname"])
 def test_unsimulated_asyncio_method_is_reported_as_unsupported_with_the_callers_line(owner, name):
-    """`getsockbyname` is left out, because it fails on a real socket too."""
-
+    # `getsockbyname` has no case here, because it fails on a real socket too.
     async def call_method(loop):
         async with connection() as (server, near, _):
             owners = {"loop": loop, "transport": near.transport, "server": server}

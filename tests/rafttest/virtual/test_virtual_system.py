@@ -52,7 +52,9 @@ async def tell_end(heard: list[str], name: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("dies", [False, True])
 def test_unretrieved_future_exception_is_a_failure_only_if_its_process_is_alive(scene: Scene, dies: bool) -> None:
-    """A process can be killed between a future's exception and the callback that would have retrieved it."""
+    """The simulator reports a future whose exception is never retrieved. A simulated process can be killed just before
+    it would have retrieved one, so the futures of a dead process must not be reported.
+    """
     one = Process(1)
     future = one.context.run(scene.loop.create_future)
     future.set_exception(ValueError("nobody asks"))

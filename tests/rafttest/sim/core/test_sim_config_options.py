@@ -78,7 +78,9 @@ def test_each_safety_option_is_disabled_in_some_seed() -> None:
 
 
 def test_every_node_is_configured_to_honor_leases_in_seeds_with_lease_reads() -> None:
-    """In a group with lease reads, a node that reads by quorum must still set `promise_lease`."""
+    """A leader's lease is safe only if the other nodes honor it. So in a simulated group with lease reads, even a node
+    that confirms its own reads by quorum must set `promise_lease`.
+    """
     groups = [options for options in DRAWN if options.lease_reads]
     for options in groups:
         for node in range(1, options.voters + options.spares + 1):
@@ -98,7 +100,9 @@ def test_no_invariant_is_waived_when_all_safety_options_are_on() -> None:
 
 
 def test_violation_due_to_a_disabled_safety_option_is_counted_without_failing_the_run() -> None:
-    """Without `persist_before_vote_request` the first MsgVote leaves before the vote is durable."""
+    """With `persist_before_vote_request` off, a candidate sends MsgVote before its own vote is durable. The simulator
+    expects that violation when the option is off, so it must count it and let the run pass.
+    """
     options = next(o for o in DRAWN if o.is_asynchronous and o.voters >= 3 and not o.lease_reads and not o.scenario)
     result = run(options.seed, options=replace(options, knob_off="persist_before_vote_request"))
     assert result.violation is None

@@ -65,8 +65,9 @@ def test_commit_quorum_check_uses_the_old_configuration_without_a_matching_snaps
 
 
 def test_pending_snapshot_on_a_follower_with_a_longer_log_is_no_commit_quorum_violation() -> None:
-    """Node 1 is isolated with uncommitted entries. Nodes 4 and 5 join, and node 3 is isolated and removed. The
-    resulting snapshot ends in the middle of node 1's log. In node 1's old configuration, nodes 1 and 3 are a quorum.
+    """Node 1 is isolated with uncommitted entries while nodes 4 and 5 join and node 3 is removed. It then receives a
+    snapshot that ends in the middle of its log. Nodes 1 and 3 lack committed entries, but they are a quorum only in
+    node 1's outdated configuration, so the invariant checker must report nothing.
     """
     s = DirectedSchedule(3, spares=2, **plain())
     s.elect(1)
@@ -157,7 +158,10 @@ def test_delayed_timeout_now_causes_no_false_read_liveness_violation(moments: in
 def test_delayed_timeout_now_fails_the_read_check_unless_old_transfers_are_ended_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """This control shows that the delayed MsgTimeoutNow of `LateInvitation` can disturb the liveness check of reads."""
+    """A delayed MsgTimeoutNow can change the leader after fault injection has ended, so the simulator waits for such
+    messages before it checks that reads are answered. With that wait removed the check must fail, which shows that the
+    wait is needed.
+    """
     monkeypatch.setattr(liveness_phase.LivenessPhase, "_end_old_transfers", lambda self: None)
     violation = run(1, options=quiet(), observer=LateInvitation(1120)).violation
     assert violation is not None

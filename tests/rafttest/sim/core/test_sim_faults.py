@@ -245,8 +245,8 @@ def played(options: Options, ticks: int) -> Simulation:
 @pytest.mark.long
 @pytest.mark.parametrize(("is_asynchronous", "ticks"), [(False, 14), (True, 11)])
 def test_no_acknowledged_write_is_lost_whichever_disk_access_fails(is_asynchronous: bool, ticks: int) -> None:
-    """The first run fails node 1's first disk access, the next run its second, and so on until no access is left."""
     seen = dict[str, int]()
+    # Run number N fails node 1's Nth disk access, until no access is left to fail.
     for number in count(1):
         intervals = {"propose": 1, "compact": 4}
         options = quiet(is_asynchronous=is_asynchronous, intervals=intervals, fail_io=(1, number))
@@ -283,7 +283,7 @@ def test_a_disk_that_has_failed_fails_until_the_next_start(access: str) -> None:
 
 @pytest.mark.slow
 def test_node_stops_after_a_failed_storage_read_and_recovers_on_restart() -> None:
-    """After each storage failure, the simulator checks that all later calls of the node raise NodeFailedError."""
+    # After each storage failure, the simulator checks that all later calls of the node raise NodeFailedError.
     result = run(1, options=quiet(ticks=200, intervals={"propose": 1, "compact": 4, "lag": 10, "read_fails": 6}))
     assert result.violation is None
     assert result.counts["nodes whose disk failed at a read"] > 1
@@ -401,7 +401,9 @@ def test_disabling_an_unknown_fault_raises_value_error() -> None:
 
 
 def test_healing_restarts_only_a_node_whose_disk_has_failed() -> None:
-    """`RawNode.status` hides a failed storage read, so a node can be running with a failed disk when the faults end."""
+    """`RawNode.status` swallows storage errors, so a simulated node can keep running after its disk has failed. When
+    fault injection ends, the simulator must restart such a node, and leave healthy nodes running.
+    """
     sim = cluster(quiet())
     node = sim.nodes[2]
     boot, node.disk.has_failed = node.boot, True
@@ -420,7 +422,9 @@ def test_healing_restarts_only_a_node_whose_disk_has_failed() -> None:
     ],
 )
 def test_liveness_check_allows_a_longer_but_bounded_election_if_only_one_node_can_win(timeouts: int, law: str) -> None:
-    """Without pre-vote, the node with the shorter log keeps raising the term before the electable node campaigns."""
+    """Of two voters without pre-vote, only the one with the longer log can win, and the other can delay it by raising
+    the term again and again. The simulator must tolerate such a delay for 30 election timeouts, but not for 300.
+    """
     sim = cluster(quiet(voters=2, pre_vote=False, check_quorum=False))
     workload = Workload(sim)
     leader = next(node for node in sim.up() if node.raw.basic_status().soft_state.role is Role.StateLeader)

@@ -139,7 +139,9 @@ CHANGES = st.builds(
 @pytest.mark.slow
 @given(st.lists(CHANGES, min_size=1, max_size=6))
 def test_oracle_and_core_agree_on_the_result_of_random_conf_changes(changes: list[ConfChangeV2]) -> None:
-    """The simulator's oracle shares no code with the core. Both must also refuse the same conf changes."""
+    """The simulator has its own model of membership changes, the oracle, which shares no code with `RawNode`. For each
+    random conf change, both must produce the same configuration, or both must refuse it.
+    """
     conf = ConfState((1, 2, 3), (4,))
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(conf, 2, 1)))

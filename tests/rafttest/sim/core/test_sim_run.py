@@ -231,8 +231,7 @@ def test_trace_flag_prints_every_event(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_shrinking_keeps_only_the_faults_nodes_and_ticks_that_a_failure_needs() -> None:
-    """The fake simulator fails with S1 only if the run has crashes, a spare node and at least 57 ticks."""
-
+    # A fake simulator that violates S1 only if the run has crashes, a spare node and at least 57 ticks.
     def invariant_of(one: Run) -> str:
         options = one.options()
         return "S1" if "crash" in options.intervals and options.spares and options.ticks >= 57 else "L1"

@@ -171,8 +171,8 @@ BUGS = [
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
 def test_planted_bug_violates_the_expected_invariant(law, plant, first, monkeypatch):
-    """Up to 60 seeds are tried, because changes to the code can shift which seed exposes a planted bug."""
     plant(monkeypatch)
+    # Try up to 60 seeds, because changes to the code can shift which seed exposes a planted bug.
     runs = (ReplicasRun(seed, first.without, first.until) for seed in range(first.seed, first.seed + 60))
     assert any((found := simulate(one).violation) and found.law == law for one in runs)
 
@@ -191,7 +191,7 @@ def test_every_invariant_has_a_planted_bug():
     ],
 )
 def test_regression_seed_reaches_its_coverage_point_without_a_violation(run, point):
-    """Each seed exposes a bug that tests/mutants plants."""
+    # Each of these runs exposes a bug that tests/mutants plants.
     result = simulate(run)
     assert result.violation is None
     assert result.counts[point] > 0

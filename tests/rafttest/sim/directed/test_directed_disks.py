@@ -20,8 +20,8 @@ def hard_state(s: DirectedSchedule, n: int) -> HardState:
 
 
 def test_wiped_follower_reports_log_loss_and_does_not_commit_beyond_its_log() -> None:
-    """Node 3 acknowledges entries up to index 5 and then loses its disk, so the leader's commit index is ahead of its
-    log.
+    """A follower acknowledges entries and then loses its disk, so the leader's heartbeats carry a commit index beyond
+    the end of its log. The follower must report the suspected loss, and must not adopt that commit index.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -44,7 +44,10 @@ def test_wiped_follower_reports_log_loss_and_does_not_commit_beyond_its_log() ->
 
 @pytest.mark.parametrize("backup", [False, True], ids=["emptied", "an old backup"])
 def test_wiped_follower_causes_no_endless_append_loop_with_a_leader_that_retries_at_once(backup: bool) -> None:
-    """Without `retry_lost_acks_at_heartbeat`, a leader retries a rejected append at once, as etcd raft does."""
+    """With `retry_lost_acks_at_heartbeat` off, a leader retries a rejected append at once, as etcd raft does. A
+    follower that has lost acknowledged entries can accept none of these retries, yet the two must not exchange messages
+    forever.
+    """
     s = DirectedSchedule(3, retry_lost_acks_at_heartbeat=False)
     s.elect(1)
     old = s.backup(3)
@@ -64,8 +67,9 @@ def test_wiped_follower_causes_no_endless_append_loop_with_a_leader_that_retries
 
 
 def test_follower_restored_from_a_backup_reports_log_loss_and_commits_no_stale_entry() -> None:
-    """Node 1's backup holds an entry that was later replaced. Committing to the end of that log would
-    revive the entry.
+    """A follower is restored from a backup whose last entry a later leader has replaced. When a heartbeat carries a
+    commit index beyond its log, the follower must not commit to the end of its log, since that would commit the
+    replaced entry.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -90,8 +94,8 @@ def test_follower_restored_from_a_backup_reports_log_loss_and_commits_no_stale_e
 
 
 def test_restored_backup_with_a_stale_log_of_equal_length_violates_commit_safety() -> None:
-    """The leader believes that node 1 has entry 4, and the backup has another entry at that index. Raft cannot detect
-    this, which is why a node ID must never be reused with another log.
+    """A follower acknowledges entry 4, and is then restored from a backup that has a different entry 4, which it goes
+    on to commit. Raft cannot detect this, which is why a node ID must never be reused with another log.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -110,7 +114,9 @@ def test_restored_backup_with_a_stale_log_of_equal_length_violates_commit_safety
 
 
 def test_misdelivered_heartbeat_does_not_advance_the_commit_index_of_a_lagging_follower() -> None:
-    """A heartbeat for the up-to-date node 2 reaches the lagging node 3, first unchanged and then readdressed."""
+    """A heartbeat meant for an up-to-date follower reaches a lagging one, whose log ends before the heartbeat's commit
+    index. The lagging follower must not advance its commit index, even if the heartbeat is readdressed to it.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.cut(to=3)
@@ -134,8 +140,8 @@ def test_misdelivered_heartbeat_does_not_advance_the_commit_index_of_a_lagging_f
 
 @pytest.mark.parametrize("kept", [True, False], ids=["written", "not-written"])
 def test_node_votes_again_in_a_term_after_a_restart_only_if_its_first_vote_was_not_saved(kept: bool) -> None:
-    """Node 2 votes for node 1, and all nodes restart before the response is sent. Node 3 then campaigns in the same
-    term.
+    """Node 2 votes for node 1, and all nodes restart before that vote is sent. Node 3 then campaigns in the same term,
+    and must win only if node 2's first vote had not reached the disk.
     """
     s = DirectedSchedule(3, pre_vote=False)
     s.campaign(1)
@@ -153,8 +159,8 @@ def test_node_votes_again_in_a_term_after_a_restart_only_if_its_first_vote_was_n
 
 
 def test_a_vote_that_was_sent_survives_a_full_restart() -> None:
-    """Node 2's vote for node 1 is still in flight when node 2 restarts and node 3 asks for its vote in
-    the same term.
+    """Node 2 votes for node 1, and restarts while that vote is in flight. It must then refuse node 3 a vote in the same
+    term, or both candidates would win.
     """
     s = DirectedSchedule(3, pre_vote=False)
     s.campaign(1)
@@ -176,7 +182,9 @@ def test_a_vote_that_was_sent_survives_a_full_restart() -> None:
 @BOTH_WAYS
 @pytest.mark.parametrize("keep", [0, 1])
 def test_crash_keeps_both_term_and_vote_or_neither(keep: int, asynchronous: bool) -> None:
-    """Term and vote are stored in one record, so a crash cannot keep the term and allow a second vote in it."""
+    """A node crashes while it saves a new term and its vote in that term. Both are stored in one disk record, so the
+    node cannot restart with the term but without the vote, and vote a second time.
+    """
     s = DirectedSchedule(3, pre_vote=False, async_storage_writes=asynchronous)
     s.campaign(1)
     s.handle(1)
@@ -221,7 +229,9 @@ def test_single_node_commits_an_entry_only_after_persisting_it(persisted: bool, 
 @BOTH_WAYS
 @pytest.mark.parametrize("keep", [0, 1, 2, 9])
 def test_applied_entry_survives_a_power_cut_of_all_nodes_with_unsynced_writes(keep: int, asynchronous: bool) -> None:
-    """All nodes crash at once, each at another stage of a write, and lose different tails of their logs."""
+    """Five nodes crash at once, at different stages of writing new entries, and lose different tails of their logs.
+    After they restart, all must apply the same entries, including one that was applied before the crash.
+    """
     s = DirectedSchedule(5, async_storage_writes=asynchronous)
     s.elect(1)
     s.propose(1, b"applied")
@@ -246,8 +256,9 @@ def test_applied_entry_survives_a_power_cut_of_all_nodes_with_unsynced_writes(ke
 
 @ON_OFF
 def test_restarted_single_voter_answers_a_read_only_after_committing_in_its_term(on: bool) -> None:
-    """Node 1 applies a write and crashes before its commit index is durable. With `single_voter_reads_need_commit` off,
-    as in etcd raft, the re-elected node answers a read that misses the write.
+    """A sole voter applies a write and crashes before its commit index is durable. Once re-elected, it must commit in
+    its new term before it answers a read. With `single_voter_reads_need_commit` off, as in etcd raft, the read misses
+    the write.
     """
     s = DirectedSchedule(1, single_voter_reads_need_commit=on)
     s.elect(1)

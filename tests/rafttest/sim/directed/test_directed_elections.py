@@ -26,7 +26,9 @@ from rafttest.sim.directed.schedule import DirectedSchedule
 
 @pytest.mark.parametrize("copies", [1, 4])
 def test_duplicated_vote_response_counts_once(copies: int) -> None:
-    """Node 1 has only its own vote and that of node 2, out of five."""
+    """A candidate among five voters has its own vote and one other. If it counted duplicates of that other vote, it
+    would win without a majority.
+    """
     s = DirectedSchedule(5, **plain())
     s.campaign(1)
     s.handle(1)
@@ -51,8 +53,8 @@ def test_duplicated_vote_response_counts_once(copies: int) -> None:
 def test_message_with_a_near_maximum_term_does_not_raise_the_receivers_term(
     kind: MessageType, refused: bool, pre_vote: bool
 ) -> None:
-    """If the leader or a follower adopted the huge term, it would spread to all nodes and leave no terms
-    for elections.
+    """A leader and a follower each receive a message whose term is close to the largest possible. If either adopted
+    that term, it would spread to all nodes and leave no terms for later elections.
     """
     s = DirectedSchedule(3, pre_vote=pre_vote)
     s.elect(1)
@@ -116,9 +118,9 @@ def test_restarted_candidate_stays_follower_when_a_vote_from_before_its_crash_ar
 def test_persist_before_vote_request_prevents_election_with_a_log_lost_in_a_crash(
     hold: bool, forgives: list[str], law: str
 ) -> None:
-    """With asynchronous writes, etcd raft sends MsgVote before term and vote are durable. Node 1 requests a vote while
-    it is writing a committed entry, crashes, and campaigns in the same term without the entry. The response to the
-    first request would elect it.
+    """With asynchronous writes, etcd raft sends MsgVote before term and vote are durable. A node can then request votes
+    while it is still writing a committed entry, lose the entry in a crash, and campaign again in the same term. A vote
+    for its first request would elect it without the entry, which `persist_before_vote_request` prevents.
     """
     own: dict[int, Knobs] = {1: {"persist_before_vote_request": hold}}
     s = DirectedSchedule(3, forgives=forgives, own=own, **plain(async_storage_writes=True))
@@ -165,8 +167,8 @@ def test_persist_before_vote_request_prevents_election_with_a_log_lost_in_a_cras
 
 @ON_OFF
 def test_one_cut_link_does_not_depose_the_leader_with_pre_vote_and_check_quorum(on: bool) -> None:
-    """The link between leader 1 and node 2 is cut, and node 3 reaches both. Without pre-vote and check-quorum, node 2
-    keeps raising the term.
+    """The link between leader 1 and node 2 is cut, while node 3 reaches both. With pre-vote and check-quorum, node 1
+    must stay leader. Without them, node 2 disrupts it by raising the term.
     """
     s = DirectedSchedule(3, pre_vote=on, check_quorum=on)
     s.elect(1)
@@ -214,8 +216,9 @@ def test_isolated_old_leader_commits_nothing_and_answers_no_read() -> None:
 
 
 def test_cluster_converges_after_an_isolated_candidate_rejoins_with_a_higher_term() -> None:
-    """The other nodes ignore node 3's vote requests while they have a leader, and node 3 ignores the leader's older
-    term. Only node 3's MsgAppResp tells the leader of the higher term.
+    """An isolated node raises its term and then rejoins. Its peers ignore its vote requests while they have a leader,
+    and it ignores that leader's older term. To end this stalemate, it must tell the leader of its higher term in a
+    MsgAppResp.
     """
     s = DirectedSchedule(3, pre_vote=False)
     s.elect(1)
@@ -226,8 +229,8 @@ def test_cluster_converges_after_an_isolated_candidate_rejoins_with_a_higher_ter
 
 
 def test_a_pre_vote_of_a_lower_term_is_answered() -> None:
-    """Node 3 has a high term and a short log, and node 2 has a lower term and the longer log. Only the rejection of its
-    pre-vote tells node 2 which term to campaign for.
+    """Two nodes are left running: node 3 has the higher term, but only node 2 has a log that can win. Node 3 must
+    reject node 2's pre-vote instead of ignoring it, because only the rejection tells node 2 which term to campaign for.
     """
     s = DirectedSchedule(3, own={3: {"pre_vote": False}})
     s.elect(1)
@@ -245,7 +248,9 @@ def test_a_pre_vote_of_a_lower_term_is_answered() -> None:
 
 
 def test_pre_candidate_grants_votes_despite_recent_contact_with_the_leader() -> None:
-    """Leader 1 crashes, and node 2's pre-vote requests are lost. Node 3 then campaigns and needs node 2's vote."""
+    """The leader of three nodes crashes, and node 2 becomes a pre-candidate whose requests are lost. Node 3 then
+    campaigns and needs node 2's vote, which node 2 must grant although it has recently heard from the old leader.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.pass_time(1)
@@ -261,7 +266,9 @@ def test_pre_candidate_grants_votes_despite_recent_contact_with_the_leader() -> 
 
 
 def test_learner_that_missed_its_own_promotion_still_votes() -> None:
-    """Node 3 is promoted while it is isolated. After leader 1 crashes, node 2 needs node 3's vote."""
+    """An isolated learner does not hear that it was promoted to be the third voter. When the leader crashes, no quorum
+    is left without it, so it must vote although it still believes that it is a learner.
+    """
     s = DirectedSchedule(2, learners=1)
     s.elect(1)
     s.isolate(3)
@@ -279,8 +286,8 @@ def test_learner_that_missed_its_own_promotion_still_votes() -> None:
 
 @BOTH_WAYS
 def test_node_does_not_campaign_while_a_received_snapshot_is_unwritten(asynchronous: bool) -> None:
-    """Node 3 has the committed entries only in an unwritten snapshot, so it would lose them if it won
-    and then crashed.
+    """A follower has some committed entries only in a received snapshot that is not yet on disk. It must not campaign,
+    because it would lose those entries if it won and then crashed.
     """
     s = DirectedSchedule(3, async_storage_writes=asynchronous)
     s.elect(1)

@@ -43,8 +43,8 @@ def write_only(s: DirectedSchedule, *nodes: int) -> None:
 @BOTH_WAYS
 @pytest.mark.parametrize("steps", range(12))
 def test_joint_change_is_completed_or_dropped_wherever_the_leader_crashes(steps: int, asynchronous: bool) -> None:
-    """Node 4 replaces leader 1 through a joint configuration with auto-leave. The leader crashes after
-    `steps` steps.
+    """Node 4 is replacing leader 1 through a joint configuration with auto-leave, and each case crashes the leader at a
+    different point. The group must end up in the old or the new configuration, and never stay in the joint one.
     """
     s = DirectedSchedule(3, spares=1, async_storage_writes=asynchronous)
     s.elect(1)
@@ -66,8 +66,9 @@ def test_joint_change_is_completed_or_dropped_wherever_the_leader_crashes(steps:
 
 
 def test_new_leader_auto_leaves_a_joint_configuration_that_it_applied_as_follower() -> None:
-    """Leader 1 crashes before it proposes to leave the joint configuration. Node 2 has applied the change before its
-    election, so applying that entry cannot trigger the auto-leave.
+    """A leader normally proposes to leave a joint configuration when it applies the entry that began it. Here the
+    leader crashes first, and its successor has already applied that entry as a follower. The successor must still leave
+    the joint configuration.
     """
     s = DirectedSchedule(3, spares=1)
     s.elect(1)
@@ -86,7 +87,9 @@ def test_new_leader_auto_leaves_a_joint_configuration_that_it_applied_as_followe
 
 
 def test_a_joint_configuration_is_left_once() -> None:
-    """While the auto-leave entry is pending, the leader applies other entries and gets a manual request to leave."""
+    """A leader has automatically proposed to leave a joint configuration. Before that entry commits, the leader applies
+    other entries and gets a manual request to leave. Neither may append a second entry that leaves.
+    """
     s = DirectedSchedule(3, spares=1)
     s.elect(1)
     s.change(1, "v4 r3")
@@ -112,8 +115,8 @@ def test_a_joint_configuration_is_left_once() -> None:
 
 
 def test_sole_voter_can_be_reelected_during_its_own_demotion_and_complete_it() -> None:
-    """Node 1 steps down in the joint configuration. When it campaigns, its own vote must count for the
-    outgoing voters.
+    """A sole voter is swapping roles with a learner, and loses its leadership in the joint configuration. It is the
+    only outgoing voter, so it can be re-elected only if its own vote still counts for the outgoing majority.
     """
     s = DirectedSchedule(1, learners=1)
     s.elect(1)
@@ -158,8 +161,9 @@ TRANSFERS_IN_VAIN: dict[str, Callable[[DirectedSchedule], object]] = {
 def test_idle_leader_retries_auto_leave_after_a_failed_leadership_transfer(
     end: str, on: bool, asynchronous: bool
 ) -> None:
-    """Leader 1 applies the joint change during a transfer whose MsgTimeoutNow is lost, so it cannot propose to leave.
-    No later write triggers another attempt.
+    """A leader enters a joint configuration during a leadership transfer, which blocks its automatic proposal to leave.
+    The transfer fails, and no write follows that would trigger another attempt. With `retry_auto_leave` on, the leader
+    must retry by itself.
     """
     s = DirectedSchedule(3, async_storage_writes=asynchronous, retry_auto_leave=on)
     s.elect(1)
@@ -195,8 +199,9 @@ def test_idle_leader_retries_auto_leave_after_a_failed_leadership_transfer(
 def test_invalid_conf_change_committed_by_a_non_validating_leader_has_no_effect(
     impossible: AnyConfChange, asynchronous: bool
 ) -> None:
-    """Leader 1 does not validate conf changes. Every node applies the invalid change without effect, and again after a
-    restart. A validating leader refuses the same change, even if a follower forwards it.
+    """A leader with validation disabled commits an invalid conf change. It must have no effect on any node, even when
+    it is applied again after a restart. A validating leader must refuse the same change, even if a follower forwards
+    it.
     """
     s = DirectedSchedule(
         3, spares=1, async_storage_writes=asynchronous, own={1: {"disable_conf_change_validation": True}}
@@ -235,7 +240,8 @@ def test_invalid_conf_change_committed_by_a_non_validating_leader_has_no_effect(
 @pytest.mark.parametrize("old_form", [False, True], ids=["v2", "v1"])
 def test_node_with_unapplied_conf_changes_refuses_to_campaign_even_on_timeout_now(old_form: bool) -> None:
     """Nodes 2 and 3 have committed but not applied the additions of nodes 4 and 5. They are a majority of the old
-    configuration, while nodes 1, 4 and 5 are a majority of the new one.
+    configuration, while nodes 1, 4 and 5 are a majority of the new one. If node 2 campaigned, two disjoint majorities
+    could each have a leader.
     """
     s = DirectedSchedule(3, spares=2, async_storage_writes=True)
     s.elect(1)
@@ -266,8 +272,8 @@ def test_node_with_unapplied_conf_changes_refuses_to_campaign_even_on_timeout_no
 
 
 def test_new_leader_refuses_a_conf_change_while_an_inherited_one_is_unapplied() -> None:
-    """Node 2 is elected with a conf change in its log that may be committed. A second change on top of it could produce
-    majorities that do not overlap.
+    """A new leader's log holds a conf change from its predecessor, which may be committed. It must refuse a second
+    change until the first is applied, because the two together could produce majorities that do not overlap.
     """
     s = DirectedSchedule(3, spares=2)
     s.elect(1)
@@ -288,7 +294,9 @@ def test_new_leader_refuses_a_conf_change_while_an_inherited_one_is_unapplied() 
 
 
 def test_checker_detects_a_snapshot_with_the_configuration_of_a_later_index() -> None:
-    """The application wrongly lists node 2 as a learner in a snapshot from before its demotion."""
+    """A snapshot must hold the configuration as of its own index. This test makes one that lists node 2 as a learner at
+    an index before node 2 was demoted, and the simulator's invariant checker must report it.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(3)
@@ -305,8 +313,9 @@ def test_checker_detects_a_snapshot_with_the_configuration_of_a_later_index() ->
 
 
 def test_apply_conf_change_returns_the_entrys_configuration_despite_a_pending_snapshot() -> None:
-    """Node 3 has two unapplied conf changes when a snapshot with a third arrives. It makes its own snapshot from the
-    result of `apply_conf_change`, and restarts from that snapshot.
+    """A follower has two unapplied conf changes when it receives a snapshot that includes a third. `apply_conf_change`
+    must still return the configuration as of each entry, because the application stores that result in its own
+    snapshots and may restart from one.
     """
     s = DirectedSchedule(3, spares=2, async_storage_writes=True)
     s.elect(1)
@@ -371,8 +380,8 @@ def test_leader_that_removed_itself_drops_proposals_and_can_be_replaced(steps_do
 
 @pytest.mark.parametrize("steps_down", [True, False], ids=["steps-down", "leads-on"])
 def test_write_that_finishes_after_the_leaders_removal_is_still_marked_stable(steps_down: bool) -> None:
-    """The write finishes when node 1 is no longer a member. Its acknowledgement no longer counts for a quorum, but the
-    storage response must still release the unstable entries.
+    """A leader applies its own removal while an asynchronous log write is in progress. When that write finishes, it no
+    longer counts towards a quorum, but the node must still mark the written entries as stable.
     """
     s = DirectedSchedule(2, async_storage_writes=True, step_down_on_removal=steps_down)
     s.elect(1)
@@ -404,8 +413,8 @@ def test_write_that_finishes_after_the_leaders_removal_is_still_marked_stable(st
 
 @pytest.mark.parametrize("when", ["before it hears", "as candidate", "as leader"])
 def test_cluster_has_one_leader_after_the_transfer_target_crashes(when: str) -> None:
-    """A transfer blocks proposals for at most one election timeout. Then the old leader continues, or an election
-    follows.
+    """A leadership transfer whose target crashes may block proposals for at most one election timeout. After that,
+    either the old leader continues or another leader is elected.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -453,7 +462,9 @@ def test_transfer_is_aborted_when_its_target_is_demoted_or_removed(steps: str) -
 
 
 def test_removed_node_no_longer_counts_towards_the_quorum_size() -> None:
-    """Two of four nodes cannot commit. After the isolated node 4 is removed, the same two nodes can."""
+    """Two connected nodes out of four voters are no majority, so they cannot commit. Once one of the other voters is
+    removed, the same two are a majority of three and must be able to commit.
+    """
     s = DirectedSchedule(4)
     s.elect(1)
     s.isolate(3)

@@ -58,8 +58,9 @@ def read_stale_or_not(s: DirectedSchedule, old: int, new: int, on: bool) -> None
 
 @ON_OFF
 def test_restarted_follower_does_not_vote_during_the_lease_that_it_granted(on: bool) -> None:
-    """Follower `far` is cut off from the leader and campaigns, and follower `near` restarts. With
-    `lease_survives_restart` off, as in etcd raft, `near` votes while the leader still trusts its lease.
+    """A follower restarts during the leader's lease, and is then asked for its vote. It must not vote, because the
+    leader still serves lease reads. With `lease_survives_restart` off, as in etcd raft, it votes and a stale read
+    follows.
     """
     s, old, near, far = with_leases({"lease_survives_restart": on})
     s.part(old, far)
@@ -83,7 +84,9 @@ def test_restarted_follower_does_not_vote_during_the_lease_that_it_granted(on: b
 
 @ON_OFF
 def test_leader_serves_no_stale_lease_read_after_an_aborted_transfer(on: bool) -> None:
-    """The leader aborts a transfer, but its MsgTimeoutNow arrives late. The resulting election ignores leases."""
+    """A leader aborts a leadership transfer, but its MsgTimeoutNow still arrives and starts an election in which voters
+    ignore leases. The old leader must therefore stop trusting its lease, or it would serve stale reads.
+    """
     s, old, target, _ = with_leases({"lease_ends_with_transfer": on})
     s.transfer(old, target)
     s.handle(old)
@@ -101,8 +104,8 @@ def test_leader_serves_no_stale_lease_read_after_an_aborted_transfer(on: bool) -
 
 @ON_OFF
 def test_a_lease_ends_before_others_may_elect(on: bool) -> None:
-    """Check-quorum can take two election timeouts to depose an isolated leader, but the followers may
-    vote after one.
+    """Check-quorum can take two election timeouts to depose an isolated leader, but its followers may elect another
+    after one. The leader's lease must therefore expire before it steps down, or it would serve stale reads.
     """
     s, old, new, _ = with_leases({"bounded_lease": on})
     s.pass_time(8)  # a round of check-quorum has just ended
@@ -147,8 +150,9 @@ def promised_and_then_of_a_later_term(s: DirectedSchedule, old: int, near: int, 
 
 @ON_OFF
 def test_follower_does_not_vote_during_a_lease_even_after_learning_a_higher_term(on: bool) -> None:
-    """Follower `near` learns of a higher term from the rejection of an old pre-vote. With `lease_outlives_term` off, as
-    in etcd raft, it then grants a vote while the leader still serves lease reads.
+    """During the leader's lease, a follower learns of a higher term from the rejection of an old pre-vote. It must
+    still withhold its vote, because the leader still serves lease reads. With `lease_outlives_term` off, as in etcd
+    raft, it votes and a stale read follows.
     """
     s, old, near, far = with_leases({"pre_vote": True, "lease_outlives_term": on})
     promised_and_then_of_a_later_term(s, old, near, far)
@@ -168,7 +172,9 @@ def test_follower_does_not_vote_during_a_lease_even_after_learning_a_higher_term
 @ON_OFF
 @pytest.mark.parametrize("later", [False, True], ids=["same-term", "later-term"])
 def test_follower_refuses_to_campaign_during_the_lease_that_it_granted(on: bool, later: bool) -> None:
-    """A follower that campaigned would break its promise to elect no other leader during the lease."""
+    """A follower that grants its leader a lease promises to elect no other leader until the lease ends. Campaigning
+    would break that promise, so `campaign()` must be refused until then.
+    """
     s, old, near, far = with_leases({"pre_vote": later, "lease_outlives_term": on})
     if later:
         promised_and_then_of_a_later_term(s, old, near, far)
@@ -187,8 +193,8 @@ def test_follower_refuses_to_campaign_during_the_lease_that_it_granted(on: bool,
 
 
 def test_new_leader_answers_a_read_only_after_committing_in_its_term() -> None:
-    """Node 2 is elected with an entry that the old leader has applied, but does not know that the entry
-    is committed.
+    """A new leader holds an entry that its predecessor has applied, but does not know that the entry is committed. A
+    read at its current commit index would miss that entry, so reads must wait for a commit in the new term.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -214,8 +220,8 @@ def test_new_leader_answers_a_read_only_after_committing_in_its_term() -> None:
 
 @pytest.mark.parametrize("back", [False, True], ids=["deposed", "leads-again"])
 def test_heartbeat_responses_from_before_a_leader_change_confirm_no_read(back: bool) -> None:
-    """Leader 1 starts a read and is paused while node 2 takes over. The old heartbeat responses arrive when node 1 is a
-    follower, or when it leads again and has a new read pending.
+    """Leader 1 sends heartbeats to confirm a read, and node 2 takes over before the responses arrive. These late
+    responses must confirm no read, whether node 1 is by then a follower or leads again with a new read pending.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -246,8 +252,9 @@ def test_heartbeat_responses_from_before_a_leader_change_confirm_no_read(back: b
 
 
 def test_a_read_in_a_joint_configuration_is_confirmed_by_both_halves() -> None:
-    """Voters 1, 4 and 5 are replacing 1, 2 and 3. Nodes 2 and 3 do not know that the change is committed, elect node 2,
-    and commit. Leader 1 is cut off from them, but nodes 4 and 5 still answer its heartbeats.
+    """Voters 1, 4 and 5 are replacing 1, 2 and 3. Nodes 2 and 3 are cut off from leader 1 before they learn that the
+    change is committed, so they elect node 2 and commit more. If node 1 confirmed a read with the incoming voters
+    alone, the read would be stale.
     """
     s = DirectedSchedule(3, spares=2)
     s.elect(1)
@@ -277,8 +284,8 @@ def test_a_read_in_a_joint_configuration_is_confirmed_by_both_halves() -> None:
 
 
 def test_duplicated_read_index_request_is_answered_once() -> None:
-    """Node 2 forwards a read to leader 1 and gets its answer. A duplicate reaches node 1 after node 2 has become
-    leader, and is forwarded back to node 2.
+    """Node 2 forwards a read to leader 1 and gets its answer. After node 2 has become leader, a duplicate of the
+    request reaches node 1, which forwards it back. Node 2 must drop it instead of answering the read twice.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -307,7 +314,9 @@ def test_duplicated_read_index_request_is_answered_once() -> None:
 def test_pending_read_is_answered_when_the_leader_becomes_the_only_voter(
     asks: int, on: bool, asynchronous: bool
 ) -> None:
-    """After node 2 is removed, no follower is left whose heartbeat response could confirm the pending read."""
+    """A read is waiting for a heartbeat response when the leader's only follower is removed. No follower is left to
+    confirm the read, so the leader, now a quorum by itself, must answer it.
+    """
     s = DirectedSchedule(2, async_storage_writes=asynchronous, recheck_reads=on)
     s.elect(1)
     s.hold(MSG_HEARTBEAT)
@@ -334,8 +343,9 @@ def test_pending_read_is_answered_when_the_leader_becomes_the_only_voter(
 
 @ON_OFF
 def test_pending_read_is_answered_when_a_removal_makes_its_acknowledgements_a_quorum(on: bool) -> None:
-    """Only node 3 has confirmed the first read when nodes 4 and 5 are removed. The second read, which no follower has
-    confirmed, must keep waiting.
+    """A leader of five voters has two pending reads: one follower has confirmed the first, and none the second. When
+    the group shrinks to three voters, the first read has a quorum and must be answered, while the second must keep
+    waiting.
     """
     s = DirectedSchedule(5, recheck_reads=on)
     s.elect(1)
@@ -367,8 +377,9 @@ def test_pending_read_is_answered_when_a_removal_makes_its_acknowledgements_a_qu
 
 @BOTH_WAYS
 def test_deposed_leader_does_not_answer_a_pending_read_after_committing_a_removal(asynchronous: bool) -> None:
-    """Nodes 2 and 3 acknowledge the removal of node 4, and then node 2 is elected and writes. The acknowledgements
-    reach the old leader late. It commits the removal, but no other voter has confirmed its read.
+    """An isolated leader has been replaced without knowing it, and has a read pending. Delayed acknowledgements then
+    let it commit the removal of a node. It must still not answer the read, which no other voter has confirmed and which
+    would miss the new leader's write.
     """
     s = DirectedSchedule(4, async_storage_writes=asynchronous, check_quorum=False)
     s.elect(1)

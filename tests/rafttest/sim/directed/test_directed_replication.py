@@ -36,8 +36,8 @@ def fail(s: DirectedSchedule, n: int) -> None:
 
 @BOTH_WAYS
 def test_leader_does_not_commit_an_older_terms_entry_by_counting_replicas(asynchronous: bool) -> None:
-    """This is Figure 8 of the Raft paper. An entry of term 2 is on four of five nodes under a leader of term 4. Node 5,
-    whose log ends in term 3, can still be elected and replace the entry.
+    """As in Figure 8 of the Raft paper, an entry of term 2 is on four of five nodes under a leader of term 4. The
+    leader must not commit it, because node 5, whose log ends in term 3, can still be elected and replace it.
     """
     s = DirectedSchedule(
         5, **plain(async_storage_writes=asynchronous, max_size_per_msg=0, max_committed_size_per_ready=100)
@@ -71,8 +71,9 @@ def test_leader_does_not_commit_an_older_terms_entry_by_counting_replicas(asynch
 
 
 def test_empty_append_does_not_commit_a_followers_divergent_tail() -> None:
-    """Node 3 has stale entries after the index of an empty append, and the leader has committed others there. A pyraft
-    leader sends empty appends only to followers that it believes up to date, but other implementations may differ.
+    """A follower gets an empty append that matches its log just before some stale entries, with a commit index that
+    covers them. It must not commit those entries. A pyraft leader sends empty appends only to followers that it
+    believes up to date, but other implementations may differ.
     """
     s = DirectedSchedule(3, **plain())
     s.elect(3)
@@ -95,8 +96,8 @@ def test_empty_append_does_not_commit_a_followers_divergent_tail() -> None:
 
 
 def test_append_response_from_an_earlier_term_does_not_advance_the_match_index() -> None:
-    """Node 2 acknowledges two entries of leader 1, and a later leader replaces them. The acknowledgement arrives when
-    node 1 leads again.
+    """Node 2 acknowledges two entries of leader 1, and a later leader overwrites them on node 2. The acknowledgement
+    arrives when node 1 leads again, and must be ignored because node 2 no longer has those entries.
     """
     s = DirectedSchedule(5, **plain())
     s.elect(1)
@@ -165,8 +166,9 @@ def test_snapshot_discards_a_followers_longer_conflicting_log(written: bool, asy
 
 
 def test_stale_storage_response_does_not_mark_a_replaced_and_restored_entry_stable() -> None:
-    """Node 3 receives entry "a", then another entry at that index, then "a" again. Only then does its storage confirm
-    the first write. The disk holds the other entry, so "a" must not be applied yet.
+    """A follower with asynchronous writes receives entry "a", then another entry at the same index, then "a" again.
+    Only then does its storage confirm the first write of "a". The disk holds the other entry by now, so "a" must not be
+    applied yet.
     """
     s = DirectedSchedule(5, **plain(async_storage_writes=True))
     s.elect(1)
@@ -216,7 +218,9 @@ def test_replication_resumes_after_report_unreachable_with_a_full_inflight_byte_
 
 
 def test_a_snapshot_that_did_not_arrive_is_sent_again() -> None:
-    """After a failed snapshot, the leader must send a snapshot again, and not the entries that follow the lost one."""
+    """A snapshot is lost on its way to a follower, and is reported as failed. The leader must send a snapshot again,
+    instead of the entries that come after the lost snapshot.
+    """
     s = DirectedSchedule(3)
     s.elect(1)
     s.isolate(3)
@@ -292,8 +296,9 @@ def handed_out(s: DirectedSchedule, n: int) -> list[int]:
 
 
 def test_snapshot_that_covers_entries_being_applied_frees_their_apply_quota() -> None:
-    """Node 3 is still applying an entry that fills `max_committed_size_per_ready` when a snapshot covers the entry. The
-    snapshot frees those bytes, and the late apply response must not free them again.
+    """`max_committed_size_per_ready` limits the bytes that a node may be applying at once. A follower is applying an
+    entry that uses up this quota when it receives a snapshot that covers the entry. The snapshot must free the quota,
+    and the entry's late apply response must not free it again.
     """
     s = DirectedSchedule(3, async_storage_writes=True, max_committed_size_per_ready=40)
     s.elect(1)

@@ -147,12 +147,12 @@ def test_impossible_step_raises_schedule_error() -> None:
 
 @pytest.mark.parametrize(("keep", "entries"), [(0, 0), (1, 0), (2, 1), (3, 2), (9, 2)])
 def test_crash_keeps_the_requested_number_of_unsynced_records(keep: int, entries: int) -> None:
-    """The first unsynced record is an earlier commit index, so keeping one record keeps no new entry."""
     s = DirectedSchedule(1)
     s.elect(1)
     before = s.status(1).last_index
     s.propose(1, b"a", b"b")
     s.ready(1)
+    # The first unsynced record is an earlier commit index, so keeping one record keeps no new entry.
     s.crash(1, keep=keep)
     s.restart(1)
     assert s.status(1).last_index == before + entries

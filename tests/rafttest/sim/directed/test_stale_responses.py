@@ -52,7 +52,9 @@ def test_pre_vote_granted_before_a_restart_starts_no_campaign(asynchronous: bool
 
 @BOTH_WAYS
 def test_pre_vote_granted_before_a_restart_does_not_count_as_a_real_vote(asynchronous: bool) -> None:
-    """The restarted node repeats its pre-vote request, so the old response makes it a candidate, but not the leader."""
+    """A node requests pre-votes, restarts, and requests them again. A delayed grant of its first request also fits the
+    second, so it makes the node a candidate, but it must not make it the leader.
+    """
     s, late = granted_late(asynchronous)
     s.isolate(1)
     s.campaign(1)
@@ -67,7 +69,7 @@ def test_pre_vote_granted_before_a_restart_does_not_count_as_a_real_vote(asynchr
 
 def test_reelected_leader_ignores_an_append_response_from_before_its_crash() -> None:
     """Leader 1 sends an entry that it is still writing, node 2 acknowledges it, and node 1 loses it in a crash. Once
-    re-elected, node 1 has another entry at that index, which node 2 lacks.
+    re-elected, node 1 has a different entry at that index, so it must not count node 2's delayed acknowledgement.
     """
     s = DirectedSchedule(3, **plain(async_storage_writes=True))
     s.elect(1)
@@ -91,8 +93,9 @@ def test_reelected_leader_ignores_an_append_response_from_before_its_crash() -> 
 
 @BOTH_WAYS
 def test_heartbeat_response_from_an_earlier_term_does_not_confirm_a_new_read(asynchronous: bool) -> None:
-    """Leader 1 restarts before node 2's confirmation of a read arrives. Once re-elected, it gives its next read the
-    same number. Meanwhile node 3 leads a later term, and commits a write that this read must not miss.
+    """A leader numbers its reads, and reuses the numbers after a restart. A heartbeat response from before the restart
+    can thus carry the number of a new read. It must not confirm that read, which would miss a write that a newer leader
+    has committed.
     """
     s = DirectedSchedule(3, **plain(async_storage_writes=asynchronous))
     s.elect(1)
@@ -155,8 +158,9 @@ def test_duplicate_read_index_response_is_ignored(asynchronous: bool) -> None:
 
 
 def test_reusing_a_read_context_after_a_restart_can_give_a_stale_read() -> None:
-    """Only the context matches a read response to its request. `RawNode.read_index` therefore requires contexts to be
-    unique across restarts.
+    """A ReadIndex response is matched to its request only by the caller's context bytes. If a restarted node reuses a
+    context, a delayed response gives it a stale index. `RawNode.read_index` therefore requires contexts to be unique
+    across restarts.
     """
     s, late = asked_late(asynchronous=False)
     s.crash(2)

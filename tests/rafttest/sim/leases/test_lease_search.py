@@ -55,7 +55,6 @@ C2 = [
 def test_lease_check_detects_a_follower_that_forgets_its_lease_on_a_term_change(
     monkeypatch: pytest.MonkeyPatch, forgets: bool
 ) -> None:
-    """The test replays a schedule in which the planted bug lets a follower vote just after it has granted a lease."""
     if forgets:
         if COMPILED:
             pytest.skip("compiled code cannot be patched")
@@ -67,6 +66,7 @@ def test_lease_check_detects_a_follower_that_forgets_its_lease_on_a_term_change(
 
         monkeypatch.setattr(transitions, "reset", reset_all)
     state = start("rivals", SETTING, NONE)
+    # In this schedule, `reset_all` lets a follower vote just after it has granted a lease.
     for kind, node, type, sender in C2:
         state = settle_in(state, kind, node, type=type, sender=sender)
         assert broken(state) == ""
@@ -79,8 +79,8 @@ def test_lease_check_detects_a_follower_that_forgets_its_lease_on_a_term_change(
 
 @pytest.mark.long
 def test_search_finds_a_follower_that_campaigns_during_the_lease_that_it_granted() -> None:
-    """With `lease_outlives_term` off, `campaign()` proceeds although the node has just granted a lease
-    to the leader.
+    """With `lease_outlives_term` off, a follower can campaign just after it has granted its leader a lease. The state
+    space search must find a sequence of events in which that breaks the lease.
     """
     setting = setting_of("defaults", 3, 4, lease_outlives_term=False)
     begun = start("quiet", setting, BUDGETS["two campaigns"])
@@ -125,9 +125,9 @@ def test_every_start_state_has_a_leader_and_no_lease_violation(name: str) -> Non
 
 @pytest.mark.long
 def test_search_of_a_small_state_space_completes() -> None:
-    """Every message is lost, so the nodes only tick until no leader is left."""
     setting = setting_of("defaults", 3, 6)
     first = start("elected", setting, NONE)._replace(wire=())
+    # Every message is lost, so the nodes only tick until no leader is left.
     setting.most_messages = 0
     found = search(setting, first, 60, 10_000)
     assert found.is_complete

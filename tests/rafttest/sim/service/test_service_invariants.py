@@ -530,8 +530,9 @@ def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_networ
 
 
 def test_waiting_for_a_quorum_does_not_lengthen_the_timeout_of_a_lease_clock_query():
-    """Both members have just started, so neither knows the lease time. No key expires while a node waits
-    to learn it.
+    """A starting node asks its peers to update the replicated clock by which keys expire, and gets no answer if they
+    have just started too. No key expires while it waits, so its timeout must follow from a normal round trip, and not
+    from one that an outage delayed.
     """
     outage, round_trip = 3.0, 0.01
     delays = [outage, round_trip]
