@@ -67,12 +67,11 @@ def test_propose_refuses_non_bytes_data_or_an_out_of_range_term_and_applies_noth
 
 
 def test_propose_with_an_unreachable_term_raises_term_changed_error() -> None:
-    """The compiled core cannot represent terms from 2^63 on, and must refuse such a proposal with the same error."""
-
     async def scenario() -> None:
         cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
         with pytest.raises(TermChangedError):
+            # The compiled core cannot represent terms from 2^63 on, but must raise the same error.
             await group.propose(b"x", term=2**63)
         assert await group.propose(b"next") == b"1"
         await cluster.end()

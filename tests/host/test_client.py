@@ -101,9 +101,8 @@ def test_client_accepts_a_request_of_max_request_bytes_and_refuses_a_longer_one(
 
 @pytest.mark.slow
 def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: Path) -> None:
-    """The group keeps only one client session, so the two clients evict each other's session in every round."""
-
     async def scenario() -> None:
+        # With room for one session, the two clients evict each other's session in every round.
         options = GroupOptions(max_client_sessions=1)
         async with served(tmp_path, options=options) as addresses, Client(addresses) as one, Client(addresses) as two:
             for turn in range(3):
@@ -116,7 +115,9 @@ def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: 
 
 @pytest.mark.long
 def test_concurrent_proposals_are_applied_exactly_once_while_nodes_are_killed(tmp_path: Path) -> None:
-    """Two clients keep 200 proposals in flight. Every node is killed in turn, which includes the leader."""
+    """Two clients keep 200 increments of a counter in flight while every node, including the leader, is killed and
+    restarted in turn. The final sum shows whether any increment was lost or applied twice.
+    """
 
     async def add(client: Client, count: int) -> int:
         for _ in range(count):
@@ -338,7 +339,9 @@ def test_cancelled_request_does_not_block_later_requests() -> None:
 
 
 def test_client_switches_to_another_node_when_one_keeps_refusing() -> None:
-    """A node keeps refusing requests if its group is closed while its client port stays open."""
+    """A node that has closed its Raft group but still accepts connections refuses every request. A client must then try
+    another node.
+    """
 
     def refuse(_: int, request: Numbered) -> Numbered:
         return Numbered(request.number, Code.NOT_SERVED, b"the group is closed")
@@ -385,7 +388,9 @@ def test_client_follows_a_redirect_to_the_leaders_new_address() -> None:
 
 @pytest.mark.slow
 def test_client_keeps_waiting_for_a_reply_that_arrives_slowly() -> None:
-    """A piece of the reply arrives every 0.9 s, for longer than the client would wait for a silent node."""
+    """A server sends a large reply in pieces, 0.9 s apart, which in total takes longer than a client waits for a silent
+    server. The client must count each piece as a sign of life.
+    """
     answer = encode_answers([Numbered(1, Code.DONE, bytes(2**20))])
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -146,13 +146,12 @@ def proposals(count: int, data: bytes = b"x") -> list[Numbered]:
 
 @pytest.mark.parametrize("turns", range(5))
 def test_a_client_that_connects_while_the_server_closes_is_disconnected(turns: int) -> None:
-    """The number of event loop iterations varies, so that the server closes at each stage of accepting the client."""
-
     async def scenario() -> None:
         async with serving() as (_, server):
             host, port = server.address.split(":")
             client = socket.create_connection((host, int(port)))
             client.setblocking(False)
+            # `turns` varies, so that the server closes at each stage of accepting the client.
             for _ in range(turns):
                 await asyncio.sleep(0)
         with client, suppress(ConnectionError):
@@ -270,7 +269,9 @@ def test_disconnect_releases_the_clients_pending_requests_and_bytes() -> None:
 
 
 def test_unread_requests_of_a_disconnected_client_do_not_count_towards_the_byte_limit() -> None:
-    """The client exceeds its request limit, so the server has not read all its requests when it disconnects."""
+    """A client sends more requests than a server reads at once, and disconnects. The requests left unread must not be
+    charged to the server's limit on the bytes of pending requests.
+    """
 
     async def scenario() -> None:
         limits = ClientLimits(requests=1, network=Limits(ping_seconds=0.1))
@@ -290,8 +291,9 @@ def test_unread_requests_of_a_disconnected_client_do_not_count_towards_the_byte_
 
 
 def test_request_parsed_after_a_disconnect_does_not_count_towards_the_byte_limit() -> None:
-    """The server parses a backlog in several loop iterations, and notices the disconnect when it answers the
-    first pings.
+    """A client sends thousands of pings and one request, and disconnects. The server notices the disconnect when it
+    answers the first pings, and reaches the request only later. It must not charge that request to its limit on pending
+    bytes.
     """
 
     async def scenario() -> None:
@@ -329,12 +331,11 @@ def has_been_disconnected(stranger: socket.socket) -> bool:
 
 @pytest.mark.parametrize("uses_tls", [False, True], ids=["plain", "tls"])
 def test_burst_of_silent_connections_is_cut_down_to_the_handshake_limit(uses_tls: bool, tmp_path: Path) -> None:
-    """The connections send nothing, so with TLS they do not even begin the TLS handshake."""
-
     async def scenario() -> None:
         tls = files(tmp_path, "node", trustme.CA()) if uses_tls else None
         async with serving(ClientLimits(network=Limits(handshakes=4)), tls=tls) as (_, server):
             host, port = server.address.split(":")
+            # These connections send nothing, so with TLS they do not even begin the TLS handshake.
             strangers = [socket.create_connection((host, int(port))) for _ in range(40)]
             for stranger in strangers:
                 stranger.setblocking(False)
@@ -497,7 +498,9 @@ def test_proposal_is_refused_if_the_check_callback_raises() -> None:
 
 
 def test_clients_of_a_group_that_is_removed_are_disconnected() -> None:
-    """A client that stayed connected would keep the removed group's state machine in memory."""
+    """When a server stops serving a group, it must disconnect that group's clients, because their connections would
+    keep the group's state machine in memory.
+    """
 
     async def scenario() -> None:
         async with serving() as (_, server), raw(server) as client:
@@ -551,7 +554,9 @@ def test_client_limit_refuses_new_clients_and_handshake_limit_drops_the_oldest_h
 
 
 def test_a_client_of_a_closed_group_is_disconnected() -> None:
-    """A closed group may be reopened, and a client could never reach the reopened group over its old connection."""
+    """A server must disconnect the clients of a closed group. The group may be reopened, and they could never reach the
+    reopened group over their old connections.
+    """
 
     async def scenario() -> None:
         async with serving() as (group, server), raw(server) as client:

@@ -63,8 +63,8 @@ def test_sync_flushes_the_sqlite_wal_while_a_capture_reads_an_older_state(
 def test_opening_a_durable_state_syncs_its_parent_directory(
     tmp_path: Path, kind: Kind, is_there: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the state's directory entry is not synced, a power failure can lose the whole state after the log is
-    compacted.
+    """A state machine's directory survives a power failure only if its parent directory was synced. Without that sync,
+    the whole state could be lost after the Raft log has been compacted.
     """
     if is_there:
         (tmp_path / "states" / "sums").mkdir(parents=True)
@@ -79,8 +79,8 @@ def test_opening_a_durable_state_syncs_its_parent_directory(
 def test_sqlite_wal_stays_bounded_under_continuous_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, few_pages: int, most_pages: int
 ) -> None:
-    """The write-ahead log is reset later if many pages are left to copy, because the event loop waits for the
-    copying.
+    """SQLite's write-ahead log must be reset from time to time, even if requests never pause. A reset blocks while the
+    remaining pages are checkpointed, so the log may grow to a higher limit if many pages remain.
     """
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     monkeypatch.setattr(durable, "_FEW_PAGES", few_pages)
@@ -99,8 +99,9 @@ def test_sqlite_wal_stays_bounded_under_continuous_requests(
 
 
 def test_sqlite_shared_memory_lock_is_still_held_after_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without SQLite's lock, another process that opens the database truncates the index of the write-ahead log. If
-    that log is long, the node crashes.
+    """SQLite holds a lock on a database's `-shm` file, the index of its write-ahead log, and syncing must not release
+    it. Otherwise another process that opens the database truncates that file, which crashes a node whose write-ahead
+    log is long.
     """
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     sums = Sums(tmp_path)
@@ -123,8 +124,8 @@ def test_opening_a_state_removes_its_leftovers_and_keeps_unrelated_files(tmp_pat
 
 
 def test_a_state_that_could_not_be_synced_ends_the_host(tmp_path: Path) -> None:
-    """A failed sync must not be retried: the kernel drops the unwritten pages, so a second sync might seem to
-    succeed.
+    """A node must stop, and not retry, if syncing its state machine to disk fails. The kernel drops the unwritten
+    pages, so a second sync might seem to succeed.
     """
 
     def fail() -> None:
@@ -302,8 +303,8 @@ def test_a_state_that_is_ahead_of_the_log_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_restored_backup_overrides_a_leftover_state_of_the_old_cluster(tmp_path: Path, kind: Kind) -> None:
-    """Nothing is written after the backup, so the leftover state is as recent as the backup, but lists the old
-    members.
+    """A backup is restored as a new cluster, but the old cluster's state machine files are still there. They are as
+    recent as the backup, but list the old members, so the backup must replace them.
     """
 
     async def scenario() -> None:
@@ -361,7 +362,9 @@ def test_a_capture_sees_what_was_saved_while_writes_go_on(tmp_path: Path, kind: 
 
 
 def test_state_replaced_by_a_snapshot_stays_readable_until_the_next_save_and_sync(tmp_path: Path, kind: Kind) -> None:
-    """One thread may sync the state for a snapshot while another thread installs the next state."""
+    """Installing a snapshot replaces a state machine's database. The old database must not be removed at once, because
+    another thread may still be syncing it, or a cursor reading it.
+    """
     sums = kind(tmp_path / "sums")
     state = ReplicaState(sums)
     sums.apply([request(1, b"a 1")])
@@ -404,8 +407,8 @@ def test_replaced_states_do_not_fill_the_disk_when_snapshots_arrive_without_a_pa
 
 
 def test_closed_state_machine_cannot_install_a_snapshot_over_its_successors_state(tmp_path: Path, kind: Kind) -> None:
-    """After `open_group` times out, a thread may still install a snapshot, though a new state machine owns the
-    directory.
+    """After `open_group` times out, its worker thread may still try to install a snapshot. If a new state machine has
+    taken over the directory by then, that install must fail and leave the new state alone.
     """
     given_up = kind(tmp_path / "sums")
     state = ReplicaState(given_up)
@@ -431,8 +434,8 @@ def test_closed_state_machine_cannot_install_a_snapshot_over_its_successors_stat
 def test_install_fails_and_keeps_the_state_if_a_second_machine_removes_the_new_files(
     tmp_path: Path, kind: Kind
 ) -> None:
-    """A second state machine is opened and closed while the first installs a snapshot, and removes the copied file.
-    SQLite would create an empty database in its place.
+    """While one state machine installs a snapshot, a second one opens the same directory and deletes the file just
+    copied there. The install must fail, or SQLite would create an empty database in place of that file.
     """
     first = kind(tmp_path / "sums")
     state = ReplicaState(first)

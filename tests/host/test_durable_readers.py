@@ -132,12 +132,12 @@ def test_hard_links_to_the_replaced_state_stay_whole(sums, tmp_path, suffixes, h
 
 
 def test_hard_link_to_a_replaced_database_keeps_its_rows_despite_a_long_wal(sums, tmp_path):
-    """SQLite runs a checkpoint after a commit once the write-ahead log has 1,000 pages."""
     link = tmp_path / "link.db"
     sums.sync()
     os.link(sums.database_path(), link)
     with connect(sums.database_path()) as old:
         assert rows(old) == OLD
+        # Exceed the 1,000 pages of write-ahead log at which SQLite by default runs a checkpoint after a commit.
         sums.connection.execute("CREATE TABLE filler AS SELECT zeroblob(5000000)")
         replace(sums)
     with connect(link) as connection:

@@ -212,8 +212,8 @@ def test_after_a_rollback_the_host_stops_and_a_restart_has_each_request_once(tmp
 def test_no_checkpoint_starts_while_a_commit_could_begin_the_write_ahead_log_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A commit may reset the write-ahead log once a checkpoint has copied all of it. SQLite up to 3.51.2 loses commits
-    if another checkpoint starts then. The test also checks the `fullfsync` settings, which macOS needs.
+    """Once a checkpoint has copied SQLite's whole write-ahead log, the next commit may reset that log. SQLite up to
+    3.51.2 loses commits if another checkpoint starts at that moment, so a state machine must not start one then.
     """
     started, settings = [], set()
     connect = sqlite3.connect
@@ -239,6 +239,7 @@ def test_no_checkpoint_starts_while_a_commit_could_begin_the_write_ahead_log_ane
         settings.add(sums.connection.execute("PRAGMA fullfsync").fetchone())
     assert len(started) == 1
     assert started[0] > 0
+    # macOS needs both `fullfsync` settings.
     assert settings == {(1,)}
 
 

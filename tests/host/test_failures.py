@@ -34,7 +34,9 @@ ALONE = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127
 
 @pytest.mark.slow
 def test_host_failure_fails_pending_and_later_calls() -> None:
-    """A failed host must end pending calls without `close`, because a blocked caller cannot close the host."""
+    """When a host stops on an error, its pending calls must fail at once, and not only at `Host.close`. An application
+    that is blocked in such a call would never get to close the host.
+    """
 
     class Explosive(Notebook):
         def apply(self, requests: Sequence[Request]) -> list[bytes]:
@@ -152,7 +154,9 @@ def test_host_fails_when_a_log_write_fails(kind: type[Record]) -> None:
 
 @pytest.mark.slow
 def test_host_fails_when_the_callback_of_a_log_write_raises(caplog: pytest.LogCaptureFixture) -> None:
-    """If a write's callback fails, Raft never learns that the write is durable, and the group would wait forever."""
+    """A callback tells Raft that a log write is durable. If that callback raises, the node must stop, because its group
+    would otherwise wait for the write forever.
+    """
 
     async def scenario() -> None:
         mistake = ValueError("a mistake")

@@ -278,8 +278,6 @@ def test_undecodable_entries_are_counted_and_not_applied() -> None:
 
 
 def test_partly_applied_propose_all_fails_with_may_still_happen() -> None:
-    """The test imitates two requests that went into separate entries, with a change of leader between them."""
-
     async def scenario() -> None:
         cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
@@ -288,6 +286,7 @@ def test_partly_applied_propose_all_fails_with_may_still_happen() -> None:
         asked = asyncio.create_task(group.propose_all([b"a", b"b"], term=group.term))
         await asyncio.sleep(0.001)
         first, second = driver.requests.outbox._waiting
+        # Imitate two requests that went into separate entries, with a change of leader between them.
         driver.requests.outbox.take_outcomes([(first, b"1"), (second, Refusal.TERM_CHANGED)])
         with pytest.raises(NotServedError, match="1 of 2 requests were applied") as caught:
             await asked

@@ -103,7 +103,9 @@ def test_closing_a_group_during_a_snapshot_fails_the_snapshot_and_allows_reopeni
 @pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), list(product(["open", "close", "destroy"], repeat=2)))
 def test_concurrent_open_close_and_destroy_of_a_group_never_fail_the_host(first: str, second: str) -> None:
-    """Opening a group's log twice, or deleting the log while it is read, would stop the host."""
+    """Concurrent calls that open, close or destroy one group must exclude each other. Otherwise the group's log could
+    be opened twice, or deleted while it is read, which would stop the whole host.
+    """
 
     async def scenario() -> None:
         async with await Host.open(ALONE) as host:
@@ -163,7 +165,9 @@ def test_a_group_that_is_closed_while_it_is_opened_can_be_opened_again(end: str)
 
 @pytest.mark.slow
 def test_a_group_stays_busy_while_a_thread_still_loads_its_state() -> None:
-    """After a cancelled `open_group`, a second call would load the state into the files that the first still writes."""
+    """Cancelling `open_group` does not stop the thread that loads the group's snapshot. A second `open_group` must be
+    refused until that thread ends, or both would write the same files.
+    """
     has_begun, go_on = threading.Event(), threading.Event()
 
     class Large(Notebook):
@@ -216,7 +220,9 @@ def test_closing_a_host_during_open_group_succeeds_and_later_calls_are_refused(t
 
 
 def test_second_host_close_waits_for_the_first_to_finish() -> None:
-    """If `close` returned early, its caller could find the data directory still in use, or stop the event loop."""
+    """`Host.close` is called while an earlier call is still running. If the second call returned first, its caller
+    could find the data directory still in use, or stop the event loop too early.
+    """
 
     class SlowLog(MemoryLog):
         def close(self) -> None:

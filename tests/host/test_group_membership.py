@@ -427,7 +427,9 @@ def test_both_callers_get_the_error_when_their_merged_change_fails() -> None:
 
 @pytest.mark.slow
 def test_completing_one_change_does_not_complete_another_pending_change() -> None:
-    """If a pending replacement were reported as done, its caller would switch off a node that is still a voter."""
+    """A learner is added while the replacement of a voter still waits for its new node. The replacement must not be
+    reported as done too, or its caller would switch off a node that is still a voter.
+    """
 
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -621,7 +623,9 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
 
 @pytest.mark.slow
 def test_change_whose_outcome_was_missed_fails_with_may_still_happen() -> None:
-    """While the calling node is partitioned, its change is made and undone, and many other changes follow."""
+    """A node requests a membership change and is then partitioned, while the change is made and undone and many others
+    follow. After catching up by snapshot it cannot tell whether its change was made, and its error must say so.
+    """
 
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", options=GroupOptions(catch_up_entries=0, slow_follower_bytes=0))
@@ -680,8 +684,6 @@ def test_foreign_or_out_of_sequence_conf_change_entries_leave_the_members_unchan
 
 
 def test_a_node_whose_log_ends_with_a_refused_change_starts() -> None:
-    """The node restarts while all other nodes are down, so no further entry can arrive."""
-
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -690,6 +692,7 @@ def test_a_node_whose_log_ends_with_a_refused_change_starts() -> None:
         last = leader.group.driver.storage.last_index() + 1
         await cluster.until(lambda: follower.disk.stored.initial_state()[0].commit == last)
         await cluster.end()
+        # All other nodes stay down, so no further entry can arrive.
         await asyncio.wait_for(cluster.start(follower.id), 1)
         await cluster.end()
 

@@ -96,7 +96,9 @@ def test_node_removed_from_its_only_group_can_share_a_new_group_with_a_former_pe
 
 @pytest.mark.slow
 def test_node_removed_while_down_learns_of_its_removal_after_a_restart(tmp_path: Path) -> None:
-    """A removed node gets no more entries, so it learns of its removal from a member that it asks for a vote."""
+    """A node that was removed while it was down gets no more entries. After its restart, it has to learn of its removal
+    from a member that it asks for a vote.
+    """
 
     async def scenario() -> None:
         async with cluster(tmp_path, "red", "blue") as nodes:
@@ -329,7 +331,9 @@ def test_reopened_host_recovers_its_state_from_the_same_memory_log() -> None:
 
 
 def test_custom_log_store_without_a_snapshot_store_is_refused() -> None:
-    """A log on disk drops the entries that a snapshot covers, so snapshots kept only in memory would lose data."""
+    """An application that supplies its own log store must supply a snapshot store too. A log on disk drops the entries
+    that a snapshot covers, so with snapshots only in memory a restart would lose data.
+    """
 
     class OnDisk:
         is_closed = False
@@ -443,8 +447,8 @@ def test_calls_from_other_threads_end_while_the_host_is_closed() -> None:
 
 @pytest.mark.long
 def test_event_loop_stall_longer_than_the_election_timeout_causes_no_election(tmp_path: Path) -> None:
-    """With this many groups and such short timeouts, some follower would campaign if a stalled host handled its overdue
-    ticks before its messages.
+    """After an event loop stall, a host must handle waiting messages before overdue ticks, or its followers would
+    campaign against a live leader. Twelve groups with very short election timeouts make the wrong order show.
     """
     names = tuple(f"group {number}" for number in range(12))
     hasty = GroupOptions(request_seconds=10.0, election_ticks=2)

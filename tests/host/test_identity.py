@@ -243,7 +243,9 @@ def test_old_copy_of_a_data_directory_is_reported_while_the_cluster_keeps_servin
 def test_emptied_majority_refuses_to_serve_beside_a_node_with_the_original_data(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Both clusters have the same name, node ids and addresses, so only the data directories tell them apart."""
+    """Two of three nodes restart with empty data directories, and could form a new cluster with the old name, node ids
+    and addresses. They must refuse to serve, because the third node knows them with other data directories.
+    """
 
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:

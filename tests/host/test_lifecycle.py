@@ -184,7 +184,9 @@ def is_free(address):
 
 
 def test_cancelled_scope_does_not_wait_for_a_thread_job_that_has_not_started():
-    """The worker threads may be busy with another group's snapshot for hours."""
+    """Cancelling a group's background work must not wait for a job that is still queued for a worker thread. All worker
+    threads may be busy with another group's snapshot for hours.
+    """
 
     async def scenario():
         workers, go_on, calls = Workers(threads=1), threading.Event(), []

@@ -90,7 +90,7 @@ def test_a_replaced_voter_leaves_only_if_it_is_named_or_has_another_successor(wi
 
 
 def test_change_requested_in_a_joint_configuration_omits_the_outgoing_voters() -> None:
-    """The joint configuration has no target membership here, because an earlier leader may have abandoned it."""
+    # `LEAVING` is a joint configuration without a target membership, as after an earlier leader abandoned the target.
     goal = Wish({5: "e:1"}, {}, frozenset()).goal_after(LEAVING)
     assert goal.voters == {1, 4, 5}
     assert goal.learners == {2}

@@ -102,7 +102,9 @@ def test_invalid_option_value_is_refused_with_the_reason(make, options, reason):
 
 @pytest.mark.parametrize("option", ["max_request_bytes", "batch_bytes"])
 def test_request_or_batch_limit_too_large_for_a_message_is_refused(option: str) -> None:
-    """An entry that fits into no message would never be replicated, nor would any entry after it."""
+    """Options that allow a log entry larger than a network message must be refused. Such an entry would never be
+    replicated, nor would any entry after it.
+    """
 
     def check(size: int) -> None:
         options: dict[str, Any] = {option: size}

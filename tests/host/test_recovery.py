@@ -111,7 +111,7 @@ def test_recover_makes_a_survivor_the_only_voter_and_old_members_are_refused(
 
 @pytest.mark.slow
 def test_recover_abandons_a_pending_membership_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The page size is one byte, so that `recover` reads the log in several parts."""
+    # Make `recover` read the log in several parts.
     monkeypatch.setattr(recovery, "_PAGE_BYTES", 1)
 
     async def scenario() -> None:
@@ -133,7 +133,8 @@ def test_recover_abandons_a_pending_membership_change(tmp_path: Path, monkeypatc
 
 @pytest.mark.slow
 def test_recover_refuses_a_node_that_is_about_to_leave_the_group(tmp_path: Path) -> None:
-    """A recovered node that then left its group could not be added again, and the last copy of the log would be
+    """`recover` makes one surviving node the only voter, so it must refuse a node whose log holds its own pending
+    removal. That node would leave the group and could not be added again, which would make the last copy of the log
     useless.
     """
 
@@ -154,7 +155,10 @@ def test_recover_refuses_a_node_that_is_about_to_leave_the_group(tmp_path: Path)
 
 @pytest.mark.slow
 def test_recover_succeeds_on_a_node_that_stays_in_a_joint_configuration(tmp_path: Path) -> None:
-    """Node 2 leaves with the joint configuration, so `recover` must not remove it a second time."""
+    """`recover` makes one surviving node the only voter by removing all others. If the survivor's log ends in a joint
+    configuration, leaving that configuration already removes the outgoing voter, which must not be removed a second
+    time.
+    """
 
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
@@ -240,7 +244,9 @@ def test_show_and_move_refuse_the_directory_of_a_running_node(tmp_path: Path) ->
 
 @pytest.mark.parametrize("is_let_in", [False, True])
 def test_a_directory_without_data_is_not_recovered(tmp_path: Path, is_let_in: bool) -> None:
-    """Recovering an empty directory would create a cluster without members, and would look like a success."""
+    """`recover` rebuilds a cluster from one surviving node's data directory. With a directory that has no log entries,
+    it would create a cluster without members and seem to succeed, so it must refuse.
+    """
     own, other = free_addresses(2)
 
     async def wait_to_join() -> None:

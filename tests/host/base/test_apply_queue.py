@@ -8,8 +8,8 @@ from pyraft.host.base.apply_queue import ApplyQueue
 
 
 def test_admitted_group_that_applies_nothing_does_not_block_other_groups() -> None:
-    """An admitted group may apply nothing because it is closed, a thread holds its state machine, or it has no
-    work left.
+    """The Raft groups of a host take turns to apply entries. A group may leave its turn unused because it is closed, a
+    thread holds its state machine, or it has no work left. The groups behind it must still get their turns.
     """
     queue, resumed = ApplyQueue(), []
     groups = [partial(resumed.append, number) for number in range(3)]

@@ -70,7 +70,9 @@ class Process:
 
 
 def test_requests_are_resent_in_their_original_order() -> None:
-    """A request that arrives before its predecessor is skipped, and a leader never resends its own requests."""
+    """A node resends unanswered requests after a lost entry and a change of leader. It must keep their order: a request
+    that reaches the log before one that it must follow is skipped, and a leader never resends its own requests.
+    """
 
     async def scenario() -> None:
         process = Process()

@@ -174,8 +174,9 @@ def test_reply_byte_limit_evicts_the_least_recently_used_sessions_first() -> Non
 
 
 def test_client_registrations_at_one_index_with_different_nonces_get_different_sessions() -> None:
-    """A restored backup lacks the latest sessions. If their numbers were reused, one client would get another's
-    replies.
+    """A cluster restored from a backup lacks the latest client sessions, and uses their log indexes again. If a
+    session's id depended on its index alone, a new client could get an earlier client's id, and they would get each
+    other's replies.
     """
     numbers = set()
     for nonce in (1, 2):
@@ -276,7 +277,9 @@ def test_state_is_the_same_however_entries_are_batched_or_snapshotted(
 @pytest.mark.slow
 @given(st.lists(st.integers(1, 12), min_size=1, max_size=40), st.data())
 def test_every_request_is_applied_at_most_once(numbers: list[int], data: st.DataObject) -> None:
-    """Requests of two processes and two clients reach the log in random order, with duplicates and restarts."""
+    """Requests from two nodes and two clients reach a replica in random order and with duplicates, and the replica
+    restarts at random. Its state machine must never see a request twice.
+    """
     member = Member()
     processes = [member.register(), member.register()]
     clients = [member.register_client(processes[0], number) for number in (1001, 1002)]

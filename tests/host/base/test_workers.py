@@ -17,8 +17,8 @@ async def fail(after: float) -> None:
 
 
 def test_error_after_the_caller_is_cancelled_does_not_reach_the_loops_exception_handler() -> None:
-    """From Python 3.14 on, `asyncio.shield` reports an error of abandoned work to the event loop. `outlive`
-    must not.
+    """`outlive` lets a task continue after its caller is cancelled, like `asyncio.shield`. From Python 3.14 on,
+    `shield` reports a later error of such a task to the event loop as unexpected, which `outlive` must not do.
     """
     reported: list[dict[str, Any]] = []
 

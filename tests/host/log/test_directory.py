@@ -116,7 +116,9 @@ def test_refusing_the_directory_of_another_node_changes_no_file(tmp_path: Path, 
 
 @pytest.mark.slow
 def test_refusing_a_durable_state_without_its_log_changes_no_state_file(tmp_path: Path, kind: Kind) -> None:
-    """The state machine's write-ahead log is damaged in the middle, and the node has lost its Raft log."""
+    """A node has lost its Raft log, and its state machine's database has a damaged write-ahead log. The node must
+    refuse to open the group, and leave every file of that database as it was.
+    """
     with closing(kind(tmp_path / "live")) as sums:
 
         async def first_life() -> None:

@@ -143,7 +143,9 @@ def test_a_new_directory_is_private_and_empty(tmp_path: Path) -> None:
 def test_an_unsyncable_parent_directory_is_tolerated_unless_the_sync_gives_an_io_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int, opens: bool
 ) -> None:
-    """A data directory's parent may be impossible to sync, such as the root of a read-only file system."""
+    """Opening a data directory syncs its parent directory. Some parents cannot be synced at all, such as the root of a
+    read-only file system, so only a real I/O error may prevent the opening.
+    """
 
     def sync(path: Path) -> None:
         if path == tmp_path.parent:

@@ -225,7 +225,10 @@ def test_a_damaged_directory_is_refused(tmp_path: Path, file: str, problem: str,
 def test_one_intact_slot_of_the_mark_file_suffices_to_open_the_log_and_detect_lost_writes(
     tmp_path: Path, crashed: Path, torn: int
 ) -> None:
-    """The file `raft.mark` has two slots for the number of acknowledged transactions. The test overwrites one."""
+    """To detect lost writes, a log records its number of acknowledged transactions in the file `raft.mark`, which has
+    two slots. With either slot corrupted, a complete log must still open, and one that lost writes must still be
+    refused.
+    """
     whole = killed(crashed, tmp_path / "whole")
     cut_short = killed(crashed, tmp_path / "cut")
     (cut_short / "raft.db-wal").unlink()
@@ -351,7 +354,9 @@ def test_a_torn_write_after_the_last_acknowledged_one_is_dropped(tmp_path: Path,
 
 
 def test_a_transaction_torn_before_it_was_acknowledged_is_dropped_whole(tmp_path: Path) -> None:
-    """A crash in the middle of a commit can leave any prefix of that commit's frames in the write-ahead log."""
+    """A crash during an SQLite commit can leave any prefix of that commit in the write-ahead log. Whatever the prefix,
+    the Raft log must reopen as it was before the commit.
+    """
     with closing(open_log(tmp_path / "live")) as log:
         write_all(log, WRITES)
         killed(tmp_path / "live", tmp_path / "before")
@@ -401,12 +406,12 @@ def test_a_flipped_bit_is_either_refused_or_leaves_the_loaded_log_unchanged(
 
 
 def test_a_corrupt_rocksdb_block_of_group_records_is_refused_instead_of_skipped(tmp_path: Path) -> None:
-    """The groups are destroyed, so each has only its group record, and no other data would reveal its loss."""
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     place = PLACES["rocksdb"](tmp_path / "node")
     ids = range(1, 301)
     with closing(place.open()) as log:
         log.commit([group(id) for id in ids])
+        # A destroyed group has only its group record, so no other data would reveal the loss of that record.
         log.commit([GroupRecord(id, f"group {id}", 7, is_destroyed=True) for id in ids])
     with closing(place.open()) as log:  # brings all of it into a table
         assert len(log.groups) == len(ids)

@@ -123,7 +123,9 @@ LIVES = {
 def test_no_single_failed_write_or_sync_loses_acknowledged_data(
     library: Path, tmp_path: Path, kind: str, limit: int
 ) -> None:
-    """Each write and each sync system call fails in turn, from the log's first opening to its close."""
+    """A subprocess opens, writes and closes a log many times, and each time a different write or sync system call
+    fails. Every acknowledged write must survive.
+    """
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else tmp_path) as home:
         faults = FaultyDisk(library, Path(home), Path(home) / "node")
         command = [sys.executable, str(HERE / "disk_process.py"), "sweep", home, kind, str(limit)]
@@ -148,7 +150,9 @@ def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, serve
 
 @pytest.mark.slow
 def test_rocksdb_writes_are_synced_without_blocking_the_event_loop(faults: FaultyDisk, servers: list[Server]) -> None:
-    """The log must not leave the sync to rocksdict, which would hold the GIL meanwhile."""
+    """The RocksDB binding, rocksdict, holds the GIL while it syncs a write, which would block the event loop. A Raft
+    log in RocksDB therefore has to sync its file itself.
+    """
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     server = start(servers, faults, "rocksdb")
     faults.synced()
@@ -165,7 +169,9 @@ def test_rocksdb_writes_are_synced_without_blocking_the_event_loop(faults: Fault
 
 
 def test_sqlite_without_a_write_ahead_log_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a full disk, SQLite silently fails to switch to WAL mode, and its commits are then not durable."""
+    """On a full disk, SQLite silently fails to switch to WAL mode, and its commits are then not durable. Opening a Raft
+    log must therefore fail if its database is not in WAL mode.
+    """
     others = tuple(setting for setting in sqlite._SETTINGS if setting != "journal_mode=WAL")
     monkeypatch.setattr(sqlite, "_SETTINGS", others)
     with pytest.raises(DataDirectoryError, match="SQLite did not make a write-ahead log"):

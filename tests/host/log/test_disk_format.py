@@ -86,9 +86,9 @@ def test_a_log_keeps_its_format_version_and_stores_very_large_indexes(tmp_path: 
 
 
 @pytest.mark.parametrize("groups", [1, 3])
+# At entry sizes of 1,350, 2,030 and 6,130 bytes, one row fewer fits into an SQLite page.
 @pytest.mark.parametrize("size", [200, 1000, 1350, 2030, 4060, 6130, 65536])
 def test_a_log_takes_little_more_than_twice_its_data(tmp_path: Path, size: int, groups: int) -> None:
-    """At entry sizes of 1,350, 2,030 and 6,130 bytes, one row fewer fits into an SQLite page."""
     count = 600_000 // size // groups
     with closing(open_log(tmp_path)) as log:
         log.commit([group(id + 1) for id in range(groups)])

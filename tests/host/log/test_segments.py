@@ -88,7 +88,9 @@ def mirror(storage: MemoryStorage, write: Write) -> None:
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.usefixtures("short")
 def test_no_data_is_lost_when_old_segments_are_reclaimed(tmp_path: Path, seed: int) -> None:
-    """A segment log and a memory log get the same random writes, and are compared after kills and reopenings."""
+    """A log in segment files and a reference log in memory get the same random writes, enough for old segments to be
+    reclaimed. Their contents must be equal after each simulated crash and each reopening.
+    """
     chance = random.Random(seed)
     place, expected = SegmentsPlace(tmp_path / "node"), MemoryPlace(tmp_path).open()
     log = place.open()
@@ -246,10 +248,10 @@ def test_entries_read_from_disk_match_memory_storage_for_each_range_and_size_lim
 
 
 def test_reading_entries_compacted_after_load_raises_compacted_error(tmp_path: Path) -> None:
-    """The store has compacted the log, but the storage that the event loop reads has not been told yet."""
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [Write(1, entries(index, index), HardState(1, 0, index)) for index in range(1, 11)])
         storage = log.load(1)
+        # This compacts the log on disk. `storage`, which the event loop reads, has not been told yet.
         log.commit([Write(1, snapshot=snapshot(8), compact_to=6)])
         with pytest.raises(CompactedError):
             storage.entries(2, 5, 1 << 60)
@@ -345,17 +347,20 @@ def test_a_damaged_log_is_refused(node: Path, problem: str, damage: Damage) -> N
 
 
 def test_reading_entries_damaged_while_the_log_is_open_raises_log_error(node: Path) -> None:
-    """A `LogError` from a read stops the node, as a failed write does."""
     with closing(SegmentsPlace(node).open()) as log:
         storage = log.load(3)
         flip(1, 500)(node)
+        # A `LogError` from a read stops the node, as a failed write does.
         with pytest.raises(LogError, match=r"reading old entries: .*corrupt"):
             storage.entries(1, 9, 1 << 20)
 
 
 @pytest.mark.usefixtures("short")
 def test_entries_that_were_replaced_do_not_come_back_when_a_segment_is_lost(tmp_path: Path) -> None:
-    """Losing the newer segment leaves no gap in the log, because the old leader's entries have the same indexes."""
+    """A new leader's entries, in one segment file, replace an old leader's entries at the same indexes in an earlier
+    file. If the newer file is lost, the log shows no gap, but opening it must fail, or the replaced entries would
+    return.
+    """
     place = SegmentsPlace(tmp_path)
     writes = [Write(1, entries(1, 9), HardState(1, 0, 3)), Write(1, entries(4, 9, term=2), HardState(2, 0, 9))]
     with closing(place.open()) as log:
@@ -410,7 +415,7 @@ def test_a_torn_last_write_is_dropped_and_overwritten(tmp_path: Path) -> None:
 
 
 def test_a_lost_unsynced_write_also_drops_the_later_unsynced_write(tmp_path: Path) -> None:
-    """After a power failure, any subset of the unsynced writes may be on the disk."""
+    """A power failure can lose one unsynced write and keep a later one. A reopened log must then ignore both."""
     with closing(SegmentsPlace(tmp_path).open()) as log:
         write_all(log, [LOG])
         begin = log._chain.last.end
@@ -445,8 +450,8 @@ def test_stale_records_in_a_reused_segment_file_are_ignored(tmp_path: Path) -> N
 def test_a_crash_while_switching_to_a_new_segment_loses_no_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
 ) -> None:
-    """The process ends after it has prepared the next segment, possibly in a reused file, but before it commits
-    there.
+    """A log is interrupted after it has prepared its next segment file, possibly by reusing an old file, but before its
+    first commit to that file. It must reopen with unchanged contents.
     """
     place = SegmentsPlace(tmp_path / "node")
     log = place.open()
@@ -529,13 +534,13 @@ def test_a_malformed_entries_record_is_reported_as_damage(tmp_path, count, entri
 
 
 def test_format_1_is_written_and_read_exactly_as_in_the_golden_segment(tmp_path: Path) -> None:
-    """The file `segments_1.hex` holds a segment. A released format never changes: a new one gets a new number."""
     with closing(SegmentsPlace(tmp_path / "node").open()) as log:
         write_all(log, [LOG, Write(1, snapshot=snapshot(5, term=2), compact_to=3)])
         log.commit([GroupRecord(2, "group 2", 7, is_destroyed=True), NodesRecord("1 a:1")])
         log.commit([Write(1, entries(11, 12, term=3), HardState(2**40, 1, 11))])
         expected = contents(log)
     (path,) = segments(tmp_path / "node")
+    # Do not update this file: a released format never changes, and a new format gets a new number.
     known = (Path(__file__).parent / "segments_1.hex").read_text(encoding="ascii")
     assert path.read_bytes().rstrip(b"\0").hex(" ", 32) == known.rstrip("\n").replace("\n", " ")
     path.write_bytes(bytes.fromhex(known))

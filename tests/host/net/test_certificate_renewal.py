@@ -26,10 +26,6 @@ async def shown(address, tls):
 
 @pytest.mark.slow
 def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path):
-    """The restarted node trusts only the new CA, so the running node must have reloaded both its certificate
-    and its CA.
-    """
-
     async def scenario():
         old, new = trustme.CA(), trustme.CA()
         nodes = Cluster(tmp_path, 2)
@@ -42,6 +38,7 @@ def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path)
                 await nodes.stop(2)
                 for name in ("node-1", "node-9", "client"):
                     files(tmp_path, name, new)
+                # Node 2 now trusts only the new CA, so node 1 must have reloaded both its certificate and its CA.
                 await nodes.start(2, "main", tls=files(tmp_path, "node-2", new))
                 await nodes.group(1).propose(b"between nodes")
                 await nodes.group(1).transfer(1, seconds=30)

@@ -182,7 +182,9 @@ def watched(unsent=lambda: 0, is_tls=False):
 @pytest.mark.parametrize("is_tls", [False, True])
 @pytest.mark.parametrize("asks", [False, True])
 def test_keep_alive_does_not_close_a_connection_while_a_large_write_makes_progress(asks, is_tls) -> None:
-    """A ping queues behind a large message, so on a slow link the pong cannot arrive before that message is sent."""
+    """On a slow link, a keep-alive ping queues behind a large message, so its answer is late. The connection must not
+    be taken for dead while bytes of that message are still going out.
+    """
 
     async def scenario() -> None:
         now = asyncio.get_running_loop().time
@@ -256,7 +258,9 @@ def test_finish_on_a_socket_that_the_peer_has_closed_ends_the_connection_with_os
 
 
 def test_a_tls_transport_that_was_closed_twice_can_be_ended():
-    """A cancelled connection attempt closes its TLS transport twice. The mock behaves as in Python 3.11.2."""
+    """Cancelling a connection attempt closes its asyncio TLS transport twice. In Python 3.11.2, `abort` on such a
+    transport raises `AttributeError`, which a mock imitates here. `Connection.end` must tolerate that.
+    """
 
     async def test():
         transport = Mock(get_extra_info=lambda _: None)

@@ -206,8 +206,8 @@ class TestBodies:
         assert list(encode_nodes([])) == [encode_frame(Kind.NODES)]
 
     def test_a_frame_with_more_than_1000_nodes_is_refused(self) -> None:
-        """The number of nodes in a frame is limited because all their addresses are parsed in one event loop
-        iteration.
+        """Peers send each other lists of node addresses. A receiver parses a whole frame of them in one event loop
+        iteration, so the number of nodes in a frame has to be limited.
         """
         one = next(iter(encode_nodes([Node(id=1, address="10.0.0.1:1")])))[9:]
         assert len(decode_nodes(one * 1000)) == 1000

@@ -100,8 +100,8 @@ def test_an_intermediate_authority_admits_its_own_nodes_and_no_others(tmp_path):
 
 
 def test_an_authority_without_key_usage_works_on_every_python(tmp_path):
-    """A CA made by `openssl req -x509` has no key usage extension, which Python's default context requires from
-    3.13.
+    """A CA certificate made by `openssl req -x509` has no key usage extension. Python's default TLS context rejects
+    such a CA from 3.13 on, but pyraft's must accept it.
     """
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name.from_rfc4514_string("CN=ca")

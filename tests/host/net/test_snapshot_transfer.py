@@ -263,7 +263,9 @@ def test_a_newer_snapshot_replaces_an_incoming_transfer() -> None:
 
 @pytest.mark.slow
 def test_a_second_offer_of_a_snapshot_waits_while_the_first_is_being_finalized() -> None:
-    """Without waiting, a second transfer of the same snapshot would write into files that the first one moves away."""
+    """A node is moving a fully received snapshot into place when another peer offers the same snapshot. The second
+    transfer has to wait, or it would write into the files that are being moved.
+    """
 
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
@@ -337,7 +339,9 @@ async def ping(wire: Wire) -> None:
 @pytest.mark.parametrize("pings", [False, True], ids=["silent", "pings for ever"])
 @pytest.mark.parametrize("taken", [None, 1, 6], ids=["at once", "after a block", "after the last block"])
 def test_a_transfer_to_a_stalled_receiver_fails_even_if_the_receiver_pings(taken: int | None, pings: bool) -> None:
-    """A stalled transfer would otherwise occupy an outgoing snapshot slot that other peers need."""
+    """A node sends only a limited number of snapshots at once. A transfer whose receiver makes no progress must
+    therefore fail, or it would hold up the snapshots for other peers.
+    """
 
     async def test() -> None:
         async def serve(wire: Wire, lane: Lane) -> None:
@@ -390,7 +394,9 @@ def test_a_snapshot_request_is_answered_with_an_offer_and_the_wanted_block() -> 
 
 @pytest.mark.long
 def test_snapshot_fetches_and_a_send_to_the_same_peer_all_complete_concurrently() -> None:
-    """A node may have lost the states of many groups, while it leads other groups whose followers need snapshots."""
+    """A node may need snapshots for many groups whose state it has lost, while it leads another group whose follower
+    needs one. Transfers in both directions between two nodes must therefore work at the same time.
+    """
 
     async def test() -> None:
         async with hosts(1, 2, limits=replace(QUICK, handshake_seconds=10.0)) as (one, two):
@@ -407,8 +413,8 @@ def test_snapshot_fetches_and_a_send_to_the_same_peer_all_complete_concurrently(
 
 
 def test_a_snapshot_offer_may_take_longer_than_the_handshake_timeout() -> None:
-    """On a slow link, a large manifest cannot arrive within the handshake timeout, so the transfer would never
-    begin.
+    """A snapshot transfer begins with an offer that lists the snapshot's files, and can be large. If the handshake
+    timeout applied to that offer, a transfer over a slow link would never begin.
     """
 
     async def test() -> None:
@@ -425,8 +431,8 @@ def test_a_snapshot_offer_may_take_longer_than_the_handshake_timeout() -> None:
 
 @pytest.mark.slow
 def test_fetch_snapshot_keeps_waiting_while_the_peer_prepares_the_snapshot() -> None:
-    """If the fetching node timed out and asked again, the peer's snapshot files would be outdated and rebuilt
-    each time.
+    """A node asks a peer for a snapshot, and the peer takes long to write it. If the node timed out and asked again,
+    the peer would find its snapshot outdated and start over each time.
     """
 
     async def test() -> None:

@@ -93,10 +93,8 @@ def test_tcp_tls_and_unix_streams_pass_check_streams(kind, check, tls, folder):
 @pytest.mark.long
 @pytest.mark.parametrize("uses_tls", [False, True])
 def test_grpc_streams_pass_check_streams(uses_tls, tls, folder):
-    """The checks run in a subprocess, because gRPC's threads outlive the test, and other tests fork or count
-    threads.
-    """
     program = GRPC.format(folder=str(folder), tls=uses_tls)
+    # Use a subprocess, because gRPC's threads would outlive this test, and other tests fork or count threads.
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
 

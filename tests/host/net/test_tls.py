@@ -109,7 +109,9 @@ def test_a_node_that_presents_the_certificate_of_another_node_is_refused(
 
 
 def test_certificate_names_remain_available_after_the_peer_disconnects(tmp_path: Path, authority: trustme.CA) -> None:
-    """A peer's hello may be read, and checked against its certificate, after the peer has disconnected."""
+    """A node may read a peer's handshake message only after the peer has disconnected. It checks that message against
+    the names in the peer's TLS certificate, so those names must outlast the connection.
+    """
 
     async def test() -> None:
         one, two = (files(tmp_path, name, authority) for name in ("node-1", "node-2"))

@@ -129,9 +129,9 @@ def test_a_failed_write_is_reported_and_never_marked_finished() -> None:
 
 
 def test_a_leader_that_crashes_after_the_others_were_demoted_can_lead_again() -> None:
-    """A leader sends entries before they are on its own disk. If it lost entries that the demoted nodes have,
-    and restarted in the old configuration, those nodes would refuse it their votes and could not be elected
-    themselves.
+    """A leader demotes the only other voter to a learner, and crashes with entries that are not on its disk yet. It
+    must not have sent those entries: after a restart in the old configuration it needs the vote of the demoted node,
+    which would refuse because of its longer log, and could not be elected itself.
     """
 
     async def scenario() -> None:

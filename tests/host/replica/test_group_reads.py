@@ -355,7 +355,9 @@ def test_a_leader_reads_without_a_round_trip_until_its_lease_expires() -> None:
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
 @pytest.mark.parametrize("has_write_in_flight", [False, True])
 def test_a_leader_paused_beyond_its_lease_serves_no_lease_read(asks: str, has_write_in_flight: bool) -> None:
-    """A paused leader must process all the ticks that it missed before it serves reads (see `pyraft.core.lease`)."""
+    """A leader is paused while another node is elected and commits a write. Leases are counted in ticks, so the old
+    leader must process all the ticks that it missed before it serves a read, or the read would be stale.
+    """
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
@@ -393,8 +395,8 @@ def test_a_leader_paused_beyond_its_lease_serves_no_lease_read(asks: str, has_wr
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps", ["lease_reads", "promise_lease"])
 def test_a_paused_follower_still_withholds_its_vote_for_the_whole_lease(keeps: str) -> None:
-    """The follower's missed ticks were due before it last heard the leader, so they must not shorten its
-    promise not to vote.
+    """A leader's lease relies on followers not voting for some ticks after they last heard from it. A follower that was
+    paused must not count its missed ticks toward that time, because they were due before it last heard from the leader.
     """
 
     async def scenario() -> None:
@@ -446,7 +448,10 @@ def test_a_late_tick_does_not_extend_the_lease() -> None:
 
 
 def test_late_ticks_do_not_speed_up_a_followers_lease_clock() -> None:
-    """A late tick is followed almost at once by the next. Uncorrected, ten ticks would last little more than eight."""
+    """A follower protects its leader's lease by not voting for a number of ticks. A late tick is followed almost at
+    once by the next, so without a correction ten ticks could pass in little more than the time of eight, and the
+    follower would vote too early.
+    """
 
     class Follower:
         """Counts its ticks."""

@@ -65,8 +65,6 @@ def test_a_newer_snapshot_that_arrives_while_an_older_one_is_decoded_ends_up_ins
 
 
 def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
-    """Another group of the host schedules the next round of processing before the follower has handled the snapshot."""
-
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -82,6 +80,7 @@ def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
         )
         arriving = [snapshot, append]
 
+        # Another group of the host schedules the next round of processing before the follower has handled the snapshot.
         class OtherGroup:
             def prepare(self) -> None:
                 if arriving:
@@ -121,7 +120,9 @@ def test_a_snapshot_offer_with_a_stale_term_or_index_is_refused() -> None:
 
 
 def test_a_repeated_offer_of_an_installed_snapshot_is_answered_with_msg_app_resp() -> None:
-    """The group is idle, so the leader will have no newer snapshot that the follower could accept instead."""
+    """A leader offers a snapshot that its follower has already installed. The follower must report its index as well as
+    refuse, because the leader of an idle group will never have a newer snapshot to offer.
+    """
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
@@ -144,7 +145,9 @@ def test_a_repeated_offer_of_an_installed_snapshot_is_answered_with_msg_app_resp
 
 
 def test_an_offer_of_the_snapshot_being_installed_is_refused() -> None:
-    """Receiving the same snapshot again would remove the files that the running install reads."""
+    """A follower is offered the snapshot that it is still installing. It must refuse, because receiving the snapshot
+    again would remove the files that it is reading.
+    """
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
@@ -183,7 +186,9 @@ def test_a_follower_prunes_received_snapshots_to_keep_snapshots() -> None:
 
 
 def test_save_is_not_called_during_a_snapshot_install() -> None:
-    """A save during an install would commit the old index into the new state, or fail between two statements."""
+    """A durable state machine's `save` commits its state together with the applied index. Called while a snapshot is
+    being installed, it would store the old index with the new state, or fail halfway.
+    """
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
@@ -282,8 +287,9 @@ def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
 
 @pytest.mark.slow
 def test_a_followers_first_proposal_completes_while_it_catches_up_by_snapshots():
-    """The follower's session registration reaches it inside a snapshot. Each retry of the registration would
-    make one more snapshot necessary.
+    """A node registers a session through the log before its first proposal. A lagging follower may receive that
+    registration only inside a snapshot, and must accept it there: each retry would add an entry, and so make one more
+    snapshot necessary.
     """
 
     async def scenario():

@@ -60,7 +60,9 @@ async def open_alone(directory: Path, sums: Sums) -> tuple[Host, Group]:
 
 @pytest.mark.slow
 def test_nothing_is_applied_while_the_state_machine_saves(tmp_path: Path) -> None:
-    """During a save, requests are still committed to the Raft log. They are applied and answered after the save."""
+    """While a state machine saves its state to disk, new requests are still committed to the Raft log. They are applied
+    and answered only after the save ends.
+    """
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
@@ -106,7 +108,9 @@ def test_the_log_is_compacted_only_after_the_state_machine_has_saved(tmp_path: P
 
 @pytest.mark.slow
 def test_a_failed_save_stops_the_host_before_more_is_applied(tmp_path: Path) -> None:
-    """After a failed save, the state on disk is unknown, so no later request may be answered from that state."""
+    """If a state machine fails to save its state, what is on its disk is unknown. The node must stop, so that no later
+    request is answered from that state.
+    """
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
@@ -139,8 +143,8 @@ def test_a_failed_save_stops_the_host_before_more_is_applied(tmp_path: Path) -> 
 
 @pytest.mark.slow
 def test_a_failed_save_during_a_backup_stops_the_host_and_loses_no_write(tmp_path: Path) -> None:
-    """SQLite has rolled back the applied requests. A later save would succeed, and store an index ahead of the
-    state.
+    """A state machine's `save` fails during a backup, and SQLite rolls back the requests applied since the last save.
+    The node must stop, because a later save would succeed and record those requests as applied.
     """
 
     async def scenario() -> None:
@@ -214,7 +218,9 @@ class AtOnce:
 
 
 def test_an_answered_caller_reads_the_state_before_the_next_save_starts(tmp_path: Path) -> None:
-    """A read of SQLite during a save would block the event loop until the save ends."""
+    """A caller that has just got its reply may query the state machine's SQLite database next. It must get to run
+    before a save begins, because a query during a save blocks the event loop until the save ends.
+    """
 
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")

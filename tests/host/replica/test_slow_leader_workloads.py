@@ -292,11 +292,11 @@ WORKLOADS = {
 
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_each_workload_gives_its_recorded_elections_failed_writes_and_join_time(name):
-    """Failed writes and join times are compared with a tolerance, because they depend on the order of messages."""
     workload, expected = WORKLOADS[name]
 
     async def scenario(hosts):
         found = await measure(hosts, workload)
+        # Failed writes and join times have a tolerance, because they depend on the order of messages.
         assert vars(found) == {
             "new_terms": expected.new_terms,
             "failed_writes": pytest.approx(expected.failed_writes, rel=0.1),

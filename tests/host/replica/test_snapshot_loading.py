@@ -86,7 +86,9 @@ def test_a_damaged_legacy_inline_snapshot_is_refused(data: bytes, problem: str) 
     ],
 )
 def test_a_fetched_snapshot_raises_the_stored_term_but_never_lowers_it(before: HardState, after: HardState) -> None:
-    """With a lower term, the node could be elected in the snapshot's term, whose later joiners have not voted yet."""
+    """A node that fetches a snapshot from a later term must adopt that term. Otherwise it could become a second leader
+    of that term, with the votes of members that joined during the term and so have not voted in it.
+    """
     log, store = MemoryLog(cluster="c", cluster_id="id", node=1), SnapshotStore()
     entries = [Entry(term=5, index=index) for index in range(1, 5)]
     log.commit([GroupRecord(GROUP, "main", 1), Write(GROUP, entries, before)])

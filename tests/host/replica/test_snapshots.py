@@ -226,7 +226,9 @@ class Watched:
 
 
 def test_scanning_a_long_log_for_compaction_yields_to_the_event_loop() -> None:
-    """A slow follower needs 10,000 entries, and each snapshot has to find out how many of them are kept."""
+    """After a snapshot, a leader scans its log to decide how many entries to keep for a slow follower. With 10,000 such
+    entries, it must read them in parts, so that the event loop is not blocked.
+    """
 
     async def scenario() -> None:
         disk = FakeDisk()
@@ -256,7 +258,9 @@ class WatchedDisk(FakeDisk):
 
 
 def test_the_disk_log_is_compacted_only_after_the_core_has_the_covering_snapshot() -> None:
-    """Old entries may be read from the disk. Once they are gone, the core must have a snapshot to send instead."""
+    """A leader may read old entries from disk for a lagging follower. Before those entries are deleted, its Raft core
+    must know of a snapshot that it can send instead.
+    """
 
     async def scenario() -> None:
         disk = WatchedDisk(20)
@@ -367,7 +371,9 @@ class Slow(Notebook):
 
 
 def test_closing_aborts_a_running_snapshot_write_and_removes_its_files() -> None:
-    """Python waits for worker threads at exit, and writing a large snapshot may take hours."""
+    """A worker thread may need hours to write a large snapshot, and Python waits for such threads at exit. Closing a
+    group must therefore abort the write.
+    """
 
     async def scenario() -> None:
         disk, machine, workers = FakeDisk(), Slow(), Workers()
@@ -387,7 +393,9 @@ def test_closing_aborts_a_running_snapshot_write_and_removes_its_files() -> None
 
 
 def test_snapshot_files_made_for_a_peer_survive_a_cleanup_before_they_are_opened() -> None:
-    """The log records a newer snapshot while the files are being made, and the only worker thread is busy."""
+    """A node writes snapshot files to send to a peer. Before it opens them, a newer snapshot triggers a cleanup of
+    older ones, which must spare those files.
+    """
 
     async def scenario() -> None:
         disk, workers = FakeDisk(), Workers(threads=1)

@@ -75,7 +75,9 @@ def test_a_quorum_with_empty_directories_serves_nothing(
 
 
 def test_emptied_majority_stops_when_the_node_with_data_returns_until_that_is_emptied() -> None:
-    """While node 3 is down, the two emptied nodes cannot tell that their cluster is not new."""
+    """Two of three nodes restart with empty disks while the third is down, so they cannot tell that their cluster is
+    not new, and serve. They must stop when the third returns with the old data, and resume once it is wiped too.
+    """
 
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
@@ -128,7 +130,9 @@ def test_directory_of_an_earlier_cluster_does_not_stop_the_current_cluster() -> 
 
 
 def test_emptied_founder_stops_when_refused_by_a_member_that_joined_later() -> None:
-    """The emptied founders have no record of node 4, which was added after the cluster was bootstrapped."""
+    """Two of a cluster's original members restart with empty disks, and so know nothing of a member that was added
+    later. When that member refuses an emptied node, the node must stop serving all the same.
+    """
 
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)

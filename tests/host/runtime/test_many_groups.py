@@ -107,7 +107,9 @@ def test_quiescent_groups_elect_a_new_leader_when_theirs_loses_power(small_limit
 
 
 def test_restarted_learner_catches_up_with_a_quiescent_group():
-    """A learner never campaigns, so the leader has to notice that the learner is back."""
+    """A learner misses a write, and restarts after its idle group has stopped sending heartbeats. A learner never
+    campaigns, so the leader has to notice by itself that the learner is back.
+    """
 
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")

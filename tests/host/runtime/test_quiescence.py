@@ -35,8 +35,6 @@ def rests(nodes: Cluster, name: str = "main") -> bool:
 
 
 def test_quiescent_group_sends_no_raft_messages() -> None:
-    """The test uses virtual time, because on a real clock a process that stalls for a few ticks wakes its groups."""
-
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", "other")
         groups = [group for host in hosts.hosts.values() for group in host.groups.values()]
@@ -53,6 +51,7 @@ def test_quiescent_group_sends_no_raft_messages() -> None:
             assert beats <= 2 * ticks, "one for both groups to each node"
         assert all(group.driver.is_resting for group in groups)
 
+    # Use virtual time, because on a real clock a process that stalls for a few ticks wakes its groups.
     play(scenario)
 
 
@@ -110,7 +109,9 @@ def test_quiescent_followers_replace_a_stopped_leader(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_quiescent_followers_replace_a_leader_whose_host_hangs(tmp_path: Path) -> None:
-    """The leader's host keeps its connections open, but sends no host heartbeats."""
+    """An idle group stops its Raft heartbeats, and relies on heartbeats between hosts. If the leader's host stops
+    sending those, the followers must elect a new leader although their connections to it stay open.
+    """
 
     async def scenario() -> None:
         async with at_rest(tmp_path, "main") as nodes:
@@ -133,7 +134,9 @@ async def one_leads_both(nodes: Cluster) -> int:
 
 @pytest.mark.slow
 def test_quiescent_followers_replace_a_leader_that_closes_the_group(tmp_path: Path) -> None:
-    """The leader's host leads a second quiescent group, so the followers keep getting its host heartbeats."""
+    """One host leads two idle groups, which rely on a shared heartbeat between hosts instead of Raft heartbeats. When
+    the host closes one group, that group's followers must elect a new leader although the shared heartbeat continues.
+    """
 
     async def scenario() -> None:
         async with at_rest(tmp_path, "main", "other") as nodes:
@@ -147,7 +150,9 @@ def test_quiescent_followers_replace_a_leader_that_closes_the_group(tmp_path: Pa
 
 @pytest.mark.slow
 def test_followers_replace_a_leader_that_closes_the_group_while_quiescing(tmp_path: Path) -> None:
-    """The followers are already quiescent, but the leader has not received their acknowledgements."""
+    """An idle leader asks its followers to stop their election timers, and closes the group before their
+    acknowledgements arrive. The followers have already stopped their timers, but must still elect a new leader.
+    """
 
     async def scenario() -> None:
         async with at_rest(tmp_path, "main", "other") as nodes:
@@ -274,10 +279,9 @@ def test_followers_at_rest_elect_when_a_follower_and_the_leader_close_within_a_t
 
 
 def test_redirecting_a_client_to_the_leader_wakes_a_quiescent_follower() -> None:
-    """The leader imitates an earlier release, whose host heartbeats lack the checksum that would wake the followers."""
-
     async def scenario(hosts: Hosts) -> None:
         await bring_two_groups_to_rest(hosts)
+        # Imitate an earlier release, whose host heartbeats lack the checksum that would wake the followers.
         lose_wakes(hosts, 1, 1000, is_old=True)
         await hosts.on(1, hosts.hosts[1].close_group("main"))
         await asyncio.sleep(3)
@@ -290,8 +294,6 @@ def test_redirecting_a_client_to_the_leader_wakes_a_quiescent_follower() -> None
 
 
 def test_members_wake_up_as_soon_as_their_leader_closes_a_group_at_rest():
-    """The checksum in the host heartbeats would also wake the followers, but only after several ticks."""
-
     async def scenario(hosts):
         await hosts.start_all("main", "other")
         for name in ("main", "other"):
@@ -299,6 +301,7 @@ def test_members_wake_up_as_soon_as_their_leader_closes_a_group_at_rest():
         groups = [hosts.group(id, name) for id in (1, 2, 3) for name in ("main", "other")]
         await hosts.until(lambda: all(group.status().is_resting for group in groups))
         await hosts.on(1, hosts.hosts[1].close_group("main"))
+        # Wait only briefly: after several ticks, the checksum in the host heartbeats would also wake the followers.
         await asyncio.sleep(5 * hosts.latency)
         assert [hosts.group(id).status().is_resting for id in (2, 3)] == [False, False]
 

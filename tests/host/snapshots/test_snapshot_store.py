@@ -119,7 +119,9 @@ def test_a_file_may_be_closed_twice_and_is_complete_then() -> None:
 
 
 def test_finish_refuses_a_snapshot_with_a_file_still_open() -> None:
-    """The log would be compacted up to an incomplete snapshot, and the state would be lost at the next start."""
+    """A snapshot with a file still open for writing may be incomplete. If it were accepted, the log would be compacted
+    up to it, and the state would be lost at the next start.
+    """
     writer = (store := SnapshotStore()).begin(GROUP)
     writer.open("state").write(STATE)
     with pytest.raises(ValueError, match="machine/state is still open"):
@@ -189,7 +191,9 @@ def test_crash_at_any_step_leaves_the_new_snapshot_complete_or_absent() -> None:
 
 
 def test_power_loss_while_rewriting_a_snapshot_leaves_it_readable() -> None:
-    """A restarted node may reach the same state at the same index, and rewrite the snapshot that its log refers to."""
+    """A restarted node may reach the same state at the same index, and so rewrite the very snapshot that its log
+    depends on. A power failure at any step of that rewrite must leave the snapshot readable.
+    """
     for steps in range(100):
         files = VirtualFiles()
         named = make(SnapshotStore(files))
@@ -276,7 +280,9 @@ def test_received_blocks_survive_a_restart_and_damaged_blocks_count_as_missing(f
 
 @pytest.mark.parametrize("when", ["on its way", "at the end"])
 def test_received_blocks_count_as_missing_after_a_failed_sync(monkeypatch: pytest.MonkeyPatch, when: str) -> None:
-    """After a failed sync, the page cache may still show data that is not on the disk, and the next sync succeeds."""
+    """If a sync fails while a snapshot is being received, all its blocks must be fetched again. The page cache may
+    still show data that never reached the disk, and a second sync would report no error.
+    """
     reader, blocks = arriving(source := SnapshotStore(), make(source, state=8 * STATE))
     files = MemoryFiles()
 
@@ -422,8 +428,8 @@ def test_a_state_that_is_too_large_for_a_snapshot_ends_no_host(
 
 @pytest.mark.parametrize("is_durable", [False, True])
 def test_receiving_a_snapshot_of_a_durable_state_needs_space_for_a_second_copy(is_durable: bool) -> None:
-    """A durable state machine copies a snapshot to install it. Without space for the copy, every start would
-    fill the disk.
+    """A state machine that keeps its state on disk installs a snapshot by copying it. A node must refuse a snapshot if
+    it has no space for that copy, or it would fill its disk at every start.
     """
     made = SnapshotStore()
     with made.open(GROUP, make(made)) as reader:
@@ -462,7 +468,9 @@ def test_space_for_installing_a_received_snapshot_stays_reserved_until_the_copy_
 @pytest.mark.long
 @pytest.mark.parametrize(("blocks", "fits"), [(63, True), (70, False)])
 def test_a_snapshot_that_does_not_fit_leaves_space_to_the_log(blocks: int, fits: bool) -> None:
-    """A node without space for its log stops and cannot restart. A node without a snapshot merely has a long log."""
+    """Writing a snapshot must fail before it fills the disk. A node without space for its log stops and cannot restart,
+    whereas a node without a snapshot merely has a long log.
+    """
     files = MemoryFiles()
     free: list[int] = []
 
