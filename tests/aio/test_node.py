@@ -254,7 +254,9 @@ def test_async_storage_writes_apply_proposals_without_advance() -> None:
 
 
 def test_ticks_trigger_a_campaign_even_while_a_ready_awaits_advance() -> None:
-    """In etcd raft, ticks wait in a channel, and are dropped when the channel is full."""
+    """Ticks must take effect even while the application is still handling a Ready. This differs from etcd raft, where
+    ticks wait in a channel and are dropped when it is full.
+    """
 
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)

@@ -205,7 +205,9 @@ def test_proposal_at_a_follower_is_applied_on_all_nodes() -> None:
 
 
 def test_a_forwarded_proposal_never_holds_up_the_messages_behind_it() -> None:
-    """In etcd raft, a forwarded proposal blocks Step until there is a leader, so votes need another goroutine."""
+    """A node without a leader drops a forwarded proposal at once, so that `step` can go on to later messages. etcd raft
+    instead blocks until there is a leader, so votes must be delivered from another goroutine.
+    """
 
     async def scenario() -> None:
         async with group_of(3) as group:

@@ -104,7 +104,9 @@ def test_an_ack_frees_inflights_up_to_its_index() -> None:
 
 
 def test_an_ack_of_the_last_index_in_probe_advances_match_and_next() -> None:
-    """The follower may have received the entry from a leader of an earlier term."""
+    """A follower may already hold entries from a leader of an earlier term, so a leader must accept an ack that goes
+    beyond the index that it probed.
+    """
     node = leader((1,) * 5)
     node.step(acked(6, 2))
     assert (node.progress(2).match, node.progress(2).next) == (6, 7)
@@ -145,7 +147,9 @@ def test_a_rejection_at_or_below_match_is_ignored(index: int) -> None:
 
 @pytest.mark.parametrize("index", [0, 4, 5])
 def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(index: int) -> None:
-    """A follower whose disk was wiped would reject an immediate resend again, so heartbeats pace the retries."""
+    """A follower whose disk was wiped rejects an append at an index that it once acknowledged. It would reject an
+    immediate resend too, so the leader retries only after a heartbeat response.
+    """
     node = replicating()
     node.raw.report_unreachable(2)
     node.raw.propose(b"x")
@@ -156,8 +160,8 @@ def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(in
 
 
 def test_a_rejection_during_a_snapshot_lowers_next_only_if_not_stale() -> None:
-    """While a snapshot is pending, a rejection of any index but the snapshot's is stale."""
     node = compacted()
+    # While a snapshot is pending, a rejection of any index but the snapshot's is stale.
     assert node.step(rejected(9, 2, (0, 1))) == []
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"
     assert node.step(rejected(8, 2, (0, 1))) == []
@@ -189,7 +193,9 @@ def test_next_probe_index_skips_entries_with_terms_above_the_hint_term(
     hint_term=st.integers(0, 7),
 )
 def test_next_probe_index_never_skips_an_entry_that_may_match(ours: list[int], hint_index: int, hint_term: int) -> None:
-    """Up to the hinted index, the follower's entries have at most the hinted term."""
+    """A follower's reject hint (index, term) says that its entries up to that index have at most that term. Any such
+    entry in the leader's log may match, so the leader's next probe must not go below it.
+    """
     log = RaftLog(storage_of(ConfState((1,)), ours), 1)
     probe = acks.next_probe_index(log, hint_index, hint_term)
     assert probe <= hint_index
@@ -324,7 +330,9 @@ def test_an_ack_below_the_compacted_index_keeps_the_snapshot_pending() -> None:
 
 
 def test_an_ack_below_the_pending_snapshot_but_in_the_log_resumes_replication() -> None:
-    """The leader's log starts at 5. A snapshot at 8 is in flight, and the follower has received another at 6."""
+    """A leader whose log starts at index 5 has sent a follower a snapshot at index 8. The follower acknowledges index
+    6, from a different snapshot, so the leader can continue from its log without waiting.
+    """
     node = leader((1,) * 9)
     node.storage.create_snapshot(8, ConfState((1, 2, 3)), b"state")
     node.storage.compact(4)
@@ -349,7 +357,9 @@ def test_a_follower_with_a_pending_snapshot_is_sent_only_heartbeats() -> None:
 
 
 def test_a_removed_leader_commits_with_the_smaller_quorum_on_the_next_ack() -> None:
-    """A leader does not recompute the commit index when it applies its own removal, so the next ack must."""
+    """A leader does not recompute the commit index when it applies its own removal. It must do so on the next ack, even
+    if that ack commits nothing by itself.
+    """
     node = leader(conf_state=ConfState((2,), (), (1, 2, 3, 4, 5), (4,)), step_down_on_removal=False)
     follow(node, 2, 3)
     node.raw.propose_conf_change(change())

@@ -51,7 +51,9 @@ from raftpb.message import (
 
 
 def test_a_duplicate_apply_response_releases_the_apply_quota_once() -> None:
-    """Releasing a batch twice would let the node hand out more than `max_committed_size_per_ready`."""
+    """`max_committed_size_per_ready` limits the bytes of committed entries that an application holds unapplied. If a
+    duplicate MsgStorageApplyResp subtracted its bytes again, the node could exceed that limit.
+    """
     node = _pages(50, 100)
     first, second = (only(work.responses) for work in node.apply_work)
     out = dict(node.raw.export_state().log.handed_out)
@@ -75,7 +77,9 @@ def test_a_reordered_apply_response_releases_only_its_own_apply_quota() -> None:
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0), (1, 0, 0), (0, 0, 1, 1)], ids=str)
 def test_apply_responses_in_any_order_release_the_quota_of_their_own_entries(order: tuple[int, ...]) -> None:
-    """Bytes that no apply response releases would count as uncommitted for ever."""
+    """A leader counts a proposal's bytes as uncommitted until a MsgStorageApplyResp reports the entry as applied. If
+    the leader ignored a reordered response, those bytes would stay counted for ever.
+    """
     node = leader(voters=(1, 2, 3), async_storage_writes=True)
     follow(node, 2, 3)
     node.settle()
@@ -96,7 +100,9 @@ def test_apply_responses_in_any_order_release_the_quota_of_their_own_entries(ord
 
 
 def test_a_snapshot_releases_the_apply_quota_of_the_entries_it_covers() -> None:
-    """If entries covered by a snapshot kept their share of the apply quota, applying would stop."""
+    """A node limits the bytes of committed entries that are being applied at once. Entries that a snapshot supersedes
+    must stop counting against that limit, or applying would stall.
+    """
     node = _pages(50, 100)
     late = [only(work.responses) for work in node.apply_work]
     node.raw.step(snapshot_message(1, Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))))
@@ -189,7 +195,9 @@ class Repeating(RandomCluster):
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
 def test_the_apply_quota_tracks_exactly_the_unacknowledged_batches(setting: str, rebuilt: bool) -> None:
-    """The apply thread repeats its responses, and snapshots overtake outstanding batches."""
+    """A node counts the bytes of committed entries that are being applied. In random runs, the count must stay exact
+    although apply responses are duplicated and snapshots supersede unapplied entries.
+    """
     seen: list[tuple[bool, bool]] = []
     for seed in range(5):
         cluster = Repeating(setting, seed, rebuilt)
@@ -274,7 +282,9 @@ def test_step_storage_refuses_all_but_responses_of_local_storage_threads(
 
 @pytest.mark.parametrize("answer", [acked(1, 1, from_=1), voted(1, from_=1), voted(1, from_=1, pre=True)])
 def test_step_storage_accepts_self_addressed_responses_on_a_removed_node(answer: Message) -> None:
-    """A write can be in progress when a node applies its own removal. The write's responses must not be lost."""
+    """A node may apply its own removal while a log write is in progress. The acks and votes that it sends itself after
+    the write then come from a non-member, and must still be accepted.
+    """
     node = host(voters=(2, 3), async_storage_writes=True)
     node.raw.step_storage(answer)
     node.raw.step_storage(Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 0))
@@ -305,7 +315,9 @@ def test_an_apply_response_for_entries_not_yet_returned_in_a_ready_is_ignored() 
 def test_a_storage_response_from_a_future_term_is_ignored_and_counted(
     make: Callable[[int], Message], term: int
 ) -> None:
-    """A storage response from a future term answers no write, and accepting it would raise the node's term."""
+    """A storage response with a term above the node's own cannot belong to any write that the node requested. Accepting
+    it would wrongly raise the node's term.
+    """
     node = follower()
     before = node.raw.export_state()
     node.raw.step_storage(make(term))
@@ -334,7 +346,9 @@ def test_advance_marks_only_the_entries_of_the_last_ready_as_stable() -> None:
 
 
 def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
-    """A new leader may replace entries while they are being written, so only the next write makes them stable."""
+    """A new leader may replace a follower's entries while they are being written. A write that began in an earlier term
+    therefore marks nothing as stable, and the next write does.
+    """
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1, 1])))
     node.begin()
@@ -347,7 +361,9 @@ def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
 
 
 def test_a_single_voter_elected_with_pre_vote_ends_with_a_fully_stable_log() -> None:
-    """A node handles its self-addressed messages first, and they may raise the term before a write is acknowledged."""
+    """A single voter handles its own pre-vote, which raises its term, before it learns that its log write has finished.
+    That term change must not leave any entry marked as unstable.
+    """
     node = host((1,), voters=(1,))
     node.raw.campaign()
     node.settle()

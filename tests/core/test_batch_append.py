@@ -57,7 +57,9 @@ def test_an_append_already_returned_in_a_ready_is_not_extended() -> None:
 
 
 def test_a_heartbeat_between_proposals_ends_the_batch() -> None:
-    """Extending an append that precedes a heartbeat would reorder the follower's messages."""
+    """A leader has queued an append and then a heartbeat for a follower. Merging a later proposal into that append
+    would move the proposal ahead of the heartbeat, so it gets a new append.
+    """
     node = node_that_batches()
     node.raw.propose(b"a")
     node.raw.tick()
@@ -111,7 +113,9 @@ def _probed_and_answered(**knobs: Any) -> Host:
 
 
 def test_an_append_made_in_probe_is_not_extended() -> None:
-    """An append made in the probe state has no slot in the inflight window that could be extended."""
+    """An append that a leader queues while probing a follower is not recorded in the inflight window. Later proposals
+    must not be merged into it, because the window has no slot to count their bytes in.
+    """
     node = _probed_and_answered()
     last = node.last
     node.raw.propose(b"next")
@@ -121,7 +125,9 @@ def test_an_append_made_in_probe_is_not_extended() -> None:
 
 @pytest.mark.parametrize("rounds", [1, 5])
 def test_batching_after_a_probe_does_not_leak_inflight_bytes(rounds: int) -> None:
-    """Leaked inflight bytes would add up until the follower gets no more entries."""
+    """A leader that batches appends must count no inflight bytes once a follower has acknowledged everything. Leftover
+    bytes would add up to `max_inflight_bytes`, and the follower would get no more entries.
+    """
     node = node_that_batches(max_size_per_msg=4096, max_inflight_bytes=8192)
     for _ in range(rounds):
         for _ in range(3):

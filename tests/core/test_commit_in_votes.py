@@ -66,9 +66,8 @@ def test_a_pre_vote_without_a_new_matching_commit_changes_neither_commit_nor_ter
 
 
 def test_a_node_that_commits_from_a_pre_vote_adopts_the_term_of_the_sender():
-    """Entry 2, of term 1, was committed in term 3.
-
-    The leader of term 2 has a different entry at index 2, and must not get an ack of that index in its own term.
+    """A node in term 2 learns from a pre-vote request that entry 2 was committed in term 3. The node must move to term
+    3, or it would acknowledge index 2 to the leader of term 2, which has a different entry there.
     """
     node = host((1, 1), term=2)
     granted = only(node.step(telling(vote_for(4, (3, 3), pre=True), 1, 2)))

@@ -124,7 +124,9 @@ def test_a_conf_change_is_refused_while_the_last_is_committed_but_unapplied() ->
 
 
 def test_a_new_leader_refuses_conf_changes_until_inherited_entries_are_applied() -> None:
-    """The entries that a leader inherits may include a conf change."""
+    """A new leader's unapplied entries from earlier terms may include a conf change, and only one conf change may be
+    pending at a time.
+    """
     node = leader((1, 1), commit=1)
     node.raw.propose_conf_change(change("v4"))
     node.settle()
@@ -198,7 +200,9 @@ def test_overlapping_conf_changes_are_accepted_with_validation_disabled() -> Non
 
 
 def test_a_conf_change_dropped_for_size_does_not_block_the_next_change() -> None:
-    """After dropping a conf change, etcd raft refuses the next until the dropped change's index is applied."""
+    """A conf change that is dropped for exceeding `max_uncommitted_entries_size` must not count as pending. etcd raft
+    does count it, and refuses further conf changes until the index that it would have had is applied.
+    """
     node = ready_leader(max_uncommitted_entries_size=1)
     node.raw.propose(b"x")
     before = node.raw.export_state()
@@ -282,7 +286,9 @@ def test_applying_an_invalid_conf_change_raises_and_keeps_the_config(
 
 
 def test_applying_the_same_add_voter_change_twice_adds_the_voter_once() -> None:
-    """A restarted node may be given entries that it has already applied."""
+    """A restarted node may be given a conf change that it has already applied, so adding a voter twice must be
+    harmless.
+    """
     node = host(voters=(1, 2))
     node.raw.apply_conf_change(change("v3"))
     node.raw.apply_conf_change(change("v3"))

@@ -145,7 +145,9 @@ def test_batching_does_not_mutate_a_queued_append_in_an_exported_state(rebuilt: 
 
 @pytest.mark.long
 def test_the_random_histories_vary_every_core_state_field() -> None:
-    """The export tests prove nothing about a `CoreState` field that never changes."""
+    """Other tests export and restore a node's `CoreState` during random runs. They cannot detect a lost field whose
+    value never changes, so the runs must change every field.
+    """
     first = plain_values(of_a_node_that_lost_its_log())
     untouched = set(first)
     for seed, setting in product(SEEDS, SETTINGS):

@@ -108,7 +108,9 @@ def test_an_unapplied_conf_change_blocks_a_campaign_at_any_apply_batch_size() ->
 
 
 def test_entries_compacted_before_their_apply_response_block_a_campaign() -> None:
-    """The apply thread may take a snapshot and compact the log before its answer arrives."""
+    """An application may apply and compact entries before it reports them as applied. Until that report, the node
+    cannot rule out an unapplied conf change among them, so it must not campaign.
+    """
     node = host((1, 1, 1), commit=3, async_storage_writes=True)
     node.begin()
     node.storage.create_snapshot(3, ConfState((1, 2, 3)), b"state")
@@ -179,11 +181,11 @@ def test_a_candidate_campaigns_in_the_next_term_after_an_election_timeout() -> N
 
 
 def test_a_pre_candidate_resends_pre_votes_on_timeout_without_raising_its_term() -> None:
-    """Becoming a pre-candidate does not draw a new election timeout."""
     node = host()
     timeout = node.raw.basic_status().randomized_election_timeout
     node.time_out()
     assert (node.role, node.term) == (PRE_CANDIDATE, 0)
+    # Becoming a pre-candidate does not draw a new election timeout.
     assert node.raw.basic_status().randomized_election_timeout == timeout
     requests = of_type(node.tick(timeout), MSG_PRE_VOTE)
     assert [(m.to, m.term) for m in requests] == [(2, 1), (3, 1)]
@@ -393,7 +395,9 @@ def test_a_candidate_with_a_less_up_to_date_log_gets_no_vote(last: tuple[int, in
 
 
 def test_a_node_at_term_0_sends_no_pre_vote_rejection() -> None:
-    """A rejection must carry its sender's term. etcd raft panics if that term is 0."""
+    """A pre-vote rejection must carry its sender's term, so a node that is still at term 0 stays silent instead. etcd
+    raft panics in this case.
+    """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"founded", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1)))
     node = Host(config_of(1, storage))
@@ -437,7 +441,7 @@ def test_stepping_down_in_a_term_does_not_forget_the_vote() -> None:
 
 @pytest.mark.parametrize("id", [1, 4], ids=["learner", "stranger"])
 def test_a_learner_or_non_member_grants_a_vote_request(id: int) -> None:
-    """A learner or non-member may have become a voter without knowing it yet."""
+    """A learner or non-member must grant votes, because it may have become a voter without knowing it yet."""
     node = host(id=id, voters=(2, 3), learners=(1,))
     assert not only(node.step(vote_for(1, (0, 0), to=id))).reject
 
@@ -582,7 +586,9 @@ def test_with_pre_vote_a_rejoining_node_changes_neither_leader_nor_term() -> Non
 
 
 def test_without_pre_vote_a_partitioned_node_with_a_higher_term_rejoins() -> None:
-    """The leader learns the rejoining node's higher term from that node's responses."""
+    """Without pre-vote, an isolated node keeps raising its term. After the partition heals, its responses tell the
+    leader of the higher term, and all nodes converge on one term.
+    """
     cluster = Cluster(pre_vote=False)
     cluster.elect(1)
     cluster.isolate(3)
@@ -635,7 +641,9 @@ def test_a_candidate_with_a_longer_log_of_an_older_term_loses() -> None:
 
 
 def test_a_self_vote_persisted_after_a_term_change_is_ignored() -> None:
-    """The Ready with a candidate's own vote may be advanced after the election is over."""
+    """A candidate counts its vote for itself only once that vote is persisted. By then it may follow a leader of a
+    later term, and the vote must have no effect.
+    """
     node = host(pre_vote=False)
     node.raw.campaign()
     node.begin()

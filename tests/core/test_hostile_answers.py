@@ -55,7 +55,9 @@ from raftpb.message import ConfState, Entry, Message
 
 @pytest.mark.parametrize("hint", [5, 6, 99])
 def test_a_reject_hint_is_capped_at_the_rejected_index(hint: int) -> None:
-    """Before 3.5, etcd raft hints at the end of the follower's log, wherever the rejected entry lies."""
+    """A follower running etcd raft before 3.5 sends its last index as the reject hint, even if that is above the
+    rejected index. The leader must still move its probe backwards.
+    """
     node = in_role(LEADER)
     node.step(beat_back(TERM))
     refused = node.progress(2).next - 1
@@ -64,7 +66,9 @@ def test_a_reject_hint_is_capped_at_the_rejected_index(hint: int) -> None:
 
 
 def test_a_reject_hint_above_the_probed_index_moves_the_probe_back_by_one_entry() -> None:
-    """The follower acts like etcd raft before 3.5, with a long tail of another leader's entries."""
+    """A follower with a long conflicting log sends its last index as every reject hint, as etcd raft did before 3.5.
+    Such hints are useless, so the leader must step back one entry per rejection.
+    """
     node = in_role(LEADER)
     node.step(beat_back(TERM))
     sent: list[int] = []
@@ -148,7 +152,9 @@ def test_an_append_commits_at_most_up_to_its_last_entry(entries: int, commit: in
 
 
 def test_an_append_neither_acks_nor_commits_the_log_tail_beyond_its_entries() -> None:
-    """The follower's entries beyond an append may come from another leader."""
+    """An append proves that a follower's log matches only up to the append's last entry. Later entries may come from
+    another leader, so the follower must neither acknowledge nor commit them.
+    """
     node = in_role(FOLLOWER)
     answer = only(node.step(append(TERM, (2, 3), log_of([3], 4), commit=5)))
     assert answer.index == 4
@@ -157,7 +163,9 @@ def test_an_append_neither_acks_nor_commits_the_log_tail_beyond_its_entries() ->
 
 @pytest.mark.parametrize("role", ROLES[:3])
 def test_a_heartbeat_commit_beyond_the_log_is_ignored_and_flags_log_loss(role: Role) -> None:
-    """The follower's log may have an outdated tail, for instance from a restored backup."""
+    """A heartbeat whose commit index is beyond a node's log shows that the node lost entries, for instance to a
+    restored backup. Its remaining tail may be outdated too, so it must not advance its commit index.
+    """
     node = in_role(role)
     answer = only(node.step(heartbeat(TERM, commit=6)))
     assert answer.type is MSG_HEARTBEAT_RESP
@@ -250,7 +258,9 @@ def test_an_old_snapshot_is_answered_with_the_commit_index(index: int) -> None:
     ],
 )
 def test_an_append_that_contradicts_committed_entries_is_not_acknowledged(m: Message, named: str) -> None:
-    """An ack would make the leader count the follower for entries that the follower does not have."""
+    """A follower cannot accept an append that conflicts with its committed entries. If it sent an ack anyway, the
+    leader would count it as a replica of entries that it does not have.
+    """
     node = in_role(FOLLOWER)
     assert node.step(m) == []
     status = node.raw.status()
@@ -277,8 +287,8 @@ def test_an_old_append_matching_the_committed_log_is_acknowledged(m: Message) ->
 
 @pytest.mark.parametrize("position", [(2, 2), (1, 3), (1, 9), (3, 3)])
 def test_a_snapshot_that_contradicts_committed_entries_is_refused(position: tuple[int, int]) -> None:
-    """`position` is the (term, index) of a snapshot that would replace the log with a different history."""
     node = in_role(FOLLOWER)
+    # A snapshot at this position would replace the log with a different history.
     term, index = position
     error = refuses(node, snapshot_message(TERM, snapshot(index, term)))
     assert isinstance(error, InvalidMessageError)
@@ -345,8 +355,8 @@ def test_timeout_now_on_an_ineligible_node_is_ignored_and_counted(make: Callable
     ],
 )
 def test_an_impossible_leader_transfer_is_dropped_and_counted(role: Role, target: int) -> None:
-    """A transfer request that was already forwarded is not forwarded again."""
     node = in_role(role)
+    # A transfer request that was already forwarded is not forwarded again.
     assert node.step(Message(MSG_TRANSFER_LEADER, 1, target, TERM)) == []
     assert node.raw.status().lead_transferee == 0
     assert node.raw.status().anomalies.dropped_transfers == 1

@@ -193,8 +193,8 @@ REFUSED = [
 def test_an_invalid_message_is_refused_with_its_reason_in_every_role(
     m: Message, reason: InvalidReason | None, role: Role
 ) -> None:
-    """A `reason` of None marks a message from a non-member, which may just have been removed."""
     error = refuses(in_role(role), m)
+    # A `reason` of None marks a message from a non-member, which may just have been removed.
     if reason is None:
         assert isinstance(error, PeerNotFoundError)
         assert error.message is m
@@ -243,13 +243,13 @@ def test_step_refuses_storage_responses_and_self_addressed_acks(m: Message, asyn
 
 
 def test_a_plain_int_as_message_type_is_refused() -> None:
-    """The compiled build already raises when a Message is constructed with an int as its type."""
+    # The compiled build already raises when a Message is constructed with an int as its type.
     with pytest.raises((InvalidMessageError, TypeError), match=r"not a MessageType|MessageType object expected"):
         in_role(FOLLOWER).raw.step(Message(3, 1, 2, TERM))  # type: ignore[arg-type]
 
 
 def test_a_sender_id_beyond_int64_is_refused() -> None:
-    """The compiled build and the codec already refuse to construct a Message with an id of 2^63."""
+    # The compiled build and the codec already refuse to construct a Message with an id of 2^63.
     with pytest.raises((InvalidMessageError, TypeError, OverflowError), match=r"an id of 2\^63|i64"):
         in_role(FOLLOWER).raw.step(heartbeat(TERM, from_=2**63))
 
@@ -323,7 +323,9 @@ def test_undecodable_bytes_are_refused_as_malformed(data: bytes) -> None:
     ],
 )
 def test_a_follower_accepts_a_leader_outside_its_config(m: Message) -> None:
-    """A joining or lagging node learns the current membership from the leader itself."""
+    """A joining or lagging node learns the current membership from the leader, so it must accept messages from a leader
+    that its own configuration does not list yet.
+    """
     node = in_role(FOLLOWER)
     assert only(node.step(m)).to == 9
     assert (node.term, node.leader) == (TERM + 1, 9)
@@ -336,14 +338,18 @@ def test_a_follower_votes_for_a_candidate_outside_its_config() -> None:
 
 
 def test_a_leader_accepts_its_own_proposal_forwarded_back() -> None:
-    """Nodes with a stale view of the leader can forward a proposal in a circle."""
+    """Nodes with a stale view of the leader can forward a proposal in a circle, so a leader may receive a MsgProp that
+    names itself as the sender.
+    """
     node = in_role(LEADER)
     node.raw.step(proposal(Entry(data=b"x"), from_=1))
     assert node.last == 7
 
 
 def test_a_leader_accepts_its_own_read_forwarded_back_only_once() -> None:
-    """A second copy of a forwarded read is a duplicate or predates a restart, so no caller waits for it."""
+    """A follower forwards a read, becomes leader, and receives its own request back twice. It must drop the second
+    copy: such a copy is a duplicate or predates a restart, so no caller waits for it.
+    """
     node = in_role(FOLLOWER)
     node.raw.read_index(b"r")
     node.settle()
@@ -417,7 +423,9 @@ def test_a_node_at_term_0_accepts_terms_only_up_to_the_jump_limit(make: Callable
 
 @pytest.mark.parametrize("context", [b"x", b"7 bytes", b"nine byte", bytes(256)], ids=len)
 def test_a_follower_echoes_any_heartbeat_context(context: bytes) -> None:
-    """Up to etcd raft 3.6, a leader puts the reader's own context into its heartbeats."""
+    """A leader running etcd raft up to 3.6 puts a read request's arbitrary context bytes into its heartbeats, so a
+    follower must echo a context of any length.
+    """
     node = in_role(FOLLOWER)
     assert only(node.step(heartbeat(TERM, context=context))) == beat_back(TERM, context, from_=1, to=2)
 

@@ -91,7 +91,9 @@ def test_unbounded_lease_serves_reads_before_any_heartbeat_response() -> None:
 
 @pytest.mark.parametrize("transfers", [False, True], ids=["left alone", "with transfers that fail"])
 def test_isolated_leader_serves_no_read_after_a_new_leader_is_elected(transfers: bool) -> None:
-    """The lease must expire by itself: check-quorum runs once per election timeout, and each transfer delays it."""
+    """An isolated leader's read lease must expire before another leader is elected. Stepping down by check-quorum is
+    not enough: the check runs only once per election timeout, and each leader transfer delays it.
+    """
     cluster = Cluster(read_only_option=LEASES, lease_survives_restart=False)
     old = cluster[1]
     old.raw.campaign()
@@ -134,7 +136,9 @@ def test_after_end_lease_only_a_later_heartbeat_begins_a_lease() -> None:
 
 @pytest.mark.parametrize("transfer", ["running", "cancelled", "timed out"])
 def test_end_lease_after_msg_timeout_now_allows_no_new_lease_in_the_term(transfer: str) -> None:
-    """The target may receive MsgTimeoutNow at any time, and its election overrides the followers' lease promises."""
+    """Once a leader has sent MsgTimeoutNow, the transfer target may receive it at any later time and win votes despite
+    the leader's read lease. The leader therefore cannot trust a new lease in that term.
+    """
     node = _lessor()
     node.raw.transfer_leader(3)
     assert of_type(node.settle(), MSG_TIMEOUT_NOW)
@@ -215,7 +219,9 @@ def test_heartbeat_of_an_earlier_term_starts_no_lease_promise() -> None:
 
 @pytest.mark.parametrize("pre_vote", [False, True])
 def test_candidate_steps_down_and_withholds_votes_after_a_heartbeat(pre_vote: bool) -> None:
-    """Knowing the leader does not protect the lease, since a message of a later term makes a node forget its leader."""
+    """A candidate that answers a heartbeat supports the leader's read lease, so it must withhold votes for a while.
+    That must hold even after a message of a later term makes it forget the leader.
+    """
     node = _follower(pre_vote=pre_vote)
     node.time_out()
     node.step(heartbeat(node.term))
@@ -254,7 +260,9 @@ def test_leader_transfer_overrides_the_lease_promise() -> None:
 
 
 def test_stale_pre_vote_is_rejected_with_the_current_term_during_a_lease_promise() -> None:
-    """Rejecting a pre-vote breaks no lease promise, and tells the sender the current term."""
+    """A follower that withholds votes to protect a leader's read lease still rejects a pre-vote of an old term. A
+    rejection cannot elect anyone, and it tells the sender the current term.
+    """
     node = _follower()
     node.step(heartbeat(1))
     _later_term(node)
@@ -275,11 +283,11 @@ def test_campaign_returns_lease_promised_until_the_promise_expires() -> None:
 
 @pytest.mark.parametrize("keeps", [False, True])
 def test_promise_lease_option_withholds_votes_even_without_lease_based_reads(keeps: bool) -> None:
-    """The promise not to vote must also outlast `forget_leader`."""
     node = host((1, 1), promise_lease=keeps, lease_survives_restart=keeps)
     assert node.raw.campaign() is (CampaignRefusal.LEASE_MAY_RUN if keeps else None)
     node = host((1, 1), promise_lease=keeps, lease_survives_restart=False)
     node.step(heartbeat(1))
+    # The promise not to vote must outlast `forget_leader`.
     node.raw.forget_leader()
     assert _votes(node) is not keeps
 

@@ -100,7 +100,9 @@ def test_an_empty_log_ends_at_zero() -> None:
 
 
 def test_log_ignores_stored_entries_beyond_its_last_index() -> None:
-    """A Storage may hold entries from another writer, or entries that were replaced and not yet deleted."""
+    """A Storage may hold entries from another writer, or replaced entries that are not yet deleted. `RaftLog` therefore
+    trusts its own last index over the Storage's.
+    """
     storage = stored(1, 1)
     log = log_of(storage)
     storage.append(run(3, 1, 1))

@@ -59,7 +59,9 @@ def test_applied_to_accepts_the_same_index_twice() -> None:
 
 
 def test_applied_to_may_skip_entries_that_were_never_handed_out() -> None:
-    """After a snapshot, the application is ahead of the entries that it was given."""
+    """Restoring a snapshot moves the applied index past entries that the application never received, so
+    `RaftLog.applied_to` must allow such a jump.
+    """
     log = log_of(MemoryStorage(), 1, 1, 1, committed=3)
     log.applied_to(2)
     assert (log.applied, log.applying) == (2, 2)

@@ -106,7 +106,7 @@ def test_storage_adapter_returns_valid_results_and_none_or_unknown_for_missing_d
     ],
 )
 def test_invalid_storage_result_raises_storage_error(question: str, answer: object, text: str) -> None:
-    """The error text must be the same in the compiled and the interpreted build."""
+    # The error text must be the same in the compiled and the interpreted build.
     with pytest.raises(StorageError, match=text):
         ASKED[question](adapter(answer))
 

@@ -55,7 +55,9 @@ def test_outgoing_leader_leads_until_the_joint_configuration_is_left() -> None:
 
 
 def test_removed_leader_leads_but_drops_proposals_without_step_down_on_removal() -> None:
-    """etcd raft also lets a removed leader keep leading, without counting it toward the quorum."""
+    """With `step_down_on_removal` off, a leader keeps leading after its own removal but no longer counts toward the
+    quorum, as in etcd raft.
+    """
     node = ready_leader(step_down_on_removal=False)
     node.raw.propose(b"x")
     node.raw.propose_conf_change(change("r1"))
@@ -110,7 +112,9 @@ def test_removed_leader_does_not_count_its_own_ack_toward_commit() -> None:
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
-    """Once committed, a change that removes all voters would fail on every node, and again at each restart."""
+    """A leader must refuse a conf change that removes all voters. Once committed, it would fail on every node, and
+    again at each restart.
+    """
     cluster = Cluster((1,), (2,))
     cluster.elect(1)
     cluster.change(1, change("r1"))
@@ -149,7 +153,9 @@ def test_leader_refuses_a_conf_change_that_removes_all_voters_or_reenters_joint(
 
 
 def test_nodes_skip_an_invalid_change_committed_with_validation_disabled() -> None:
-    """A leader of an older version can also commit an invalid conf change."""
+    """A leader with validation disabled, or of an older version, can commit a conf change that removes all voters.
+    Every node must skip that entry and keep working.
+    """
     cluster = Cluster((1,), (2,), disable_conf_change_validation=True)
     cluster.elect(1)
     cluster.change(1, change("r1"))
@@ -264,7 +270,9 @@ def _to_another(cluster: Cluster) -> None:
 def test_retry_auto_leave_leaves_the_joint_configuration_after_a_failed_transfer(
     retry: bool, end: Callable[[Cluster], object]
 ) -> None:
-    """The cluster is idle, so no applied entry triggers another attempt to leave the joint configuration."""
+    """A leader cannot propose leaving a joint configuration during a leader transfer, and normally tries again when it
+    next applies an entry. An idle cluster applies none, so it stays joint unless `retry_auto_leave` is set.
+    """
     cluster = _joint_during_a_transfer(retry_auto_leave=retry)
     end(cluster)
     cluster.tick(30)
@@ -273,7 +281,9 @@ def test_retry_auto_leave_leaves_the_joint_configuration_after_a_failed_transfer
 
 
 def test_next_leader_leaves_the_joint_configuration_after_a_crash_in_a_transfer() -> None:
-    """The first leader crashes in mid-transfer. The next leader has already applied the joint configuration."""
+    """A leader transfer delays leaving a joint configuration, and then the leader crashes. The next leader must propose
+    leaving it, although it applied the joint configuration while still a follower.
+    """
     cluster = _joint_during_a_transfer()
     assert cluster[2].raw.status().config.is_joint()
     cluster.restart(1)
@@ -300,8 +310,8 @@ def test_auto_leave_is_not_proposed_during_a_leader_transfer() -> None:
 
 
 def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
-    """The leader is isolated, so its entry to leave the joint configuration stays uncommitted for many ticks."""
     cluster = _joint_during_a_transfer(check_quorum=False)
+    # The leader is isolated, so its entry to leave the joint configuration stays uncommitted for many ticks.
     cluster.isolate(1)
     cluster.tick(40, 1)
     cluster.heal()
@@ -313,7 +323,9 @@ def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
 
 
 def test_manual_leave_dropped_for_its_size_does_not_block_auto_leave() -> None:
-    """A manual leave's context exceeds the uncommitted size limit. The automatic leave is empty and always fits."""
+    """A manual proposal to leave a joint configuration is dropped because its context exceeds
+    `max_uncommitted_entries_size`. The leader's automatic proposal to leave is empty, so it always fits.
+    """
     cluster = _joint_during_a_transfer(max_uncommitted_entries_size=1)
     cluster[1].raw.transfer_leader(1)
     cluster[1].raw.propose(b"x")
@@ -389,7 +401,9 @@ def test_extra_apply_conf_change_call_does_not_hide_a_later_missing_call(asynchr
 
 
 def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> None:
-    """The apply thread holds two batches with one conf change each, and responds to each late and twice."""
+    """A node warns if a conf change entry is reported as applied without a call to `apply_conf_change`. Here both of
+    two conf changes get their call, so late and duplicate reports must not trigger the warning.
+    """
     logger = _Warnings()
     node = ready_leader(
         logger=logger,
@@ -417,7 +431,9 @@ def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> 
 @BOTH_MODES
 @pytest.mark.parametrize("durable", [False, True], ids=["waits", "durable"])
 def test_skipping_a_conf_change_covered_by_a_snapshot_logs_no_warning(asynchronous: bool, durable: bool) -> None:
-    """An application may skip a conf change that a snapshot already includes."""
+    """An application need not call `apply_conf_change` for an entry that a snapshot already includes, so the node must
+    not warn of a missing call.
+    """
     logger = _Warnings()
     node = host((1,), commit=1, logger=logger, async_storage_writes=asynchronous)
     node.settle()

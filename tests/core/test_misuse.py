@@ -297,9 +297,9 @@ def test_conf_change_calls_reject_wrong_types_and_negative_node_ids(
 
 
 def test_conf_change_with_a_node_id_over_63_bits_is_rejected() -> None:
-    """The compiled build already raises when a ConfChange is constructed with an id beyond int64."""
     made = leading()
     for call in (made.raw.propose_conf_change, made.raw.apply_conf_change):
+        # The compiled build already raises when a ConfChange is constructed with an id beyond int64.
         with pytest.raises((ConfChangeError, OverflowError, TypeError)):
             call(ConfChange(ADD_NODE, MAX_INTEGER + 1))
 
@@ -322,12 +322,12 @@ _NUMBERS = ("a node", "a node in a list", "an id")
 @pytest.mark.parametrize("name", MISTYPED)
 @pytest.mark.parametrize("scene", [leading, follower])
 def test_conf_change_with_a_mistyped_field_raises_type_error(scene: Make, name: str, what: Any) -> None:
-    """The compiled build raises most of the TypeErrors earlier, when the conf change is constructed."""
     if what == 7 and name in _NUMBERS:
         what = "7"
     made = scene()
     before = replace(made.raw.export_state(), changes_applied=0)
     for call in (made.raw.propose_conf_change, made.raw.apply_conf_change):
+        # The compiled build raises most of the TypeErrors earlier, when the conf change is constructed.
         with pytest.raises(TypeError):
             call(MISTYPED[name](what))
     assert replace(made.raw.export_state(), changes_applied=0) == before

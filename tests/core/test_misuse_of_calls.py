@@ -76,7 +76,9 @@ def test_applying_an_invalid_conf_change_raises_and_changes_nothing(make: Make, 
 
 
 def test_conf_change_covered_by_a_snapshot_does_not_alter_the_configuration() -> None:
-    """A slow apply thread receives a conf change before a snapshot arrives, and applies the change afterwards."""
+    """A slow application receives a committed conf change, and applies it only after a newer snapshot has arrived. The
+    node must keep the snapshot's configuration.
+    """
     made = host(async_storage_writes=True)
     added = Entry(ENTRY_CONF_CHANGE, 1, 1, encode_conf_change(ConfChange(ADD_LEARNER_NODE, 4)))
     made.raw.step(append(1, entries=[added], commit=1))
@@ -161,7 +163,9 @@ def test_refused_leader_transfer_returns_the_reason_and_changes_nothing(
     "make", [leading, leaderless, follower, candidate], ids=["leader", "leaderless", "follower", "candidate"]
 )
 def test_transfer_leader_rejects_a_non_integer_id(make: Make, target: Any) -> None:
-    """A follower would put an unchecked target id into the message that it forwards."""
+    """`transfer_leader` must check the type of its argument in every role, or a follower would forward an invalid node
+    id to the leader.
+    """
     unchanged(
         make(), lambda made: made.raw.transfer_leader(target), TypeError, told(rf"^id is {target!r}; expected the id")
     )
@@ -391,7 +395,7 @@ def test_learner_can_be_proposed_with_conf_change_v1_or_v2() -> None:
 
 
 def test_step_does_not_mutate_the_message() -> None:
-    """The same Message object may be stepped on two nodes."""
+    """A caller may pass one Message object to `step` on two nodes, so `step` must leave it unchanged."""
     one, other = host(), host()
     m = append(1, entries=[Entry(ENTRY_NORMAL, 1, 1)])
     assert one.step(m) == other.step(m) == [Message(MSG_APP_RESP, 2, 1, 1, 0, 1)]

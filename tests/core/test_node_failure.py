@@ -292,7 +292,9 @@ def fails_during(call: str, error: BaseException) -> Callable[[str], None]:
 def test_exception_from_storage_logger_or_random_stops_the_node(
     scene: Scene, during: str, call: Callable[[TroubledHost], object], error: BaseException
 ) -> None:
-    """The failing call raises the original error, and later calls raise NodeFailedError. `status` keeps working."""
+    """When a node's storage, logger or random source raises, the RawNode call in progress raises that same error. Later
+    calls raise NodeFailedError, except `status`, which keeps working.
+    """
     made = scene()
     made.trouble.happens = fails_during(during, error)
     with pytest.raises(type(error)) as raised:
@@ -313,14 +315,14 @@ def check_dead(node: RawNode, cause: BaseException) -> None:
 
 
 def test_failure_cases_cover_every_raw_node_method_that_can_fail() -> None:
-    """The methods in `cannot_fail` call no storage, logger or random source."""
+    # These methods call no storage, logger or random source.
     cannot_fail = {"has_ready", "applied_state", "export_state", "end_lease"}
     assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - cannot_fail
 
 
 def test_invariant_error_stops_the_node() -> None:
-    """The Storage is compacted beyond the applied index to break an invariant."""
     made = restarted()
+    # Compacting beyond the applied index breaks an invariant.
     made.memory.compact(2)
     with pytest.raises(InvariantError, match="compacted before it was handed out") as raised:
         made.raw.ready()
@@ -346,7 +348,9 @@ def test_a_snapshot_that_does_not_cover_the_compacted_entries_stops_the_node() -
 
 
 def test_failed_node_does_not_release_its_queued_messages() -> None:
-    """A failed node's queued responses may promise state that was never persisted."""
+    """A node that stopped on a storage error must not send its queued responses, such as a vote, because they may
+    promise state that was never persisted.
+    """
     made = restarted()
     made.raw.step(vote_for(9, (3, 6)))
     assert len(made.raw.export_state().msgs_after_append) == 1
@@ -451,7 +455,6 @@ def reenter(made: TroubledHost, during: str, met: list[RaftError]) -> None:
 def test_calls_from_within_a_callback_are_refused(
     scene: Scene, during: str, call: Callable[[TroubledHost], object]
 ) -> None:
-    """A node that refused reentrant calls must end in the same state as a node that received none."""
     made, other = scene(), scene()
     met: list[RaftError] = []
     reenter(made, during, met)
@@ -461,6 +464,7 @@ def test_calls_from_within_a_callback_are_refused(
     for error in met:
         assert isinstance(error, MisuseError)
         assert str(error) == "another call is under way: one thread, and no calls from within a callback"
+    # A node that refused reentrant calls must end in the same state as a node that received none.
     assert memory_of(made) == memory_of(other)
 
 
@@ -473,7 +477,9 @@ def memory_of(made: TroubledHost) -> CoreState:
 
 @pytest.mark.parametrize("during", ["entries", "log"], ids=["a Storage", "a logger"])
 def test_uncaught_reentrancy_error_in_a_callback_stops_the_node(during: str) -> None:
-    """An exception from a callback leaves the outer RawNode call half done."""
+    """A storage or logger callback calls back into its RawNode and does not catch the resulting MisuseError. That
+    leaves the outer RawNode call half done, so the node must stop.
+    """
     made = restarted()
 
     def happens(call: str) -> None:

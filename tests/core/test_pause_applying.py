@@ -53,7 +53,9 @@ def test_batches_queued_during_a_pause_are_applied_in_one_call_if_joining_is_ena
 
 
 def test_after_a_pause_reads_are_answered_before_more_is_applied() -> None:
-    """If applying came first, an application that pauses in each `apply` would starve its reads."""
+    """After `resume_applying`, waiting reads are answered before further entries are applied. Otherwise an application
+    that calls `pause_applying` in each `apply` callback would starve its reads.
+    """
     group = Group(is_async=True)
     group.driven[2].pause_applying()
     group.nodes[2].read_index(b"early")
@@ -79,7 +81,9 @@ def test_pause_also_delays_persisting_without_async_writes() -> None:
 
 @MODES
 def test_snapshot_is_not_written_or_restored_while_applying_is_paused(is_async: bool) -> None:
-    """Entries that precede a snapshot must be applied before the snapshot is restored."""
+    """A snapshot arrives while earlier committed entries are held back by `pause_applying`. Those entries must be
+    applied before the snapshot is restored, so the snapshot has to wait too.
+    """
     lone = Lone(DurableApp(), is_async=is_async)
     lone.app.is_slow = not is_async
     lone.append(b"a", commit=2)

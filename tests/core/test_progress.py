@@ -279,7 +279,7 @@ def test_match_stays_below_next_and_never_falls(before: Progress, index: int, hi
 
 @given(st.integers(0, 12), st.integers(0, 12), st.data())
 def test_probing_reaches_an_index_where_the_logs_match(length: int, agree: int, data: st.DataObject) -> None:
-    """The follower's log matches the leader's up to `agree`, and its reject hints are truthful."""
+    # The follower's log matches the leader's up to `agree`, and its reject hints are truthful.
     agree = min(agree, length)
     progress = make(PROBE, 0, length + 1)
     for _ in range(length + 1):

@@ -83,7 +83,7 @@ def test_entries_of_one_proposal_are_appended_and_sent_as_one_batch() -> None:
 
 
 def test_leader_does_not_mutate_the_proposal_message() -> None:
-    """The caller may send the same MsgProp to another node."""
+    """A caller may pass the same MsgProp object to another node later, so a leader must leave it unchanged."""
     node = leader()
     m = proposal(b"a")
     node.step(m)
@@ -190,7 +190,9 @@ def test_a_dropped_proposal_raises_with_its_reason_and_leaves_the_state_unchange
 
 
 def test_drop_reason_priority_is_not_member_then_transferring_then_size_limit() -> None:
-    """A proposer should first be told the drop reason that waiting will not resolve."""
+    """When a proposal is dropped for several reasons at once, the error should name the one that waiting will not
+    resolve.
+    """
     node = leader(step_down_on_removal=False, max_uncommitted_entries_size=1)
     node.raw.propose(b"x")
     node.raw.transfer_leader(2)
@@ -240,7 +242,9 @@ def test_payload_counts_against_the_uncommitted_limit_until_applied() -> None:
 
 
 def test_first_and_empty_proposals_bypass_the_uncommitted_limit() -> None:
-    """The uncommitted size limit may delay a proposal, but must never block it for good."""
+    """`max_uncommitted_entries_size` may delay a proposal, but must never block it for good. An oversized proposal is
+    therefore accepted when no other payload is uncommitted.
+    """
     node = leader(max_uncommitted_entries_size=1)
     follow(node, 2, 3)
     node.raw.propose(b"far too large")

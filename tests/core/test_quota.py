@@ -29,7 +29,9 @@ def test_admit_refuses_a_payload_over_the_limit_unless_first_or_empty(taken: int
 
 
 def test_releasing_more_than_was_admitted_clamps_the_size_to_zero() -> None:
-    """Applied entries may have been appended under another leader, and so never counted against the quota."""
+    """A leader subtracts each applied entry from its count of uncommitted bytes. Entries from an earlier leader were
+    never added, so the count must stop at zero.
+    """
     quota = UncommittedQuota(10)
     quota.admit(4)
     quota.release(3)

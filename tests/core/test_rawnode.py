@@ -170,7 +170,9 @@ def test_ready_omits_a_soft_state_that_changed_and_changed_back() -> None:
 
 
 def test_ready_lists_heartbeat_responses_before_append_responses() -> None:
-    """Messages that need no persisted state come first in a Ready. Each kind keeps its own order."""
+    """In `Ready.messages`, messages that depend on no disk write come before those that do. Within each of the two
+    groups, messages keep the order in which they were produced.
+    """
     node = follower()
     node.raw.step(append(1, (1, 2), log_of([1], 3)))
     node.raw.step(heartbeat(1))
@@ -251,9 +253,9 @@ def test_ready_of_an_idle_node_is_empty_and_can_be_advanced() -> None:
 
 
 def test_bootstrap_commits_one_conf_change_per_peer_and_sets_the_voters() -> None:
-    """The bootstrap peers become voters before their conf changes are applied."""
     node = Host(config_of(1, MemoryStorage()))
     node.raw.bootstrap([Peer(1, b"at one"), Peer(2), Peer(3)])
+    # The bootstrap peers become voters before their conf changes are applied.
     assert str(node.raw.status().config) == "voters=(1 2 3)"
     assert (node.term, node.commit, node.raw.basic_status().applied) == (1, 3, 0)
     ready = node.raw.ready()
@@ -315,7 +317,9 @@ def test_restart_does_not_redeliver_entries_up_to_the_applied_index() -> None:
 
 @pytest.mark.parametrize("commit", [2, 3, 4], ids=["commit index behind it", "at it", "after it"])
 def test_restart_applies_only_entries_after_the_snapshot_even_if_older_entries_remain(commit: int) -> None:
-    """Conf changes before the snapshot are part of its configuration, and must not be applied again."""
+    """A restarted node's log may still hold entries that its snapshot covers. They must not be applied again, because
+    the snapshot's configuration already includes any conf changes among them.
+    """
     node = host((1,) * 5, voters=(1,), commit=commit)
     node.storage.create_snapshot(3, ConfState((1, 2)), b"state")
     node.storage.compact(1)

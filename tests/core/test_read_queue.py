@@ -37,8 +37,8 @@ def test_releasing_an_already_released_position_returns_no_reads() -> None:
 
 
 def test_releasing_beyond_the_last_position_returns_all_reads() -> None:
-    """A configuration without voters confirms every read position."""
     queue = asked(b"a")
+    # A configuration without voters confirms every position, so a huge one can occur.
     assert contexts(queue.release(2**62)) == [b"a"]
     assert queue.last == 1
 
@@ -67,10 +67,10 @@ def test_released_read_keeps_its_sender_context_and_index() -> None:
 
 @given(st.lists(st.one_of(st.none(), st.integers(0, 30)), max_size=40))
 def test_add_and_release_match_a_list_model(calls: list[int | None]) -> None:
-    """In `calls`, None adds a read, and a number releases the reads up to that position."""
     queue = ReadQueue()
     added: list[bytes] = []
     released = 0
+    # In `calls`, None adds a read, and a number releases the reads up to that position.
     for call in calls:
         if call is None:
             added.append(b"%d" % len(added))

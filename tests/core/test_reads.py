@@ -97,7 +97,9 @@ def test_read_index_includes_committed_but_unapplied_entries() -> None:
 
 
 def test_a_heartbeat_quorum_for_one_read_also_releases_all_earlier_reads() -> None:
-    """Reads are numbered, so a lost heartbeat need not be repeated."""
+    """A leader numbers its pending reads, and each heartbeat carries the latest number. Confirming one number confirms
+    all earlier reads, so a lost heartbeat need not be repeated.
+    """
     node = ready_leader()
     for context in (b"a", b"b", b"c"):
         node.raw.read_index(context)
@@ -111,7 +113,9 @@ def test_a_heartbeat_quorum_for_one_read_also_releases_all_earlier_reads() -> No
 
 
 def test_read_with_a_repeated_context_needs_its_own_confirmation() -> None:
-    """Since 3.7, etcd raft also treats a read with a repeated context as a new read."""
+    """Two `read_index` calls with the same context are separate reads, as in etcd raft since 3.7. A late heartbeat
+    response for the first must not confirm the second.
+    """
     node = ready_leader()
     node.raw.read_index(b"r")
     node.settle()
@@ -159,7 +163,9 @@ def test_read_in_a_joint_configuration_needs_a_heartbeat_quorum_of_both_halves()
 
 
 def test_heartbeats_carry_the_latest_read_number_while_reads_wait() -> None:
-    """Each periodic heartbeat repeats the read number, so that a lost heartbeat loses no read."""
+    """A leader numbers its pending reads, and repeats the latest number in each periodic heartbeat. A read is therefore
+    still confirmed if its first heartbeat is lost.
+    """
     node = ready_leader()
     assert contexts(node.tick()) == [(2, b""), (3, b"")]
     node.raw.read_index(b"a")
@@ -190,7 +196,6 @@ def test_heartbeat_response_triggers_msg_app_before_msg_read_index_resp() -> Non
 
 @given(data=st.data())
 def test_reads_are_answered_once_in_order_and_never_early(data: st.DataObject) -> None:
-    """In the model, a read is answered once two of three voters have confirmed its number."""
     node = ready_leader()
     reads = 0
     confirmed = {2: 0, 3: 0}
@@ -204,6 +209,7 @@ def test_reads_are_answered_once_in_order_and_never_early(data: st.DataObject) -
             number = data.draw(st.integers(0, reads))
             confirmed[from_] = max(confirmed[from_], number)
             node.step(beat_back(1, position(number), from_=from_))
+        # A read is answered once two of three voters, the leader and either follower, have confirmed its number.
         assert [state.context for state in node.read_states] == [
             b"%d" % number for number in range(1, max(confirmed.values()) + 1)
         ]
@@ -213,7 +219,9 @@ def test_reads_are_answered_once_in_order_and_never_early(data: st.DataObject) -
 
 
 def test_reads_wait_for_the_first_commit_of_the_term() -> None:
-    """A leader knows the true commit index only after it commits an entry of its own term."""
+    """A new leader must delay reads until it commits an entry of its own term, because only then does it know the true
+    commit index.
+    """
     node = leader((1, 1), commit=1)
     node.raw.read_index(b"a")
     node.step(asked(b"b", 3))
@@ -284,7 +292,9 @@ def test_follower_accepts_one_read_response_per_request_with_the_same_context() 
 
 
 def test_follower_accepts_a_read_response_after_forget_leader() -> None:
-    """A read response stays valid because it comes from the leader of the current term."""
+    """A follower forwards a read and then calls `forget_leader`. The MsgReadIndexResp is still valid, because it comes
+    from the leader of the current term.
+    """
     node = host(term=3)
     node.step(heartbeat(3))
     node.raw.read_index(b"r")
@@ -373,7 +383,9 @@ def test_unconfirmed_read_is_aborted_when_the_leader_loses_its_quorum_and_steps_
 
 
 def test_an_aborted_read_alone_does_not_trigger_a_ready() -> None:
-    """The event that aborts a read triggers a Ready by itself. etcd raft does not report aborted reads."""
+    """`has_ready` need not look at aborted reads, because any event that aborts a read produces a Ready by itself. etcd
+    raft, which does not report aborted reads, produces no Ready for them either.
+    """
     node = host()
     told = AbortedRead(b"r", ROLE_CHANGED)
     node = Host(node.config, replace(node.raw.export_state(), aborted_reads=(told,)))
@@ -422,7 +434,9 @@ def test_single_voter_answers_a_read_without_heartbeat_responses() -> None:
 
 @pytest.mark.parametrize("learners", [(), (2,)], ids=["alone", "with a learner that is down"])
 def test_single_voter_with_a_lease_accumulates_no_pending_reads(learners: tuple[int, ...]) -> None:
-    """No other voter answers a single voter's heartbeats, so its lease must not wait for responses."""
+    """A leader normally renews its read lease from heartbeat responses. A single voter gets none from other voters, so
+    it must not queue up renewals that wait for them.
+    """
     node = leader(
         voters=(1,),
         learners=learners,
@@ -438,7 +452,9 @@ def test_single_voter_with_a_lease_accumulates_no_pending_reads(learners: tuple[
 
 
 def test_sole_voter_of_a_joint_configuration_answers_a_read_at_once() -> None:
-    """A read must not depend on the joining learner, which may not be running yet."""
+    """A leader is the only voter in both halves of a joint configuration that adds a learner. Its reads must not depend
+    on that learner, which may not be running yet.
+    """
     node = leader(conf_state=ConfState((1,), (2,), (1,)))
     node.settle()
     node.raw.read_index(b"r")
@@ -534,7 +550,9 @@ def test_a_read_that_waits_is_answered_when_its_leader_is_the_only_voter_left(on
 
 
 def test_earlier_confirmations_release_a_read_when_the_quorum_shrinks() -> None:
-    """Two of five voters confirm a read. The same two are a quorum of the three voters that remain."""
+    """Two of five voters have confirmed a pending read. Once two others are removed, those confirmations are a quorum,
+    so the read is answered without another heartbeat.
+    """
     node = leader(voters=(1, 2, 3, 4, 5))
     node.step(*[acked(node.last, node.term, from_=id) for id in (2, 3)])
     node.raw.propose_conf_change(change("r4 r5"))
@@ -559,7 +577,7 @@ def test_earlier_confirmations_release_a_read_when_the_quorum_shrinks() -> None:
     ],
 )
 def test_removed_leader_aborts_a_pending_read_only_when_stepping_down(steps_down: bool, on: bool) -> None:
-    """Of five voters only node 2 remains, which has already confirmed the pending read."""
+    # Of five voters only node 2 will remain, and it confirms the read before the others are removed.
     node = leader(voters=(1, 2, 3, 4, 5), step_down_on_removal=steps_down, recheck_reads=on)
     follow(node, 2, 3)
     for wanted in (change("r1 r3 r4 r5", ConfChangeTransition.ConfChangeTransitionJointExplicit), None):
@@ -581,7 +599,9 @@ def test_removed_leader_aborts_a_pending_read_only_when_stepping_down(steps_down
 
 @pytest.mark.parametrize("on", [True, False], ids=["answered", "as in the reference"])
 def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> None:
-    """Node 2 forwards a read, its heartbeat response is lost, and then its removal commits."""
+    """In a group of two, a follower forwards a read, its heartbeat response is lost, and then its removal commits. The
+    leader is now a quorum by itself, so with `recheck_reads` it answers the read.
+    """
     node = leader(voters=(1, 2), recheck_reads=on)
     node.step(acked(node.last, node.term))
     node.raw.propose_conf_change(change("r2"))
@@ -592,7 +612,9 @@ def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> Non
 
 
 def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> None:
-    """Two of four voters have confirmed a heartbeat round. They become a quorum once node 4 is demoted."""
+    """Two of four voters have confirmed a leader's heartbeat, too few for a read lease. Once another voter is demoted,
+    those two are a quorum and the lease begins.
+    """
     node = leader(voters=(1, 2, 3, 4), read_only_option=LEASE_BASED, lease_survives_restart=False)
     follow(node, 2, 3)
     node.raw.propose_conf_change(change("l4"))

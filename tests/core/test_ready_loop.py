@@ -136,7 +136,6 @@ def test_finishing_a_log_write_twice_leaves_the_node_idle() -> None:
 
 
 def test_proposals_are_applied_when_the_application_persists_to_its_own_storage() -> None:
-    """The loop is given no log, so the `persist` callback writes to the Storage that the node reads."""
     log = MemoryStorage()
 
     class Own(App):
@@ -149,6 +148,7 @@ def test_proposals_are_applied_when_the_application_persists_to_its_own_storage(
     node = RawNode(config_of(1, log))
     node.bootstrap([Peer(1)])
     loop, app = ReadyLoop(), Own()
+    # The loop is given no log, so the `persist` callback writes to the Storage that the node reads.
     driven = loop.add(node, None, app)
     loop.run()
     node.campaign()
@@ -345,7 +345,9 @@ def test_a_read_waits_until_its_index_is_applied() -> None:
 
 
 def test_read_waiting_for_a_snapshot_is_answered_once_the_snapshot_is_durable() -> None:
-    """A read must not wait for the next Ready, which may come much later."""
+    """A follower's read waits for an index that a snapshot covers. It must be answered as soon as the snapshot is
+    written, because the next Ready may come much later.
+    """
     lone = Lone(DurableApp(), is_async=True)
     lone.append()
     lone.loop.run()
@@ -448,7 +450,9 @@ def test_make_snapshot_copies_mutable_data_for_a_custom_log(view) -> None:
 
 
 def test_snapshot_is_sent_over_the_existing_channel() -> None:
-    """A second channel could be a second connection, which would lose the order of the peer's messages."""
+    """`ReadyLoop` must send a snapshot through the send function that it already has for the peer. Asking the
+    application for another could open a second connection, which would reorder messages.
+    """
     group = Group()
     away = group.nodes.pop(3)
     group.write(b"a")
@@ -532,17 +536,15 @@ class Choosy(DurableApp):
 
 
 def test_response_to_a_peer_without_a_channel_is_dropped() -> None:
-    """Node 99 stands for a removed node that does not know of its removal."""
     lone = Lone(Choosy())
     lone.append(b"a")
+    # Node 99 stands for a removed node that does not know of its removal.
     lone.driven.receive([Message(MessageType.MsgPreVote, 1, 99, 1, 1, 1)])
     lone.loop.run()
     assert {m.to for m in lone.app.sent} == {2}
 
 
 def test_error_while_sending_after_a_write_fails_the_node() -> None:
-    """The node is idle when its write finishes, so the send raises outside any call to the node."""
-
     class Broken(DurableApp):
         def channel(self, to: int) -> Callable[[list[Message]], object]:
             raise OSError("no network")
@@ -551,6 +553,7 @@ def test_error_while_sending_after_a_write_fails_the_node() -> None:
     lone.app.is_slow = True
     lone.append(b"a")
     lone.loop.run()
+    # The node is idle when its write finishes, so the send raises outside any call to the node.
     lone.app.writes[-1].finish()
     with pytest.raises(OSError, match="no network"):
         lone.loop.run()
@@ -598,7 +601,6 @@ class FullDisk(NullLogger):
 
 @pytest.mark.slow
 def test_other_nodes_keep_ticking_after_a_node_fails_in_tick() -> None:
-    """An error during `ReadyLoop.tick` is raised by the next `run`."""
     loop = ReadyLoop()
     loop.add(RawNode(config_of(1, OwnStorage(), logger=FullDisk())), None, DurableApp())
     other = MemoryStorage()
@@ -608,5 +610,6 @@ def test_other_nodes_keep_ticking_after_a_node_fails_in_tick() -> None:
     for _ in range(20):
         loop.tick()
     assert healthy.node.export_state().ticks == 20
+    # An error during `ReadyLoop.tick` is raised by the next `run`.
     with pytest.raises(NodeFailedError, match="the disk is full"):
         loop.run()

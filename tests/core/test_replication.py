@@ -62,9 +62,9 @@ def test_follower_accepts_a_matching_append_and_rejects_others_with_a_hint(
     log: list[int],
     answer: tuple[int, bool, int, int],
 ) -> None:
-    """`answer` is the expected MsgAppResp as (index, reject, hint index, hint term)."""
     node = host(terms, term=5, commit=commit)
     m = only(node.step(append(5, prev, log_of(entries, prev[1] + 1))))
+    # These are the fields of the expected MsgAppResp.
     index, reject, hint, hint_term = answer
     assert m == Message(MSG_APP_RESP, 2, 1, 5, hint_term, index, reject=reject, reject_hint=hint)
     assert terms_of(node) == log
@@ -72,7 +72,9 @@ def test_follower_accepts_a_matching_append_and_rejects_others_with_a_hint(
 
 @pytest.mark.parametrize("commit", [0, 3], ids=["acknowledged", "committed"])
 def test_stale_append_does_not_truncate_the_log_or_lower_the_commit_index(commit: int) -> None:
-    """The network may delay and duplicate appends."""
+    """The network may delay and duplicate appends, so a follower can receive an old append after a newer one and must
+    keep the newer entries.
+    """
     node = host(term=1)
     early = append(1, (0, 0), log_of([1]), commit=0)
     late = append(1, (1, 1), log_of([1, 1], 2), commit=commit)
@@ -178,7 +180,9 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
 
 
 def test_uncommitted_old_term_entry_on_a_majority_can_be_overwritten() -> None:
-    """The scenario follows figure 3.7 of the Raft thesis step by step."""
+    """As in figure 3.7 of the Raft thesis, a leader copies an entry of an earlier term to a majority without committing
+    it. A later leader then overwrites that entry.
+    """
     cluster = Cluster(
         (1, 2, 3, 4, 5), pre_vote=False, check_quorum=False, max_size_per_msg=0, max_committed_size_per_ready=99
     )
@@ -223,7 +227,6 @@ def test_new_commit_index_is_sent_immediately_and_only_once() -> None:
 
 
 def test_commit_index_in_flight_is_not_sent_again() -> None:
-    """The in-flight append with entry 3 already carries commit index 2."""
     node = leader()
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -231,11 +234,14 @@ def test_commit_index_in_flight_is_not_sent_again() -> None:
     assert appends(node.step(acked(2, 1))) == [(2, [], 2)]
     node.raw.propose(b"b")
     assert appends(node.settle()) == [(2, [3], 2)]
+    # The in-flight append with entry 3 already carries commit index 2.
     assert appends(node.step(acked(2, 1, from_=3)), 3) == []
 
 
 def test_commit_index_is_resent_after_a_heartbeat_lowers_sent_commit() -> None:
-    """A heartbeat with a lower commit index may overtake the append that carried the higher one."""
+    """A heartbeat with a lower commit index may overtake an append that carried a higher one, so the leader sends the
+    higher commit index again at the follower's next ack.
+    """
     node = leader()
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -329,7 +335,9 @@ def test_max_inflight_bytes_limits_unacknowledged_payload() -> None:
 
 
 def test_heartbeat_response_resumes_replication_after_a_full_inflight_window_is_lost() -> None:
-    """A heartbeat response triggers an empty append, whose rejection shows the leader which entries are missing."""
+    """All appends in a follower's full inflight window are lost. The follower's next heartbeat response triggers an
+    empty append, whose rejection shows the leader which entries are missing.
+    """
     node = leader(max_inflight_msgs=1)
     follow(node, 2, 3)
     node.raw.propose(b"a")
@@ -369,7 +377,6 @@ def logs(draw: st.DrawFn) -> tuple[list[int], list[int], int]:
 
 @given(made=logs())
 def test_any_follower_log_converges_to_the_leader_log(made: tuple[list[int], list[int], int]) -> None:
-    """Repairing a follower's log may take at most one rejection for each term in the leader's log."""
     ours, theirs, commit = made
     cluster = Cluster((1, 2))
     node = host(ours, term=20, commit=commit)
@@ -379,4 +386,5 @@ def test_any_follower_log_converges_to_the_leader_log(made: tuple[list[int], lis
     assert terms_of(cluster[2]) == terms_of(node) == [*ours, 21]
     assert cluster[2].commit == node.commit == len(ours) + 1
     rejections = [m for m in cluster.delivered if m.type is MSG_APP_RESP and m.reject]
+    # Repairing a follower's log may take at most one rejection for each term in the leader's log.
     assert len(rejections) <= len(set(ours)) + 1

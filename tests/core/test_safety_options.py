@@ -68,7 +68,9 @@ def test_persist_before_vote_request_holds_vote_requests_until_the_write(on: boo
 
 @ON_OFF
 def test_persist_before_vote_request_prevents_winning_with_pre_crash_votes(on: bool) -> None:
-    """A candidate crashes, loses entries, and campaigns again in the same term, where its old votes could elect it."""
+    """A candidate requests votes before persisting its term, crashes, loses entries, and campaigns again in the same
+    term. Votes granted before the crash could then elect it without those entries.
+    """
     knobs: dict[str, Any] = {"pre_vote": False, "check_quorum": False, "async_storage_writes": True}
     node = host((1,), persist_before_vote_request=on, **knobs)
     voter = host((1,), id=2, **knobs)
@@ -139,7 +141,9 @@ def test_leader_transfer_is_not_delayed_by_the_lease_wait_after_a_restart() -> N
 
 
 def test_restarted_node_campaigns_on_election_timeout_even_if_leases_survive_restarts() -> None:
-    """No election timeout is shorter than the lease."""
+    """A restarted node does not campaign while a leader's read lease may still run. No election timeout is shorter than
+    that wait, so the wait never delays a normal election.
+    """
     node = restarted(True, election_tick=2, heartbeat_tick=1)
     node.time_out()
     assert node.role is PRE_CANDIDATE
@@ -152,7 +156,9 @@ def test_restarted_node_may_campaign_at_once_when_lease_reads_are_off() -> None:
 
 @ON_OFF
 def test_follower_restart_does_not_break_the_leaders_lease_if_leases_survive_restarts(on: bool) -> None:
-    """If restarted followers voted at once, two leaders would answer reads, one of them with a stale index."""
+    """Both followers restart while their isolated leader still holds a read lease. If they elected a new leader at
+    once, the old one would answer reads with a stale index.
+    """
     cluster = Cluster(read_only_option=LEASE_BASED, lease_survives_restart=on, pre_vote=False)
     for each in cluster.hosts.values():
         each.raw.tick(10)
@@ -206,7 +212,9 @@ def test_lease_read_waits_for_a_quorum_during_a_leader_transfer_if_enabled(on: b
 
 @ON_OFF
 def test_lease_ended_by_a_transfer_stays_ended_after_an_abort(on: bool) -> None:
-    """MsgTimeoutNow may still be in flight after a transfer is aborted."""
+    """After a leader transfer is aborted, its MsgTimeoutNow may still arrive and start an election. The leader must
+    therefore not go back to lease-based reads.
+    """
     node = transferring(on)
     node.raw.transfer_leader(1)
     node.raw.read_index(b"r")
@@ -240,7 +248,9 @@ def test_transfer_keeps_the_lease_until_timeout_now_is_sent() -> None:
 
 @ON_OFF
 def test_single_voter_read_waits_for_a_commit_in_its_term_if_enabled(on: bool) -> None:
-    """The node acknowledged entry 2 before it crashed, but had not persisted that commit index."""
+    """A single voter committed entry 2 and crashed before persisting that commit index. If it answered a read right
+    after its re-election, the read would miss entry 2.
+    """
     node = host((1, 1), voters=(1,), commit=1, single_voter_reads_need_commit=on)
     assert node.raw.campaign() is None
     while node.role is not LEADER:
@@ -264,7 +274,9 @@ def test_single_voter_answers_read_index_from_a_learner(on: bool) -> None:
 
 @ON_OFF
 def test_strict_pre_votes_ignores_a_grant_for_an_earlier_term(on: bool) -> None:
-    """Node 2's delayed pre-vote grant for term 2 says nothing about an election in term 3."""
+    """A pre-candidate for term 3 receives a delayed pre-vote grant for term 2. The grant says nothing about term 3, so
+    with `strict_pre_votes` it does not count.
+    """
     node = host((1,), strict_pre_votes=on)
     node.raw.campaign()
     node.settle()
@@ -332,7 +344,9 @@ def test_check_quorum_makes_a_leader_without_a_quorum_step_down(on: bool) -> Non
 
 
 def test_wiped_node_ignores_a_commit_index_beyond_its_log() -> None:
-    """The node acknowledged index 3 before its disk was wiped, so its present entries may not match the leader's."""
+    """A follower acknowledged index 3 before its disk was wiped, and now receives commit index 3. Its present entries
+    may not match the leader's, so it must not commit them.
+    """
     node = host((1,), term=1)
     node.step(heartbeat(1, 3))
     assert node.commit == 0
@@ -343,7 +357,9 @@ def test_wiped_node_ignores_a_commit_index_beyond_its_log() -> None:
 
 
 def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
-    """The current leader still believes that the wiped node has the entries that it once acknowledged."""
+    """After a follower's disk is wiped, the leader still believes that the follower has the entries that it once
+    acknowledged. Only a new leader sends them again.
+    """
     cluster = Cluster()
     cluster.elect(1)
     cluster.propose(1, b"a", b"b")
@@ -359,7 +375,9 @@ def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
 
 @ON_OFF
 def test_leader_delays_the_resend_to_a_heartbeat_when_an_acked_index_is_rejected_if_enabled(on: bool) -> None:
-    """etcd raft resends a rejected append at once, and a follower that lost its log rejects it at once again."""
+    """A follower that lost its log rejects every append at an index that it once acknowledged. A leader that resends at
+    once, as etcd raft does, traps both nodes in a tight loop.
+    """
     node = leader(retry_lost_acks_at_heartbeat=on)
     follow(node, 2)
     match = node.raw.status().progress[2].match
@@ -378,7 +396,9 @@ STATE_AT_9 = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))
 
 
 def test_node_that_lost_its_log_rejects_one_append_per_heartbeat() -> None:
-    """An etcd raft leader answers each rejection with the same append, so unthrottled rejections would loop."""
+    """An etcd raft leader answers each rejection from a follower that lost its log with the same append. The follower
+    must limit its rejections, or the two nodes would loop without pause.
+    """
     node = host()
     node.step(heartbeat(1, commit=9))
     assert len(of_type(node.step(append(1, (1, 9))), MSG_APP_RESP)) == 1
@@ -409,7 +429,7 @@ def test_suspected_log_loss_is_logged_once_per_occurrence() -> None:
 
 @pytest.mark.parametrize("elapsed", [1, 5])
 def test_wiped_follower_rejects_once_per_heartbeat_even_if_the_leader_retries_at_once(elapsed: int) -> None:
-    """Without `retry_lost_acks_at_heartbeat`, the leader resends on each rejection, as etcd raft does."""
+    # Without `retry_lost_acks_at_heartbeat`, the leader resends on each rejection, as etcd raft does.
     leading = leader(retry_lost_acks_at_heartbeat=False, check_quorum=False)
     follow(leading, 2)
     leading.raw.report_unreachable(2)

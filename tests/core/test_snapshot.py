@@ -113,7 +113,9 @@ def test_snapshot_matching_the_log_only_advances_the_commit_index() -> None:
 
 
 def test_conflicting_snapshot_replaces_the_log() -> None:
-    """Entries beyond a conflicting snapshot are dropped too, because they come from another leader."""
+    """A follower receives a snapshot whose term differs from that of its own entry at the snapshot's index. It must
+    drop its later entries too, because they come from another leader.
+    """
     node = host((1,) * 12, commit=2)
     node.settle()
     answer = only(node.step(snapshot_message(2, snapshot(9, 2))))
@@ -144,10 +146,10 @@ def test_newer_snapshot_received_while_one_is_being_saved_is_installed_after_it(
 
 @MODES
 def test_entries_can_be_appended_before_the_snapshot_is_durable(async_storage_writes: bool) -> None:
-    """One Ready carries both a snapshot and the entries after it. The snapshot is written first."""
     node = host((1,), async_storage_writes=async_storage_writes)
     node.raw.step(snapshot_message(2, snapshot()))
     node.raw.step(append(2, (2, 9), log_of([2, 2], 10), 11))
+    # One Ready carries both a snapshot and the entries after it. The snapshot is written first.
     ready = node.begin()
     work = node.append_work[0] if async_storage_writes else ready
     assert work.snapshot == snapshot()
@@ -218,7 +220,9 @@ def test_late_apply_response_does_not_lower_the_applied_index_below_the_snapshot
     ],
 )
 def test_older_conf_change_does_not_alter_the_snapshot_configuration(async_storage_writes: bool, durable: bool) -> None:
-    """Applying an older conf change on top of a snapshot would yield a configuration that no other node has."""
+    """A follower receives a snapshot while an older conf change still waits to be applied. Applying that change on top
+    of the snapshot would yield a configuration that no other node has.
+    """
     node = host((1, 1), async_storage_writes=async_storage_writes)
     wanted = Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("v5")))
     node.step(append(1, (1, 2), [wanted]))
@@ -239,7 +243,9 @@ def test_older_conf_change_does_not_alter_the_snapshot_configuration(async_stora
 def test_apply_conf_change_result_is_independent_of_a_pending_snapshot(
     async_storage_writes: bool, snapshots: list[int]
 ) -> None:
-    """The pending snapshot has a later configuration. Conf changes build on it only once the snapshot is durable."""
+    """A follower receives a snapshot while older conf changes still wait to be applied. `apply_conf_change` builds its
+    result on the old configuration until the snapshot is durable, and on the snapshot's afterwards.
+    """
     node = host((1, 1), async_storage_writes=async_storage_writes)
     changes = [
         Entry(ENTRY_CONF_CHANGE_V2, 1, index, encode_conf_change_v2(change(steps)))
@@ -289,7 +295,9 @@ def test_follower_that_needs_compacted_entries_is_sent_a_snapshot() -> None:
 
 
 def test_inactive_follower_is_sent_no_snapshot_until_it_responds() -> None:
-    """A snapshot for a silent follower may take long to send and then be lost."""
+    """A leader sends no snapshot to a follower that it has not heard from recently, because sending may take long and
+    the snapshot may then be lost.
+    """
     node = leader((1,))
     follow(node, 2, 3)
     for _ in range(2):
@@ -493,7 +501,9 @@ def test_restart_takes_the_configuration_and_applied_index_from_the_snapshot() -
 
 
 def test_leader_resumes_replication_after_a_snapshot_from_another_source() -> None:
-    """A leader may let another node send a snapshot, and learns the result from the follower's response."""
+    """An application may have a node other than the leader send a follower a snapshot. The leader learns of it only
+    from the follower's ack, and must continue replicating from that index.
+    """
     node = compacted()
     node.step(rejected(9, 2, (0, 3)))
     assert str(node.progress(2)) == "StateSnapshot match=0 next=9 paused pendingSnap=8"

@@ -171,7 +171,7 @@ def test_inconsistent_storage_raises_storage_error_at_start(storage: Claims, tex
     ids=["term", "vote", "commit"],
 )
 def test_hard_state_number_above_63_bits_is_rejected(numbers: tuple[int, int, int]) -> None:
-    """The compiled build already raises when a HardState is constructed with a number beyond int64."""
+    # The compiled build already raises when a HardState is constructed with a number beyond int64.
     with pytest.raises((StorageError, TypeError), match=r"holds a number outside \[0, 2\^63\)$|^i64 object expected"):
         start_from(numbers)
 
@@ -204,7 +204,7 @@ def test_node_starts_as_a_follower_from_a_consistent_storage(storage: Claims) ->
 
 @pytest.mark.parametrize("commit", [4, 5, 7], ids=["commit index behind it", "at it", "after it"])
 def test_snapshot_index_counts_as_committed_and_applied_at_start(commit: int) -> None:
-    """The stored log reaches further back than the snapshot."""
+    # The stored log reaches further back than the snapshot.
     status = RawNode(config_of(Claims(HardState(2, 1, commit), snapshot=(5, 1)))).basic_status()
     assert (status.applied, status.commit) == (5, max(commit, 5))
 
@@ -223,7 +223,9 @@ def test_snapshot_index_counts_as_committed_and_applied_at_start(commit: int) ->
 def test_no_node_leads_a_term_below_that_of_its_last_entry(
     term: int, vote: int, last_term: int, expected: HardState
 ) -> None:
-    """The hard state is written after the entries, so a crash can leave its term behind theirs."""
+    """A node writes its hard state after its entries, so a crash can leave the stored term below the last entry's term.
+    The restarted node must raise its term before it campaigns.
+    """
     state = HardState(term, vote, 4 if term else 0)
     node = RawNode(config_of(Claims(state, (1, last_term), conf_state=ConfState((1,)))))
     assert node.basic_status().hard_state == expected
@@ -307,7 +309,9 @@ def test_applied_entries_are_not_delivered_again_after_a_restart(applied: int, h
 
 
 def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
-    """The commit index need not be synced, so a durable state machine may be ahead of it after a power failure."""
+    """A node need not sync its commit index, so after a power failure a durable state machine may have applied beyond
+    it. The restarted node must treat those applied entries as committed.
+    """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 4, 1)))
     storage.append([Entry(ENTRY_NORMAL, 2, index, b"x") for index in (5, 6, 7)])
@@ -317,10 +321,9 @@ def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
 
 
 def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
-    """A power failure lost the commit index after two conf changes.
-
-    In the configuration before both, two of the former three voters could elect a leader while the present five have
-    another.
+    """Two conf changes grew a group from three voters to five, and then a power failure lost a node's commit index. The
+    node must treat the first change as committed. Otherwise two of the original three voters could elect a leader while
+    the present five have another.
     """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 1, 1)))
@@ -334,7 +337,7 @@ def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
 
 @pytest.mark.parametrize("page_bytes", [1, 30, 2**20])
 def test_start_finds_conf_changes_in_the_log_at_any_page_size(page_bytes: int) -> None:
-    """Every mix of five normal and conf change entries is read singly, a few at a time, and all at once."""
+    # Every mix of five normal and conf change entries is read singly, a few at a time, and all at once.
     for kinds in product((ENTRY_NORMAL, ENTRY_CONF_CHANGE), repeat=5):
         storage = MemoryStorage()
         storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 1, 1)))
@@ -350,7 +353,9 @@ def test_start_finds_conf_changes_in_the_log_at_any_page_size(page_bytes: int) -
 
 
 def test_partly_written_bootstrap_entries_do_not_count_as_committed() -> None:
-    """A crash truncated the bootstrap entries. If the first counted as committed, node 1 would elect itself alone."""
+    """`bootstrap` writes one conf change per peer, and a crash leaves only some of them in the log. If the first
+    counted as committed at restart, the node would be the only voter and would elect itself.
+    """
     storage = MemoryStorage()
     changes = [encode_conf_change(ConfChange(ADD_NODE, id)) for id in (1, 2)]
     storage.append([Entry(ENTRY_CONF_CHANGE, 1, index, data) for index, data in enumerate(changes, 1)])
@@ -461,9 +466,9 @@ def test_bootstrap_rejects_invalid_peers_or_a_used_node(
     ],
 )
 def test_bootstrap_with_a_wrongly_typed_peer_raises_type_error(make: Callable[[], Any]) -> None:
-    """The compiled build raises the TypeError earlier, when the Peer is constructed."""
     node = new()
     before = node.export_state()
+    # The compiled build raises the TypeError earlier, when the Peer is constructed.
     with pytest.raises(TypeError):
         node.bootstrap([Peer(1), make()])
     assert node.export_state() == before
@@ -550,8 +555,8 @@ def test_non_bytes_peer_context_raises_type_error(context: object) -> None:
 
 
 def test_bootstrap_rejects_a_peer_id_above_63_bits() -> None:
-    """The compiled build already raises when a Peer is constructed with an id beyond int64."""
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
+    # The compiled build already raises when a Peer is constructed with an id beyond int64.
     with pytest.raises((MisuseError, TypeError, OverflowError), match=r"is not in \[1, 2\^63\)|i64"):
         node.bootstrap([Peer(1), Peer(MAX_INTEGER + 1)])
     assert not node.has_ready()

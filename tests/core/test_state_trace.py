@@ -416,7 +416,6 @@ class Failing:
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name != "InitState"])
 def test_trace_logger_error_fails_the_node(name: str) -> None:
-    """Two nodes share the failing trace logger, and only the node that called it may fail."""
     failing = Failing(name)
     failing.armed = False
     env = InteractionEnv(trace_logger=failing)
@@ -425,6 +424,7 @@ def test_trace_logger_error_fails_the_node(name: str) -> None:
     with pytest.raises(OSError, match="no space left for traces") as raised:
         elect_and_grow(env)
     assert raised.value is failing.error
+    # Two nodes share the failing trace logger, and only the node that called it may fail.
     (failed,) = [node.raw for node in env.nodes if has_failed(node.raw)]
     for call in (failed.tick, failed.ready, failed.campaign, failed.export_state):
         with pytest.raises(NodeFailedError) as told:

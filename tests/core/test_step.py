@@ -190,7 +190,9 @@ def test_transfer_to_a_non_member_is_counted_as_dropped() -> None:
 
 @pytest.mark.parametrize(("count", "beats"), [(0, 0), (1, 0), (2, 1), (7, 3), (10, 5), (1000, 5)])
 def test_tick_advances_by_its_count_up_to_one_election_timeout(count: int, beats: int) -> None:
-    """A long pause counts as one election timeout, so that it does not cause several elections."""
+    """After a long pause, an application may pass a huge count to `tick`. The count is capped at one election timeout,
+    so that it does not cause several elections.
+    """
     node = leader(voters=(1, 2), heartbeat_tick=2, check_quorum=False)
     node.settle()
     node.raw.tick(count)
@@ -205,7 +207,9 @@ def test_huge_tick_counts_start_only_one_election() -> None:
 
 
 def test_learner_does_not_campaign_and_an_append_resets_its_election_timer() -> None:
-    """A learner whose election timer has run out would campaign as soon as it is promoted."""
+    """An append must reset a learner's election timer. A learner whose timer had run out would campaign as soon as it
+    was promoted.
+    """
     node = host(voters=(2, 3), learners=(1,))
     node.raw.tick(10)
     node.raw.tick(10)

@@ -69,7 +69,9 @@ def test_target_with_all_entries_in_flight_is_sent_an_empty_append() -> None:
 
 
 def test_repeated_ack_of_the_last_index_resends_timeout_now() -> None:
-    """MsgTimeoutNow may get lost."""
+    """The MsgTimeoutNow of a leader transfer may get lost, so the leader sends it again when the transfer target
+    repeats its ack.
+    """
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()
@@ -374,7 +376,9 @@ def test_stale_timeout_now_starts_no_second_election() -> None:
 
 
 def test_the_old_leader_votes_for_the_target() -> None:
-    """The old leader's own lease must not block its vote for the transfer target."""
+    """With check-quorum, a leader normally ignores vote requests. It must still vote for the node to which it is
+    transferring leadership.
+    """
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()

@@ -81,11 +81,11 @@ def test_empty_entry_list_has_size_zero() -> None:
 def test_limited_slice_returns_the_longest_fitting_prefix_but_at_least_one_entry(
     lengths: list[int], start: int, stop: int, fits: tuple[int, int] | None
 ) -> None:
-    """`fits` puts the size limit near the encoded size of a prefix, as (number of entries, offset in bytes)."""
     stop = min(stop, len(lengths))
     start = min(start, stop)
     entries = [Entry(ENTRY_NORMAL, 1, index, bytes(length)) for index, length in enumerate(lengths, 1)]
     asked = entries[start:stop]
+    # `fits` puts the size limit near the encoded size of a prefix, as (number of entries, offset in bytes).
     limit = NO_LIMIT if fits is None else max(encoded_size(asked[: fits[0]]) + fits[1], 0)
     fitting = [count for count in range(len(asked) + 1) if encoded_size(asked[:count]) <= limit]
     found = limited_slice(entries, start, stop, limit)

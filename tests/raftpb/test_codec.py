@@ -327,7 +327,9 @@ def test_an_invalid_message_error_can_be_pickled() -> None:
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 1 << 62], ids=["none", "one", "7 bits", "8 bits", "63 bits"])
 @pytest.mark.parametrize("field", ["to", "from_", "term"])
 def test_message_header_matches_protobuf_for_short_and_long_varints(field: str, number: int) -> None:
-    """The codec has a fast path that writes and reads four short header fields at once."""
+    """The Message codec has a fast path for when type, receiver, sender and term are all small numbers. Values on both
+    sides of its limit must encode exactly as in protobuf.
+    """
     message = Message(MessageType.MsgAppResp, 2, 3, 4, index=5)
     setattr(message, field, number)
     data = codec.encode_message(message)

@@ -102,7 +102,7 @@ def test_to_pb_and_from_pb_reject_non_raft_types() -> None:
 
 
 def test_custom_protobuf_schema_can_embed_raft_messages() -> None:
-    """The schema is what protoc generates for `message Envelope { optional raftpb.Message message = 1; }`."""
+    # The schema is what protoc generates for `message Envelope { optional raftpb.Message message = 1; }`.
     schema = FileDescriptorProto(
         name="envelope.proto", package="envelope", syntax="proto2", dependency=["raftpb/raft.proto"]
     )

@@ -121,7 +121,7 @@ def test_a_ready_is_empty_if_there_is_nothing_to_do(name: str) -> None:
 
 
 def test_lists_of_an_empty_ready_reject_append() -> None:
-    """All Ready objects share the same empty lists."""
+    """All Ready objects share the same empty lists, so appending to one would change every other Ready."""
     with pytest.raises(TypeError, match="messages are values"):
         Ready().entries.append(Entry())
     with pytest.raises(TypeError, match="messages are values"):
@@ -165,7 +165,9 @@ def test_the_status_of_a_follower_has_no_progress() -> None:
 
 
 def test_quorum_recently_active_is_false_on_a_bootstrapped_follower() -> None:
-    """New members count as recently active, which means nothing on a node that has heard from no peer."""
+    """`bootstrap` marks each new member as recently active. A follower has not actually heard from them, so its status
+    must not report an active quorum.
+    """
     node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
     node.bootstrap([Peer(1)])
     assert not node.status().quorum_recently_active

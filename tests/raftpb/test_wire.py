@@ -250,7 +250,9 @@ def _calls(data: bytes) -> int:
 
 @pytest.mark.long
 def test_snapshot_field_repeated_100000_times_decodes_to_one_merged_snapshot() -> None:
-    """A decoder that merged each repeated field by copying would copy five billion ids for this input."""
+    """A message repeats its snapshot field 100,000 times with one voter id each, and protobuf requires merging the
+    repeats. A decoder that copied the voter list at each merge would copy five billion ids.
+    """
     message = codec.decode_message(_pieces(100_000))
     assert message.snapshot == Snapshot(b"", SnapshotMetadata(ConfState([7] * 100_000)))
 
