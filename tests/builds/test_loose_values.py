@@ -35,7 +35,7 @@ NOT_TRIED = {
         Duties.* Listener.* SqliteStateMachine.* RocksStateMachine.*""",
     "These pass their arguments on to Host and Group, in another thread.": "BlockingGroup.* BlockingHost.*",
     "These work on files, and no argument reaches compiled code.": """
-        Pairs.* SetWriter.* SnapshotReader.* SnapshotWriter.* remove_leftovers""",
+        Pairs.* SetWriter.* SnapshotReader.* SnapshotWriter.* is_removed remove_leftovers""",
     "Only the host and its commands call these.": "MemoryLog.* Replay.* SnapshotStore.* open_store",
     "These only format the core's own values, and change nothing.": """
         describe_conf_state describe_entries describe_entry describe_hard_state describe_message describe_ready
