@@ -219,7 +219,7 @@ def test_upgrade_is_refused_while_the_asked_node_itself_lacks_the_version(tmp_pa
 
 
 @pytest.mark.slow
-def test_refuse_changes_rejects_a_membership_change_with_the_applications_reason(tmp_path):
+def test_an_admin_port_with_refuse_changes_set_rejects_a_membership_change_with_the_given_reason(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1, serve=False) as nodes:
             await nodes.serve(1, refuse_changes="the map decides")
@@ -272,7 +272,7 @@ def test_bad_arguments_are_refused_with_an_explanation_and_an_exit_code(line, co
 
 
 @pytest.mark.long
-def test_without_the_extra_help_lists_all_commands_and_a_command_names_the_extra():
+def test_without_the_admin_extra_installed_commands_appear_in_help_but_fail_with_a_pip_install_hint():
     program = (
         "import sys; sys.modules.update(dict.fromkeys(['aiohttp', 'msgspec', 'prometheus_client']))\n"
         "from pyraft.__main__ import main\n"

@@ -191,7 +191,9 @@ def test_without_a_quorum_keys_are_listed_and_marked_as_possibly_stale(tmp_path)
 
 
 @pytest.mark.slow
-def test_data_commands_report_no_service_on_a_plain_host_and_old_release_on_an_old_node(tmp_path, monkeypatch):
+def test_data_commands_fail_with_distinct_codes_on_a_host_without_a_service_and_on_an_old_release(
+    tmp_path, monkeypatch
+):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             done = await nodes.at(1, "keys", "--json")
@@ -205,7 +207,7 @@ def test_data_commands_report_no_service_on_a_plain_host_and_old_release_on_an_o
 
 
 @pytest.mark.slow
-def test_status_reports_the_waiting_reason_of_an_unhealthy_node_only_once(tmp_path):
+def test_status_prints_a_reason_only_once_if_a_node_is_both_unhealthy_and_waiting_for_that_reason(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
             await until(lambda: not nodes.group(1).why_unfit())

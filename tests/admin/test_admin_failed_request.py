@@ -36,7 +36,7 @@ class Picky:
 
 
 @pytest.mark.slow
-def test_remove_ends_the_wait_for_an_absent_learner(tmp_path):
+def test_pyraft_remove_of_a_down_learner_unblocks_a_group_that_waits_for_it_to_skip_a_failed_command(tmp_path):
     async def scenario():
         async with operated(tmp_path) as nodes:
             opening = (host.open_group("main", Picky(), options=QUICK) for host in nodes.hosts.values())

@@ -134,7 +134,7 @@ def test_only_admin_certificates_are_accepted_and_renewed_tls_files_are_reloaded
     run(scenario())
 
 
-def test_a_token_is_not_sent_to_a_port_with_a_clients_certificate(tmp_path):
+def test_admin_client_does_not_send_its_token_to_a_server_that_presents_a_client_certificate(tmp_path):
     async def scenario():
         tls, heard = files(tmp_path, "client", trustme.CA()), asyncio.Queue()
 

@@ -55,7 +55,7 @@ def nodes(tmp_path_factory):
 
 
 @pytest.mark.skipif(find_chromium() is None, reason="there is no Chromium on PATH to open the dashboard in")
-def test_the_dashboard_shows_and_changes_the_group_that_is_chosen(nodes, tmp_path):
+def test_the_dashboard_shows_the_selected_group_and_removes_a_member_from_that_group_only(nodes, tmp_path):
     def until_shown(selector, text):
         nodes.until(lambda: page.run(f"document.querySelector({selector!r})?.textContent") == text)
 

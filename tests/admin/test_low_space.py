@@ -76,7 +76,9 @@ def test_low_disk_space_is_reported_as_a_problem_but_the_node_stays_ready(free, 
 @pytest.mark.parametrize(
     ("sizes", "needed", "without_first"), [((2, 2), 74, 70), ((3, 1, 2), 79, 72), ((1, 3), 75, 73)]
 )
-def test_the_needed_space_counts_the_snapshot_of_every_open_group(sizes, needed, without_first):
+def test_the_free_disk_space_that_a_host_needs_accounts_for_the_snapshot_of_every_open_group(
+    sizes, needed, without_first
+):
     async def scenario(hosts):
         host = await hosts.start(1)
         for number, size in enumerate(sizes):
@@ -121,7 +123,7 @@ def test_low_space_triggers_an_early_snapshot_only_if_it_fits_and_frees_enough(f
     play(scenario, 1)
 
 
-def test_an_early_snapshot_of_a_grown_state_is_abandoned_without_delaying_the_regular_one():
+def test_an_early_snapshot_too_large_for_low_disk_space_is_abandoned_without_delaying_the_regular_one():
     async def scenario(hosts):
         blob = await start(hosts, 30, GroupOptions(catch_up_entries=0, snapshot_bytes=5 * MIB))
         blob.size = 8 * MIB

@@ -56,7 +56,9 @@ def warnings(caplog):
         (ALL, ALL, "node client", []),
     ],
 )
-def test_open_ports_are_logged_once_and_listed_and_fail_no_check(tmp_path, caplog, nodes, clients, secured, kinds):
+def test_public_ports_without_tls_are_logged_once_and_shown_in_status_but_pass_status_check(
+    tmp_path, caplog, nodes, clients, secured, kinds
+):
     tls = dict.fromkeys(secured.split(), files(tmp_path, "node-1", trustme.CA()))
 
     async def scenario():
@@ -82,7 +84,7 @@ def test_open_ports_are_logged_once_and_listed_and_fail_no_check(tmp_path, caplo
     assert all(word in one for one in warnings(caplog) for word in (kinds[0], "pyraft secret", "PYRAFT_SECRET", "TLS"))
 
 
-def test_a_host_lists_neither_a_simulated_port_nor_that_of_another_host(caplog):
+def test_a_hosts_list_of_unprotected_ports_omits_simulated_ports_and_those_of_other_hosts(caplog):
     async def scenario():
         async with await Host.open(options(ALL), system=System(make_socket=socket.socket)) as host:
             group = await host.open_group("g", Nothing())
@@ -95,7 +97,7 @@ def test_a_host_lists_neither_a_simulated_port_nor_that_of_another_host(caplog):
     asyncio.run(scenario())
 
 
-def test_an_admin_port_beyond_loopback_without_tls_is_listed():
+def test_status_lists_a_non_loopback_admin_port_without_tls_as_unprotected():
     async def scenario():
         async with await Host.open(options(LOCAL)) as host:
             await host.open_group("g", Nothing())
@@ -129,7 +131,7 @@ def test_a_membership_change_without_a_quorum_suggests_pyraft_recover(tmp_path, 
     assert done.err.count("pyraft recover") == 1, done.err
 
 
-def test_an_open_admin_port_is_listed_when_it_is_asked_on_loopback():
+def test_status_lists_a_public_admin_port_without_tls_as_unprotected_even_when_queried_on_loopback():
     async def scenario():
         port = free_ports(1)[0]
         alone = HostOptions(cluster="c", node=1, founders={1: f"node.example:{port}"}, listen=f"{LOCAL}:{port}")

@@ -178,7 +178,7 @@ def test_a_divergence_seen_under_an_earlier_digest_version_is_no_longer_reported
 
 
 @pytest.mark.parametrize("has_digest", [True, False])
-def test_a_rollout_that_rewords_replies_keeps_all_ready(has_digest):
+def test_all_nodes_stay_ready_during_a_rolling_deploy_that_changes_only_the_state_machines_replies(has_digest):
     class Worded(Notebook):
         ending = b""
 

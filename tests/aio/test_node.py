@@ -66,7 +66,7 @@ def used() -> MemoryStorage:
         pytest.param(lambda: join_node(config_of(1, used())), "restart_node", id="join with a log"),
     ],
 )
-def test_wrong_start_function_raises_an_error_naming_the_right_function(
+def test_misusing_start_restart_or_join_node_raises_an_error_naming_the_right_function(
     start: Callable[[], Node], instead: str
 ) -> None:
     with pytest.raises(MisuseError) as error:
@@ -151,7 +151,7 @@ def test_next_ready_waits_for_advance_and_batches_pending_proposals() -> None:
     run(scenario())
 
 
-def test_missing_advance_is_logged_once_per_blocked_ready(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_ready_call_blocked_by_a_missing_advance_call_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         node = start_node(config_of(1, logger=logging.getLogger("test")), ALL)
         await node.ready()

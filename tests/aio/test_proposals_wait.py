@@ -39,7 +39,7 @@ def applied(group: Group) -> list[list[bytes]]:
 
 
 @each_request
-def test_a_request_waits_until_there_is_a_leader(request_of: Request) -> None:
+def test_proposals_and_read_index_wait_until_there_is_a_leader(request_of: Request) -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             waiting = asyncio.create_task(request_of(group[2]))
@@ -118,7 +118,7 @@ def test_a_proposal_waits_until_a_transfer_has_ended() -> None:
     run(scenario())
 
 
-def test_a_proposal_waits_while_too_many_bytes_are_not_applied() -> None:
+def test_a_proposal_waits_while_it_would_exceed_max_uncommitted_entries_size() -> None:
     async def scenario() -> None:
         async with group_of(3, max_uncommitted_entries_size=100) as group:
             await group.elect(1)
@@ -204,7 +204,7 @@ def test_proposal_at_a_follower_is_applied_on_all_nodes() -> None:
     run(scenario())
 
 
-def test_a_forwarded_proposal_never_holds_up_the_messages_behind_it() -> None:
+def test_step_drops_a_forwarded_proposal_instead_of_blocking_when_there_is_no_leader() -> None:
     """A node without a leader drops a forwarded proposal at once, so that `step` can go on to later messages. etcd raft
     instead blocks until there is a leader, so votes must be delivered from another goroutine.
     """
@@ -244,7 +244,7 @@ def test_a_removed_node_takes_no_proposals_until_it_is_added_again(caplog: pytes
     run(scenario())
 
 
-def test_a_node_that_does_not_know_yet_that_it_is_a_member_may_propose() -> None:
+def test_a_joining_node_may_propose_before_its_configuration_lists_it() -> None:
     async def scenario() -> None:
         node = join_node(config_of(4))
         await node.step(Message(MSG_HEARTBEAT, 4, 2, 2))

@@ -100,7 +100,7 @@ class TestAWorkload:
         bench.run(20)
         bench.verify()
 
-    def test_plan_names_exactly_the_implemented_workloads(self) -> None:
+    def test_benchmark_plan_lists_exactly_the_implemented_workloads(self) -> None:
         assert set(map(name_of, plan.rows())) == set(WORKLOADS) == set(SMALL_SHAPES)
 
     @pytest.mark.parametrize(("nodes", "messages"), [(1, 0), (3, 8), (5, 16)])
@@ -216,7 +216,7 @@ class TestAMeasurement:
         [({}, ""), ({"messages": 9}, "messages an operation differ"), ({"digest": 2}, "digest differ")],
         ids=["same", "messages", "checksum"],
     )
-    def test_row_is_refused_if_engines_differ_in_message_count_or_digest(
+    def test_speed_ratio_is_withheld_if_raft_implementations_differ_in_message_count_or_digest(
         self, answer: dict[str, int], refusal: str
     ) -> None:
         measured, _ = self.measure([told("I", **answer), told("go37")], Row("cluster", "n=3", {}))
@@ -244,7 +244,7 @@ class TestTheTable:
         ]
         assert "| cluster n=1 | 2.00 | 4.00 | 2.00 | 200% |\n" in as_markdown(results, [])
 
-    def test_table_leaves_a_refused_row_out_of_the_mean(self) -> None:
+    def test_results_table_leaves_an_invalid_comparison_out_of_the_mean(self) -> None:
         results = [
             result("cluster", "n=1", {"I": 2000.0, "go37": 4000.0}),
             result("cluster", "n=3", {"I": 8000.0, "go37": 4000.0}),
@@ -336,7 +336,7 @@ class TestTheCommand:
         assert not results.exists()
 
     @pytest.mark.parametrize("less", [{"count": 1}, {"digest": 2}], ids=["an engine left out", "a row refused"])
-    def test_run_with_a_missing_engine_or_a_refused_row_is_not_published(
+    def test_run_with_a_missing_raft_implementation_or_an_invalid_comparison_is_not_published(
         self, results: Path, monkeypatch: pytest.MonkeyPatch, less: dict[str, int]
     ) -> None:
         self.engines(monkeypatch, 1, **less)
@@ -392,7 +392,7 @@ class TestInstructions:
 
     @pytest.mark.parametrize("before", [[], ["--before", "."]], ids=["the baseline", "a directory"])
     @pytest.mark.parametrize(("limit", "code", "verdict"), [("2.1", 0, "kept"), ("1.9", 1, "MISSED")])
-    def test_instruction_count_check_fails_only_above_the_limit(
+    def test_instruction_count_check_fails_only_if_growth_over_the_baseline_exceeds_the_limit(
         self, before: list[str], limit: str, code: int, verdict: str, capsys: pytest.CaptureFixture[str]
     ) -> None:
         assert instructions.main([*before, "--engines", "C", "--limit", limit]) == code
@@ -421,7 +421,7 @@ class TestInstructions:
         assert "is not in this clone" in capsys.readouterr().out
 
 
-def test_the_baseline_is_a_commit_of_this_project() -> None:
+def test_baseline_commit_for_instruction_counts_exists_in_the_git_history() -> None:
     """A performance check compares CPU instruction counts with those of a pinned baseline commit. If that commit were
     missing from the git history, the check would pass without comparing anything.
     """

@@ -15,7 +15,7 @@ def figures(memory=3.0, pause=50, terms=0):
     return {_MEMORY: memory, _PAUSE: pause, _TERMS: terms}
 
 
-def test_the_table_has_ratios_and_targets():
+def test_results_table_shows_each_figures_ratio_to_the_baseline_and_whether_its_target_is_met():
     assert [line[1:] for line in lines(100, figures(), figures(7.5, 200))] == [
         ["3.00", "7.50", "0.40", "≤ 3", "kept"],
         ["50", "200", "0.25", "", ""],

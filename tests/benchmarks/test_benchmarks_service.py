@@ -17,7 +17,7 @@ def test_tail_latency_is_printed_beside_that_of_another_checkout(tmp_path, monke
     assert f"10.0 ms (of 1,001 writes; the longest 2000 ms); before {1000 * before:.1f} ms" in capsys.readouterr().out
 
 
-def test_a_folder_that_is_no_checkout_is_refused(tmp_path, capsys):
+def test_before_flag_refuses_a_folder_that_is_not_a_pyraft_checkout(tmp_path, capsys):
     with pytest.raises(SystemExit):
         service.main(["--before", str(tmp_path)])
     assert "expected a checkout" in capsys.readouterr().err

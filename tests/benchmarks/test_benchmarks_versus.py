@@ -96,7 +96,7 @@ def test_stall_adds_to_the_latency_of_every_write_scheduled_during_it():
     assert "not applied" in asyncio.run(key_loads.fixed_rate(put, {}.get, job))["error"]
 
 
-def test_profile_runs_a_fixed_rate_load_once_for_its_three_percentiles(checkouts, monkeypatch):
+def test_profile_flag_runs_a_latency_workload_once_rather_than_once_per_percentile(checkouts, monkeypatch):
     profiled = []
     monkeypatch.setattr(Side, "build", lambda _: None)
     monkeypatch.setattr(versus, "profile", lambda side, load, seconds: load.side)
@@ -126,7 +126,7 @@ def test_chart_is_drawn_from_the_stored_results_alone(results):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", [None, "", "[]", '{"when": "", "where": "", "sides": {}, "results": []}'])
-def test_without_results_nothing_is_drawn(results, capsys, text):
+def test_draw_flag_exits_with_2_and_writes_no_chart_if_stored_results_are_missing_or_empty(results, capsys, text):
     if text is not None:
         results.write_text(text)
     assert main(["--draw"]) == 2
@@ -142,7 +142,7 @@ def test_without_results_nothing_is_drawn(results, capsys, text):
         (["--before", str(ROOT / "docs")], "is not a checkout"),
     ],
 )
-def test_a_run_that_would_measure_nothing_or_the_wrong_code_is_refused(capsys, arguments, complaint):
+def test_command_refuses_a_filter_that_matches_nothing_or_a_baseline_that_is_no_checkout(capsys, arguments, complaint):
     with pytest.raises(SystemExit):
         main(arguments)
     assert complaint in capsys.readouterr().err
@@ -179,7 +179,9 @@ def test_partial_run_is_stored_only_in_the_output_directory(results, checkouts, 
     assert not results.exists()
 
 
-def test_default_snapshots_are_measured_once_for_180_seconds(results, checkouts, monkeypatch):
+def test_latency_with_default_snapshot_settings_is_measured_in_one_round_of_180_seconds(
+    results, checkouts, monkeypatch
+):
     lengths = []
 
     def measure(side, loads, seconds, step):
@@ -193,7 +195,9 @@ def test_default_snapshots_are_measured_once_for_180_seconds(results, checkouts,
 
 
 @pytest.mark.parametrize("flags", [[], ["--look"]])
-def test_a_missed_target_is_printed_and_only_a_failed_measurement_fails(results, checkouts, monkeypatch, capsys, flags):
+def test_command_exits_with_0_for_a_missed_speed_target_and_with_1_for_a_failed_measurement(
+    results, checkouts, monkeypatch, capsys, flags
+):
     def fail(*_):
         raise ClusterError("no leader")
 
@@ -250,7 +254,7 @@ def test_many_groups_benchmark_raises_if_the_admin_port_fails(error, monkeypatch
 
 @pytest.mark.long
 @needs_nodes
-def test_host_is_measured_under_both_propose_loads_and_a_load_error_raises():
+def test_measure_returns_a_sample_per_propose_workload_and_raises_if_the_client_reports_an_error():
     side = as_imported_here("host")
     loads = [Load("host", "propose", 4), Load("host", "propose_all", 512)]
     assert list(measure(side, loads, 0.2, lambda _: None)) == loads
@@ -260,7 +264,7 @@ def test_host_is_measured_under_both_propose_loads_and_a_load_error_raises():
 
 @pytest.mark.long
 @needs_nodes
-def test_own_loop_with_a_counting_store_gives_a_positive_rate():
+def test_benchmark_of_the_own_loop_example_measures_a_positive_proposal_rate():
     load = Load("own_loop counting", "propose", 4)
     assert measure(as_imported_here(load.side), [load], 0.2, lambda _: None)[load].figure > 0
 
@@ -285,7 +289,7 @@ def test_latency_measurement_fails_if_no_snapshot_was_made():
 
 @pytest.mark.long
 @needs_nodes
-def test_load_with_default_snapshots_forces_no_snapshot():
+def test_benchmark_triggers_no_snapshot_itself_when_measuring_default_snapshot_settings():
     asked = []
     side = replace(
         as_imported_here("raftexample"),

@@ -28,7 +28,7 @@ def core_ratio(ours, theirs, digits=1):
     return f"{geometric_mean(ratios):.{digits}f} ({min(ratios):.{digits}f} to {max(ratios):.{digits}f})"
 
 
-def test_the_cores_ratios_are_the_stored_means_with_their_ranges():
+def test_documented_speed_ratios_of_the_raft_core_match_the_stored_benchmark_results():
     looped, own = ([core_ratio(ours, theirs) for theirs in ("go37", "go36", "rs")] for ours in "LI")
     interpreted = [core_ratio("P", "go37", digits=2)]
     for figures in looped, own, interpreted:
@@ -38,12 +38,12 @@ def test_the_cores_ratios_are_the_stored_means_with_their_ranges():
 
 
 @pytest.mark.parametrize("label", [label for label in VERSUS if "p50" in label])
-def test_the_latencies_are_the_stored_medians(label):
+def test_documented_latencies_match_the_medians_of_the_stored_benchmark_results(label):
     for figures in zip(*(VERSUS[label.replace("p50", kind)].shown() for kind in PERCENTILES), strict=True):
         assert cells(figures) in PERFORMANCE
 
 
-def test_the_rates_are_the_stored_medians():
+def test_documented_throughputs_match_the_medians_of_the_stored_benchmark_results():
     figures = [figure for one in VERSUS.values() if not one.row.ours.rate for figure in one.shown()]
     assert [figure for figure in figures if cells([figure]) not in PERFORMANCE] == []
 
@@ -51,6 +51,6 @@ def test_the_rates_are_the_stored_medians():
 @pytest.mark.parametrize(
     "load", ["own_loop / dragonboat: propose", "host / dragonboat: propose", "raftexample / etcd: put"]
 )
-def test_the_readmes_ratios_of_durable_nodes_are_the_stored_ones(load):
+def test_readme_speed_ratios_to_etcd_and_dragonboat_match_the_stored_benchmark_results(load):
     callers = ("1", "256") if "etcd" in load else ("1", "256", "1,024")
     assert cells(f"{VERSUS[f'{load} {count}'].ratio:.1f}" for count in callers) in README

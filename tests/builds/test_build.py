@@ -179,7 +179,7 @@ def test_compiled_attribute_has_its_docstring() -> None:
 
 @pytest.mark.slow
 @pytest.mark.checkout
-def test_compiled_modules_chain_exceptions_through_with_cause():
+def test_compiled_modules_set_the_exception_cause_explicitly_in_every_raise_from():
     """The mypyc compiler drops the cause in `raise ... from`, so compiled modules must set it with the helper
     `with_cause`. Without its cause, an error from a full disk would be mistaken for a damaged data directory.
     """
@@ -193,7 +193,7 @@ def test_compiled_modules_chain_exceptions_through_with_cause():
     assert lacking == []
 
 
-def test_a_property_with_a_setter_cannot_be_deleted():
+def test_deleting_a_settable_raw_node_property_raises_attribute_error():
     """Deleting a property of a class that mypyc compiled would crash the interpreter, so the build adds a check that
     raises AttributeError. Users meet this case because `mock.patch.object` deletes an attribute that it has patched.
     """

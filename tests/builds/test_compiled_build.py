@@ -32,7 +32,7 @@ DIFFERENCES_OF_THE_CORE = {
 
 
 @pytest.mark.parametrize("choice", ["auto", "1", "all"])
-def test_pyraft_compile_auto_1_and_all_compile_the_same_modules(choice, monkeypatch):
+def test_setup_compiles_the_same_modules_whether_pyraft_compile_is_auto_or_1_or_all(choice, monkeypatch):
     extensions = runpy.run_path(str(ROOT / "setup.py"))["extensions"]
     monkeypatch.setitem(extensions.__globals__, "translate", lambda modules: modules)
     monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", 0)
@@ -42,7 +42,7 @@ def test_pyraft_compile_auto_1_and_all_compile_the_same_modules(choice, monkeypa
     assert extensions() == extensions.__globals__["MODULES"]
 
 
-def test_on_windows_the_default_is_interpreted_and_says_why(monkeypatch):
+def test_setup_on_windows_compiles_nothing_by_default_and_records_the_reason(monkeypatch):
     setup = runpy.run_path(str(ROOT / "setup.py"))
     windows = SimpleNamespace(platform="win32", argv=["setup.py", "bdist_wheel"])
     monkeypatch.setitem(setup["extensions"].__globals__, "sys", windows)
@@ -52,7 +52,7 @@ def test_on_windows_the_default_is_interpreted_and_says_why(monkeypatch):
     assert setup["WHY_INTERPRETED"] == ["the compiled build is untested on Windows."]
 
 
-def test_free_threaded_python_is_interpreted_and_says_why_unless_compiling_is_demanded(monkeypatch):
+def test_setup_on_free_threaded_python_compiles_only_on_request_and_otherwise_records_why(monkeypatch):
     setup = runpy.run_path(str(ROOT / "setup.py"))
     monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", 1)
     monkeypatch.setitem(setup["extensions"].__globals__, "translate", lambda modules: modules)
@@ -89,7 +89,7 @@ def test_build_fails_if_its_patch_of_mypycs_throw_call_does_not_apply(changed, t
         throw_one_argument([tmp_path / "group.c"], tmp_path)
 
 
-def test_an_older_python_is_told_which_version_it_needs(monkeypatch):
+def test_setup_on_a_python_before_3_11_exits_and_names_the_required_version(monkeypatch):
     with monkeypatch.context() as patch:
         import_module("setuptools.command.build_ext")  # It looks at the version, too.
         patch.setattr(sys, "version_info", (3, 9, 6))
@@ -98,7 +98,7 @@ def test_an_older_python_is_told_which_version_it_needs(monkeypatch):
 
 
 @pytest.mark.parametrize("path", ["package/errors.py", r"package\\errors.py"])
-def test_a_class_gets_its_docstring_with_either_separator_in_its_path(path, tmp_path, monkeypatch):
+def test_build_restores_class_docstrings_for_both_posix_and_windows_source_paths(path, tmp_path, monkeypatch):
     put_in_docstrings = runpy.run_path(str(ROOT / "c_passes.py"))["put_in_docstrings"]
     monkeypatch.chdir(tmp_path)
     (tmp_path / "package").mkdir()
@@ -120,7 +120,7 @@ def test_either_all_modules_listed_in_setup_are_compiled_or_none():
     assert found == (compiled_modules() if pyraft.COMPILED else set())
 
 
-def test_above_the_core_nothing_public_is_compiled():
+def test_no_public_class_or_function_outside_the_raft_core_is_compiled():
     """Users subclass, patch and copy public classes, and pass them values of any type, all of which compiling with
     mypyc restricts. Outside the Raft core, only internal code may therefore be compiled.
     """
@@ -148,7 +148,7 @@ def depends_on_the_build(path):
     return any(signs.search(ast.unparse(condition)) for condition in conditions)
 
 
-def test_only_the_listed_test_files_skip_or_branch_on_the_build():
+def test_only_allowlisted_test_files_depend_on_whether_the_build_is_compiled():
     tests = ROOT / "tests"
     found = {path.relative_to(tests).as_posix() for path in tests.rglob("*.py") if depends_on_the_build(path)}
     assert found - {"builds/outcomes.py"} == DIFFERENCES_OF_THE_CORE.keys()

@@ -62,7 +62,7 @@ def differences_of_the_core():
 
 @pytest.mark.long
 @pytest.mark.parametrize("subject", SUBJECTS)
-def test_arguments_of_undeclared_types_behave_as_in_the_interpreted_build(subject):
+def test_wrongly_typed_arguments_have_the_same_outcome_compiled_and_interpreted(subject):
     command = [sys.executable, HERE / "outcomes.py", subject]
     found = cells_of(subprocess.check_output(command, text=True, timeout=300))
     expected = recorded(subject)
@@ -113,7 +113,7 @@ def public_calls():
             yield from (method for method in methods if inspect.isroutine(method) and callable(method))
 
 
-def test_each_public_parameter_is_tried_with_undeclared_types_or_listed_as_exempt():
+def test_each_public_parameter_is_tested_with_wrongly_typed_values_or_listed_as_exempt():
     tried = {place for subject in SUBJECTS for place, _ in recorded(subject)}
     lacking = {
         call.__qualname__

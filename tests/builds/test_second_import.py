@@ -33,6 +33,6 @@ def test_a_second_import_warns_only_in_the_compiled_build(package):
     assert len(warnings_of(package)) == int(COMPILED)
 
 
-def test_second_import_beside_a_stale_module_warns_and_mentions_the_cov_flag():
+def test_reimporting_pyraft_with_a_submodule_still_loaded_warns_and_mentions_the_cov_flag():
     (warning,) = warnings_of("pyraft", kept="pyraft.core.rawnode")
     assert "give --cov a top-level package or a folder" in warning

@@ -20,7 +20,7 @@ def wait_for_line(cluster, id, line):
     blocking_until(lambda: cluster.tail(id, 1).strip() == line, every=0.005, explain=lambda: cluster.tail(id))
 
 
-def test_nodes_are_killed_paused_and_started_again_and_none_outlives_the_block(tmp_path):
+def test_leaving_the_with_block_kills_running_paused_and_restarted_node_processes(tmp_path):
     text = "echo $WORD; exec sleep 600"
     nodes = {id: shell(text, tmp_path / "new" / f"{id}.log", environment={"WORD": "up"}) for id in (1, 2, 3)}
     with Supervisor(nodes) as cluster:
@@ -77,7 +77,7 @@ def test_stop_all_lets_running_and_paused_nodes_exit_in_good_order(tmp_path):
 
 
 @pytest.mark.parametrize(("code", "status"), [(0, 0), (4, 1)])
-def test_run_prints_the_logs_and_ends_with_the_last_node(code, status, capsys):
+def test_run_prints_the_nodes_output_and_returns_when_the_last_node_exits(code, status, capsys):
     cluster = Supervisor({1: shell("echo one >&2"), 2: shell(f"exit {code}")})
     assert asyncio.run(cluster.run(asyncio.Event().wait)) == status
     lines = sorted(capsys.readouterr().out.splitlines())
@@ -100,7 +100,7 @@ def test_free_ports_are_consecutive_and_not_given_twice():
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems cannot reserve a port")
-def test_a_reserved_port_is_held_until_its_node_is_forgotten():
+def test_reserved_port_stays_bound_until_forget_is_called_for_its_node():
     with Supervisor({1: Child()}) as cluster, socket.socket() as other:
         address = ("127.0.0.1", cluster.nodes[1].reserve_port())
         socket.create_server(address).close()
@@ -118,7 +118,7 @@ def exit_code_of_a_talkative_node():
         return cluster.wait(1, 60)
 
 
-def test_only_a_line_that_cannot_be_encoded_is_escaped(monkeypatch):
+def test_node_output_is_escaped_only_if_stdout_cannot_encode_it(monkeypatch):
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(file := io.BytesIO(), encoding="cp1252"))
     assert exit_code_of_a_talkative_node() == 0
     assert file.getvalue().splitlines()[:2] == [b"1 | \xe9", rb"1 | \ufffd"]

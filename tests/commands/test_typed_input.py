@@ -49,13 +49,13 @@ def test_cluster_flag_tolerates_spaces_and_refuses_missing_or_duplicate_ids():
             host_options(parser.parse_args(["--id=1", f"--cluster={text}"]), "c")
 
 
-def test_shardkv_does_not_take_a_list_with_spaces_for_several_groups(capsys):
+def test_shardkv_join_refuses_a_node_list_with_spaces_after_its_commas(capsys):
     with pytest.raises(SystemExit):
         ctl.main(["--servers=127.0.0.1:0", "--seconds=0.1", "join", "1,", "2,", "3"])
     assert "without spaces" in capsys.readouterr().err
 
 
-def test_shardkv_deletes_only_the_data_of_its_nodes(tmp_path):
+def test_shardkv_delete_data_removes_node_directories_and_keeps_unrelated_ones(tmp_path):
     for name in ("node-1", "letters"):
         (tmp_path / name).mkdir()
     Processes(tmp_path, 3, 0, 0).delete_data()

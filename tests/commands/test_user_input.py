@@ -28,7 +28,7 @@ TEXT = "# grün 🙂\n\nkey = 1\u2028\n"
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("mark", ["", "\ufeff"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-def test_a_file_reads_the_same_however_it_was_saved(tmp_path, encoding, mark, end):
+def test_file_reads_as_the_same_text_with_any_utf_encoding_bom_or_line_ending(tmp_path, encoding, mark, end):
     file = tmp_path / "file"
     file.write_bytes((mark + TEXT.replace("\n", end)).encode(encoding))
     assert read_text(file) == TEXT
@@ -73,7 +73,7 @@ def test_error_for_an_unreadable_file_names_the_file_line_and_cause(tmp_path):
         (parse_toml, lambda depth: "a = {" + "a." * depth + "a = 1}"),
     ],
 )
-def test_deep_nesting_is_refused(parse, make, depth):
+def test_json_or_toml_nested_over_100_levels_deep_raises_input_error(parse, make, depth):
     assert parse(make(50), "file")
     with pytest.raises(InputError, match="file: nested more than 100 levels deep"):
         parse(make(depth), "file")

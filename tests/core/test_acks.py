@@ -159,7 +159,7 @@ def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(in
     assert sent_to(node.step(beat_back(2))) == [(5, 1)]
 
 
-def test_a_rejection_during_a_snapshot_lowers_next_only_if_not_stale() -> None:
+def test_a_rejection_during_a_snapshot_lowers_next_index_only_if_it_rejects_the_snapshot_index() -> None:
     node = compacted()
     # While a snapshot is pending, a rejection of any index but the snapshot's is stale.
     assert node.step(rejected(9, 2, (0, 1))) == []
@@ -204,7 +204,7 @@ def test_next_probe_index_never_skips_an_entry_that_may_match(ours: list[int], h
         assert probe >= max(may_agree, default=0)
 
 
-def test_a_reject_hint_without_a_term_is_probed_at_its_index() -> None:
+def test_the_leader_probes_at_the_hinted_index_when_a_reject_hint_has_no_term() -> None:
     node = leader((1, 1, 1, 2))
     assert sent_to(node.step(rejected(4, 3, (0, 1)))) == [(1, 4)]
 
@@ -234,7 +234,7 @@ def test_a_heartbeat_response_leaves_a_follower_in_snapshot_state() -> None:
 # What the transport tells
 
 
-def test_an_unreachable_follower_is_probed() -> None:
+def test_report_unreachable_moves_a_follower_from_replicate_to_probe() -> None:
     node = replicating()
     node.raw.propose(b"x")
     node.settle()

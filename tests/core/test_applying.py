@@ -50,7 +50,7 @@ from raftpb.message import (
 )
 
 
-def test_a_duplicate_apply_response_releases_the_apply_quota_once() -> None:
+def test_a_duplicate_apply_response_does_not_reduce_the_bytes_being_applied_twice() -> None:
     """`max_committed_size_per_ready` limits the bytes of committed entries that an application holds unapplied. If a
     duplicate MsgStorageApplyResp subtracted its bytes again, the node could exceed that limit.
     """
@@ -65,7 +65,7 @@ def test_a_duplicate_apply_response_releases_the_apply_quota_once() -> None:
     assert node.raw.export_state().log.handed_out == ()
 
 
-def test_a_reordered_apply_response_releases_only_its_own_apply_quota() -> None:
+def test_an_out_of_order_apply_response_leaves_the_earlier_batch_outstanding() -> None:
     node = _pages(50, 100)
     first, second = (only(work.responses) for work in node.apply_work)
     node.raw.step_storage(second)
@@ -76,7 +76,7 @@ def test_a_reordered_apply_response_releases_only_its_own_apply_quota() -> None:
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0), (1, 0, 0), (0, 0, 1, 1)], ids=str)
-def test_apply_responses_in_any_order_release_the_quota_of_their_own_entries(order: tuple[int, ...]) -> None:
+def test_apply_responses_in_any_order_reduce_the_uncommitted_size_by_their_own_entries(order: tuple[int, ...]) -> None:
     """A leader counts a proposal's bytes as uncommitted until a MsgStorageApplyResp reports the entry as applied. If
     the leader ignored a reordered response, those bytes would stay counted for ever.
     """
@@ -99,7 +99,7 @@ def test_apply_responses_in_any_order_release_the_quota_of_their_own_entries(ord
     assert node.raw.export_state().log.handed_out == ()
 
 
-def test_a_snapshot_releases_the_apply_quota_of_the_entries_it_covers() -> None:
+def test_entries_covered_by_a_snapshot_stop_counting_against_the_apply_size_limit() -> None:
     """A node limits the bytes of committed entries that are being applied at once. Entries that a snapshot supersedes
     must stop counting against that limit, or applying would stall.
     """
@@ -194,7 +194,7 @@ class Repeating(RandomCluster):
 @pytest.mark.histories
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
-def test_the_apply_quota_tracks_exactly_the_unacknowledged_batches(setting: str, rebuilt: bool) -> None:
+def test_exactly_the_unacknowledged_batches_count_against_the_apply_size_limit(setting: str, rebuilt: bool) -> None:
     """A node counts the bytes of committed entries that are being applied. In random runs, the count must stay exact
     although apply responses are duplicated and snapshots supersede unapplied entries.
     """
@@ -312,7 +312,7 @@ def test_an_apply_response_for_entries_not_yet_returned_in_a_ready_is_ignored() 
         pytest.param(lambda term: Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, term), id="write"),
     ],
 )
-def test_a_storage_response_from_a_future_term_is_ignored_and_counted(
+def test_a_storage_response_from_a_future_term_is_ignored_and_counted_as_an_anomaly(
     make: Callable[[int], Message], term: int
 ) -> None:
     """A storage response with a term above the node's own cannot belong to any write that the node requested. Accepting
@@ -326,7 +326,7 @@ def test_a_storage_response_from_a_future_term_is_ignored_and_counted(
     assert replace(after, anomalies=before.anomalies) == before
 
 
-def test_step_storage_needs_async_writes() -> None:
+def test_step_storage_raises_misuse_error_without_async_storage_writes() -> None:
     node = host()
     with pytest.raises(MisuseError, match="async_storage_writes"):
         node.raw.step_storage(Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 0))

@@ -112,7 +112,7 @@ def _probed_and_answered(**knobs: Any) -> Host:
     return node
 
 
-def test_an_append_made_in_probe_is_not_extended() -> None:
+def test_a_proposal_is_not_batched_into_an_append_queued_in_probe_state() -> None:
     """An append that a leader queues while probing a follower is not recorded in the inflight window. Later proposals
     must not be merged into it, because the window has no slot to count their bytes in.
     """

@@ -59,13 +59,13 @@ def test_a_vote_request_or_rejection_of_any_term_advances_the_commit_index(term,
 
 
 @pytest.mark.parametrize("position", [(3, 3), (1, 3), (2, 4), (0, 3), (0, 0), (1, 1)], ids=str)
-def test_a_pre_vote_without_a_new_matching_commit_changes_neither_commit_nor_term(position):
+def test_a_pre_vote_with_a_stale_or_mismatched_commit_index_changes_neither_commit_nor_term(position):
     node = host((1, 2, 2), commit=1)
     node.step(telling(vote_for(7, (3, 9), pre=True), *position))
     assert (node.commit, node.term) == (1, 2)
 
 
-def test_a_node_that_commits_from_a_pre_vote_adopts_the_term_of_the_sender():
+def test_a_node_that_learns_a_commit_index_from_a_pre_vote_adopts_the_term_of_the_sender():
     """A node in term 2 learns from a pre-vote request that entry 2 was committed in term 3. The node must move to term
     3, or it would acknowledge index 2 to the leader of term 2, which has a different entry there.
     """

@@ -183,7 +183,7 @@ def test_valid_boundary_options_are_accepted(options: dict[str, Any]) -> None:
         pytest.param(15, [], id="five heartbeats"),
     ],
 )
-def test_a_short_election_timeout_is_warned_about(election_tick: int, heard: list[str]) -> None:
+def test_an_election_timeout_below_five_heartbeats_logs_a_warning(election_tick: int, heard: list[str]) -> None:
     listener = Listener()
     make(election_tick=election_tick, heartbeat_tick=3, logger=listener)
     assert listener.heard == heard

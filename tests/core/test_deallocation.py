@@ -77,7 +77,7 @@ def test_the_build_strips_trashcan_macros_from_generated_c_idempotently(tmp_path
 
 
 @pytest.mark.checkout
-def test_unrecognized_generated_deallocators_stop_the_build(tmp_path: Path) -> None:
+def test_the_build_fails_if_generated_c_deallocators_lack_the_expected_trashcan_macro(tmp_path: Path) -> None:
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nSOME_OTHER_CAN(self)\n")
     with pytest.raises(SystemExit, match="take_out_trashcan"):
@@ -140,7 +140,9 @@ def test_the_build_adds_one_guard_against_del_to_a_generated_property_setter(tmp
 
 @pytest.mark.checkout
 @pytest.mark.parametrize(("old", "new"), [("char retval", "int result"), ("*value", "*given")], ids=["body", "head"])
-def test_unrecognized_generated_setters_stop_the_build(tmp_path: Path, old: str, new: str) -> None:
+def test_the_build_fails_if_a_generated_c_property_setter_has_an_unexpected_form(
+    tmp_path: Path, old: str, new: str
+) -> None:
     source = tmp_path / "group.c"
     source.write_text(SETTERS.replace(old, new))
     with pytest.raises(SystemExit, match=r"refuse_deletions.*Node_set_size"):

@@ -35,7 +35,7 @@ def readies_with_restarts(setting, seed, load):
 
 @settings(phases=[Phase.generate])  # A smaller seed is no simpler history.
 @given(st.sampled_from(list(SETTINGS)), st.integers(0, 10**6))
-def test_a_log_that_went_through_json_gives_the_same_readies(setting, seed):
+def test_restarting_from_entries_round_tripped_through_json_yields_identical_ready_output(setting, seed):
     clean = readies_with_restarts(setting, seed, lambda entry: entry)
     assert readies_with_restarts(setting, seed, through_json) == clean
 
@@ -46,7 +46,7 @@ def test_entry_converts_an_int_type_to_entry_type(member):
 
 
 @pytest.mark.parametrize("value", [-1, 3, "0", "EntryNormal", None, []])
-def test_entry_keeps_an_unknown_type(value):
+def test_entry_constructor_stores_an_unrecognized_type_value_unchanged(value):
     assert Entry(value).type is value
 
 
@@ -99,7 +99,7 @@ def test_a_follower_can_append_after_a_tuple_of_entries_replaced_its_log():
 
 @pytest.mark.parametrize("fields", [{"data": "text"}, {"data": ""}, {"term": 1.0}, {"term": Fraction(1)}], ids=str)
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_save_refuses_a_wrong_field_type_before_it_writes_to_the_file(fields, has_snapshot, tmp_path):
+def test_sqlite_save_raises_type_error_and_writes_nothing_for_a_mistyped_entry_field(fields, has_snapshot, tmp_path):
     first, second = Entry(term=1, index=1), Entry(term=1, index=2)
     snapshot = Snapshot(b"", SnapshotMetadata(ConfState([1]), 1, 1)) if has_snapshot else None
     wrong = Entry(**{"term": 1, "index": 3, **fields})

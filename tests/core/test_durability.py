@@ -60,7 +60,7 @@ def durable(node: Host) -> int:
 # When entries are applied
 
 
-def test_a_sync_ready_may_hold_the_same_entries_to_persist_and_to_apply() -> None:
+def test_without_async_writes_a_ready_may_hold_the_same_entries_to_persist_and_to_apply() -> None:
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1, 1]), 2))
     ready = node.raw.ready()
@@ -181,7 +181,7 @@ def test_a_commit_only_storage_append_carries_no_responses() -> None:
     assert (work.term, work.vote, work.commit, work.entries, work.responses) == (1, 0, 1, [], [])
 
 
-def test_an_ack_without_new_entries_still_goes_through_the_append_thread() -> None:
+def test_with_async_writes_the_ack_of_an_empty_append_is_attached_to_msg_storage_append() -> None:
     node = follower()
     node.step(append(1, (0, 0), log_of([1])))
     node.raw.step(append(1, (1, 1)))
@@ -333,7 +333,7 @@ def test_a_storage_response_of_an_old_term_still_marks_its_snapshot_stable() -> 
         ),
     ],
 )
-def test_an_unsolicited_storage_response_is_ignored_and_counted(answer: Message) -> None:
+def test_an_unsolicited_storage_response_is_ignored_and_counted_as_an_anomaly(answer: Message) -> None:
     node = follower()
     node.raw.step(append(1, (0, 0), log_of([1, 1]), 1))
     node.begin()

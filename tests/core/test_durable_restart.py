@@ -109,6 +109,8 @@ def test_applied_defaults_to_the_snapshot_index(conf_state, caplog):
     [(ConfState([2]), []), (ConfState([1]), [change(ConfChangeType.ConfChangeRemoveNode, 2, 6)])],
     ids=["a recovery tool's", "later ones"],
 )
-def test_a_plausible_conf_state_differing_from_the_snapshot_is_used_with_a_warning(conf_state, entries, caplog):
+def test_a_configured_conf_state_that_may_be_newer_than_the_snapshot_is_used_with_a_warning(
+    conf_state, entries, caplog
+):
     assert start(conf_state, *entries).status().config.voters == conf_state.voters
     assert "restore the snapshot first" in caplog.text

@@ -107,7 +107,7 @@ def test_an_unapplied_conf_change_blocks_a_campaign_at_any_apply_batch_size() ->
         assert node.raw.campaign() is None
 
 
-def test_entries_compacted_before_their_apply_response_block_a_campaign() -> None:
+def test_campaign_is_refused_while_compacted_entries_are_not_yet_reported_as_applied() -> None:
     """An application may apply and compact entries before it reports them as applied. Until that report, the node
     cannot rule out an unapplied conf change among them, so it must not campaign.
     """
@@ -217,7 +217,7 @@ def test_a_lone_voter_elects_itself_once_its_vote_is_durable() -> None:
     assert node.role is LEADER
 
 
-def test_from_campaign_to_apply_a_lone_voter_needs_three_readys() -> None:
+def test_a_single_voter_gets_its_first_committed_entry_in_the_third_ready_after_campaign() -> None:
     node = host(voters=(1,), pre_vote=False)
     node.raw.campaign()
     readys = []
@@ -265,7 +265,7 @@ def test_a_new_leader_begins_with_an_empty_entry() -> None:
         pytest.param(JOINT, (4,), (2, 3), FOLLOWER, id="incoming half refuses"),
     ],
 )
-def test_a_candidate_wins_or_loses_only_once_the_quorum_is_decided(
+def test_a_candidate_stays_candidate_until_a_quorum_of_votes_is_reached_or_impossible(
     conf_state: ConfState, granting: tuple[int, ...], rejecting: tuple[int, ...], role: Role
 ) -> None:
     node = host(conf_state=conf_state, pre_vote=False)
@@ -461,7 +461,7 @@ def test_vote_requests_are_ignored_while_the_current_leader_is_active(role: Role
     assert node.raw.export_state() == before
 
 
-def test_the_lease_ends_after_election_tick_not_the_randomized_timeout() -> None:
+def test_a_follower_grants_pre_votes_exactly_election_tick_ticks_after_the_last_heartbeat() -> None:
     node = host(id=3, term=1, election_tick=20)
     node.step(heartbeat(1, to=3))
     assert node.raw.basic_status().randomized_election_timeout > 20

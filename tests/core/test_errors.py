@@ -118,7 +118,7 @@ def test_error_classes_inherit_from_their_expected_bases(
 
 
 @pytest.mark.parametrize("kind", [MisuseError, NodeFailedError, InvariantError, ProposalDroppedError, ReadDroppedError])
-def test_catching_step_error_or_value_error_does_not_hide_local_failures(kind: type[RaftError]) -> None:
+def test_misuse_failure_and_drop_errors_do_not_subclass_step_error_or_value_error(kind: type[RaftError]) -> None:
     assert issubclass(kind, RaftError)
     assert not issubclass(kind, (StepError, ValueError))
 

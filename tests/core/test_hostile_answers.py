@@ -227,7 +227,7 @@ def test_duplicate_votes_from_one_voter_count_once() -> None:
 
 
 @pytest.mark.parametrize("members", [ConfState((2, 3)), ConfState()], ids=["others", "nobody"])
-def test_a_snapshot_excluding_the_receiver_is_counted_and_acked_at_the_commit_index(members: ConfState) -> None:
+def test_a_snapshot_not_listing_the_receiver_is_ignored_and_answered_with_the_commit_index(members: ConfState) -> None:
     node = in_role(FOLLOWER)
     answer = only(node.step(snapshot_message(TERM, snapshot(conf_state=members))))
     assert answer == acked(3, TERM, from_=1, to=2)
@@ -335,7 +335,9 @@ def _with_pending_snapshot() -> Host:
         pytest.param(lambda: in_role(PRE_CANDIDATE), id="pre-candidate"),
     ],
 )
-def test_timeout_now_on_an_ineligible_node_is_ignored_and_counted(make: Callable[[], Host]) -> None:
+def test_timeout_now_on_a_node_that_cannot_campaign_is_ignored_and_counted_as_an_anomaly(
+    make: Callable[[], Host],
+) -> None:
     node = make()
     role = node.role
     node.raw.step(INVITATION)
@@ -354,7 +356,9 @@ def test_timeout_now_on_an_ineligible_node_is_ignored_and_counted(make: Callable
         pytest.param(PRE_CANDIDATE, 2, id="at a pre-candidate"),
     ],
 )
-def test_an_impossible_leader_transfer_is_dropped_and_counted(role: Role, target: int) -> None:
+def test_a_transfer_request_at_a_non_leader_or_with_an_invalid_target_is_dropped_as_an_anomaly(
+    role: Role, target: int
+) -> None:
     node = in_role(role)
     # A transfer request that was already forwarded is not forwarded again.
     assert node.step(Message(MSG_TRANSFER_LEADER, 1, target, TERM)) == []
@@ -376,7 +380,7 @@ def _read_answer(context: bytes = b"r", index: int = 3, from_: int = 2, count: i
         pytest.param(_read_answer(count=2), id="two contexts"),
     ],
 )
-def test_an_invalid_read_index_response_is_ignored_and_counted(m: Message) -> None:
+def test_an_invalid_read_index_response_is_ignored_and_counted_as_an_anomaly(m: Message) -> None:
     node = in_role(FOLLOWER)
     node.raw.read_index(b"r")
     node.step(m)

@@ -267,7 +267,7 @@ def test_an_append_response_beyond_the_last_index_is_refused(m: Message) -> None
     assert error.reason is InvalidReason.BAD_ACK
 
 
-def test_an_ack_of_another_term_is_not_checked_against_the_last_index() -> None:
+def test_an_ack_beyond_the_last_index_raises_no_error_if_it_is_from_another_term() -> None:
     node = in_role(LEADER)
     before = node.raw.export_state()
     node.raw.step(acked(7, TERM - 1))
@@ -346,7 +346,7 @@ def test_a_leader_accepts_its_own_proposal_forwarded_back() -> None:
     assert node.last == 7
 
 
-def test_a_leader_accepts_its_own_read_forwarded_back_only_once() -> None:
+def test_a_leader_that_receives_its_own_forwarded_read_twice_drops_the_second_copy() -> None:
     """A follower forwards a read, becomes leader, and receives its own request back twice. It must drop the second
     copy: such a copy is a duplicate or predates a restart, so no caller waits for it.
     """
@@ -361,7 +361,7 @@ def test_a_leader_accepts_its_own_read_forwarded_back_only_once() -> None:
     assert node.raw.status().anomalies.dropped_reads == 1
 
 
-def test_a_candidate_aborts_its_own_read_forwarded_back() -> None:
+def test_a_read_forwarded_as_follower_is_aborted_if_it_comes_back_while_the_node_campaigns() -> None:
     node = in_role(FOLLOWER, pre_vote=False)
     node.raw.read_index(b"r")
     node.settle()
@@ -390,7 +390,7 @@ OF_ANY_TERM: dict[str, Callable[[int], Message]] = {
 
 @pytest.mark.parametrize("make", OF_ANY_TERM.values(), ids=OF_ANY_TERM)
 @pytest.mark.parametrize("role", ROLES)
-def test_a_term_jump_above_the_limit_is_refused(role: Role, make: Callable[[int], Message]) -> None:
+def test_a_message_more_than_2_pow_32_terms_ahead_is_refused(role: Role, make: Callable[[int], Message]) -> None:
     """Accepting a huge term could exhaust the term numbers, and then no leader could be elected."""
     node = in_role(role)
     for term in (TERM + 2**32 + 1, LAST_POSITION):
@@ -411,7 +411,7 @@ def test_a_term_jump_at_the_limit_is_accepted() -> None:
 
 
 @pytest.mark.parametrize("make", [heartbeat, append, lambda term: snapshot_message(term, snapshot())])
-def test_a_node_at_term_0_accepts_terms_only_up_to_the_jump_limit(make: Callable[[int], Message]) -> None:
+def test_a_node_at_term_0_accepts_message_terms_only_up_to_2_pow_32(make: Callable[[int], Message]) -> None:
     newcomer = host(voters=())
     assert newcomer.term == 0
     error = refuses(newcomer, make(2**32 + 1))

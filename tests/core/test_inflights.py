@@ -62,7 +62,7 @@ def test_window_is_full_at_the_message_or_byte_limit(
     assert window.is_full() is full
 
 
-def test_nothing_is_added_to_a_full_window() -> None:
+def test_adding_to_a_full_inflight_window_raises_invariant_error() -> None:
     window = filled(2, 1, 2)
     with pytest.raises(InvariantError, match=r"^entry 3 was sent into a full window of 2 messages and 30 bytes$"):
         window.add(3, 1)

@@ -84,7 +84,7 @@ def test_without_a_lease_a_read_waits_for_a_heartbeat_quorum() -> None:
     assert node.read_states == [ReadState(node.commit, b"asked")]
 
 
-def test_unbounded_lease_serves_reads_before_any_heartbeat_response() -> None:
+def test_with_bounded_lease_off_a_leader_serves_reads_before_any_heartbeat_response() -> None:
     node = _lessor(bounded_lease=False)
     assert [state.context for state in _read(node)] == [b"read"]
 
@@ -122,7 +122,7 @@ def test_lease_heartbeat_does_not_count_against_max_pending_reads() -> None:
         node.raw.read_index(b"one too many")
 
 
-def test_after_end_lease_only_a_later_heartbeat_begins_a_lease() -> None:
+def test_after_end_lease_lease_reads_resume_only_once_a_newly_sent_heartbeat_is_answered() -> None:
     node = _lessor()
     node.step(beat_back(node.term, _beat(node)))
     earlier = _beat(node)
@@ -135,7 +135,7 @@ def test_after_end_lease_only_a_later_heartbeat_begins_a_lease() -> None:
 
 
 @pytest.mark.parametrize("transfer", ["running", "cancelled", "timed out"])
-def test_end_lease_after_msg_timeout_now_allows_no_new_lease_in_the_term(transfer: str) -> None:
+def test_lease_reads_do_not_resume_after_end_lease_in_a_term_where_timeout_now_was_sent(transfer: str) -> None:
     """Once a leader has sent MsgTimeoutNow, the transfer target may receive it at any later time and win votes despite
     the leader's read lease. The leader therefore cannot trust a new lease in that term.
     """
@@ -210,7 +210,7 @@ def test_follower_withholds_votes_for_an_election_timeout_after_a_leader_message
     assert _votes(node)
 
 
-def test_heartbeat_of_an_earlier_term_starts_no_lease_promise() -> None:
+def test_heartbeat_of_an_earlier_term_does_not_make_a_follower_withhold_votes() -> None:
     node = _follower()
     _later_term(node)
     node.step(heartbeat(1))
@@ -249,7 +249,7 @@ def test_demoted_or_removed_follower_keeps_its_promise_not_to_vote(kind: str) ->
     assert not _votes(node)
 
 
-def test_leader_transfer_overrides_the_lease_promise() -> None:
+def test_follower_campaigns_and_answers_vote_requests_for_a_transfer_despite_the_leaders_lease() -> None:
     node = _follower()
     node.step(heartbeat(1))
     node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
@@ -259,7 +259,7 @@ def test_leader_transfer_overrides_the_lease_promise() -> None:
     assert len(of_type(node.step(vote_for(2, (9, 99), b"CampaignTransfer", from_=3)), MSG_VOTE_RESP)) == 1
 
 
-def test_stale_pre_vote_is_rejected_with_the_current_term_during_a_lease_promise() -> None:
+def test_follower_withholding_votes_still_rejects_a_stale_pre_vote_with_its_current_term() -> None:
     """A follower that withholds votes to protect a leader's read lease still rejects a pre-vote of an old term. A
     rejection cannot elect anyone, and it tells the sender the current term.
     """
@@ -270,7 +270,7 @@ def test_stale_pre_vote_is_rejected_with_the_current_term_during_a_lease_promise
     assert (answer.reject, answer.term) == (True, node.term)
 
 
-def test_campaign_returns_lease_promised_until_the_promise_expires() -> None:
+def test_campaign_is_refused_for_an_election_timeout_after_a_heartbeat_with_lease_reads() -> None:
     node = _follower()
     assert node.raw.campaign() is None
     node = _follower()
@@ -292,7 +292,7 @@ def test_promise_lease_option_withholds_votes_even_without_lease_based_reads(kee
     assert _votes(node) is not keeps
 
 
-def test_follower_makes_no_lease_promise_without_lease_based_reads() -> None:
+def test_follower_makes_no_promise_to_withhold_votes_without_lease_based_reads() -> None:
     node = host((1, 1))
     node.step(heartbeat(1))
     assert node.raw.export_state().promise.ticks_left == 0
@@ -330,7 +330,7 @@ def test_lease_expiry_counts_from_the_send_tick_of_the_last_confirmed_heartbeat_
     assert [lease.is_running(now) for now in (108, 110, 111)] == [True, True, False]
 
 
-def test_lease_needs_one_heartbeat_round_per_tick_and_drops_expired_rounds() -> None:
+def test_leader_lease_tracks_at_most_one_heartbeat_round_per_tick_and_only_until_it_expires() -> None:
     lease = LeaderLease(4, True, True, True)
     for now in range(100):
         assert lease.needs_round(now)
@@ -339,7 +339,7 @@ def test_lease_needs_one_heartbeat_round_per_tick_and_drops_expired_rounds() -> 
         assert len(lease.rounds) <= 2
 
 
-def test_a_lease_of_two_ticks_is_already_expired_when_confirmed() -> None:
+def test_an_election_timeout_of_two_ticks_is_too_short_to_grant_a_lease() -> None:
     lease = LeaderLease(2, True, True, True)
     lease.add_round(1, 5)
     lease.confirm(1)

@@ -91,7 +91,7 @@ def test_new_log_takes_its_indexes_from_the_storage() -> None:
     assert (log.committed, log.applying, log.applied) == (5, 5, 5)
 
 
-def test_an_empty_log_ends_at_zero() -> None:
+def test_an_empty_log_has_last_index_and_last_term_zero() -> None:
     log = log_of(MemoryStorage())
     assert (log.first_index(), log.last_index(), log.last_term()) == (1, 0, 0)
     assert log.matches(0, 0)
@@ -250,7 +250,7 @@ class CompactingStorage(CountingStorage):
         return first
 
 
-def test_term_compacted_during_the_conflict_search_counts_as_unknown() -> None:
+def test_find_conflict_by_term_returns_term_zero_for_an_entry_compacted_during_the_search() -> None:
     log = RaftLog(reader_of(CompactingStorage(stored(1, 1, 1, 4, 4))), NO_LIMIT)
     assert log.find_conflict_by_term(5, 0) == (2, 0)
 
@@ -390,7 +390,7 @@ def test_next_committed_stays_within_the_remaining_apply_size_limit() -> None:
     assert (log.applying_size, log.applied, log.applying) == (0, 3, 3)
 
 
-def test_applying_pauses_at_the_size_limit_until_acknowledged() -> None:
+def test_no_committed_entries_are_returned_at_the_apply_size_limit_until_earlier_ones_are_applied() -> None:
     log = log_of(MemoryStorage(), 1, 1, committed=2, limit=8)
     log.accept_applying(2, 8, True)
     assert log.applying_paused

@@ -69,7 +69,7 @@ def test_applied_to_may_skip_entries_that_were_never_handed_out() -> None:
 
 
 @pytest.mark.parametrize("index", [0, 3], ids=["back", "beyond the commit index"])
-def test_the_applied_index_moves_forward_up_to_the_commit_index(index: int) -> None:
+def test_applied_to_raises_for_an_index_below_applied_or_above_commit(index: int) -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, committed=2)
     log.applied_to(1)
     with pytest.raises(InvariantError, match=rf"^applied index {index} is not in \[1, committed 2\]$"):
@@ -86,7 +86,7 @@ def test_the_applied_index_moves_forward_up_to_the_commit_index(index: int) -> N
         pytest.param(False, 4, 3, id="more is durable than committed"),
     ],
 )
-def test_max_appliable_index_is_commit_capped_at_durable_unless_unstable_is_allowed(
+def test_committed_entries_are_appliable_before_they_are_durable_only_with_allow_unstable(
     allow_unstable: bool, durable: int, expected: int
 ) -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, 1, committed=3)

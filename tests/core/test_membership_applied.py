@@ -54,7 +54,7 @@ def test_outgoing_leader_leads_until_the_joint_configuration_is_left() -> None:
     assert (node.role, config(node)) == (FOLLOWER, "voters=(2 3 4)")
 
 
-def test_removed_leader_leads_but_drops_proposals_without_step_down_on_removal() -> None:
+def test_with_step_down_on_removal_off_a_removed_leader_keeps_leading_but_drops_proposals() -> None:
     """With `step_down_on_removal` off, a leader keeps leading after its own removal but no longer counts toward the
     quorum, as in etcd raft.
     """
@@ -322,7 +322,7 @@ def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
     assert cluster[1].refused == []
 
 
-def test_manual_leave_dropped_for_its_size_does_not_block_auto_leave() -> None:
+def test_joint_config_is_left_automatically_after_an_oversized_manual_leave_is_dropped() -> None:
     """A manual proposal to leave a joint configuration is dropped because its context exceeds
     `max_uncommitted_entries_size`. The leader's automatic proposal to leave is empty, so it always fits.
     """
@@ -378,7 +378,7 @@ def test_missing_apply_conf_change_call_logs_a_warning(asynchronous: bool, calle
 
 
 @BOTH_MODES
-def test_rejected_apply_conf_change_call_logs_no_missing_call_warning(asynchronous: bool) -> None:
+def test_apply_conf_change_call_that_raises_is_not_warned_about_as_a_forgotten_call(asynchronous: bool) -> None:
     logger = _Warnings()
     node = ready_leader(logger=logger, async_storage_writes=asynchronous, disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("r1 r2 r3"))
@@ -388,7 +388,7 @@ def test_rejected_apply_conf_change_call_logs_no_missing_call_warning(asynchrono
 
 
 @BOTH_MODES
-def test_extra_apply_conf_change_call_does_not_hide_a_later_missing_call(asynchronous: bool) -> None:
+def test_forgotten_apply_conf_change_call_logs_a_warning_even_after_an_earlier_extra_call(asynchronous: bool) -> None:
     logger = _Warnings()
     node = ready_leader(logger=logger, async_storage_writes=asynchronous)
     node.raw.propose_conf_change(change("l4"))

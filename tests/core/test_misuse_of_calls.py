@@ -301,7 +301,7 @@ def test_advance_is_refused_with_async_storage_writes() -> None:
     made.raw.ready()
 
 
-def test_step_storage_needs_async_storage_writes() -> None:
+def test_step_storage_raises_misuse_error_without_async_storage_writes() -> None:
     answer = Message(MSG_STORAGE_APPLY_RESP, 1, LOCAL_APPLY_THREAD)
     unchanged(
         host(),

@@ -452,7 +452,7 @@ def reenter(made: TroubledHost, during: str, met: list[RaftError]) -> None:
 
 
 @pytest.mark.parametrize(("scene", "during", "call"), FAILING.values(), ids=FAILING)
-def test_calls_from_within_a_callback_are_refused(
+def test_reentrant_raw_node_calls_from_a_callback_raise_misuse_error_and_change_nothing(
     scene: Scene, during: str, call: Callable[[TroubledHost], object]
 ) -> None:
     made, other = scene(), scene()

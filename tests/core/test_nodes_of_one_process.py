@@ -42,7 +42,9 @@ class NearGroup(Group):
 
 @MODES
 @pytest.mark.parametrize("count", [3, 4, 10])
-def test_writes_replicate_in_order_over_mixed_direct_and_channel_delivery(count: int, is_async: bool) -> None:
+def test_writes_replicate_in_order_when_only_some_peers_get_direct_in_process_delivery(
+    count: int, is_async: bool
+) -> None:
     group = NearGroup(count, is_async=is_async)
     leader = group.apps[1]
     assert sorted(leader.asked) == list(range(2, count + 1))

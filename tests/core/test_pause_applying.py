@@ -38,7 +38,7 @@ def test_resume_applying_answers_a_waiting_read_on_an_idle_node(is_async: bool) 
 
 
 @pytest.mark.parametrize(("joins", "calls"), [(False, 3), (True, 1)])
-def test_batches_queued_during_a_pause_are_applied_in_one_call_if_joining_is_enabled(joins: bool, calls: int) -> None:
+def test_joins_batches_delivers_all_entries_committed_during_a_pause_in_one_apply_call(joins: bool, calls: int) -> None:
     group = Group(is_async=True)
     driven, app = group.driven[2], group.apps[2]
     driven.joins_batches = joins
@@ -68,7 +68,7 @@ def test_after_a_pause_reads_are_answered_before_more_is_applied() -> None:
     assert group.apps[2].reads == [(b"early", 0), (b"late", 1)]
 
 
-def test_pause_also_delays_persisting_without_async_writes() -> None:
+def test_pause_applying_delays_log_writes_when_storage_writes_are_synchronous() -> None:
     lone = Lone(DurableApp())
     lone.driven.pause_applying()
     lone.append(b"a", commit=2)

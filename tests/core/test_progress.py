@@ -156,7 +156,7 @@ def test_replication_pauses_when_sent_bytes_reach_the_inflight_limit() -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1])
-def test_nothing_is_sent_to_a_follower_that_waits_for_a_snapshot(count: int) -> None:
+def test_sent_entries_raises_invariant_error_in_snapshot_state(count: int) -> None:
     progress = make(SNAPSHOT, 1, 11, pending_snapshot=10)
     with pytest.raises(InvariantError, match=r"^entries were sent to 1, which waits for a snapshot$"):
         progress.sent_entries(count, 1)
@@ -172,7 +172,7 @@ def test_nothing_is_sent_to_a_follower_that_waits_for_a_snapshot(count: int) -> 
         pytest.param(3, 4, 9, False, id="nothing above what it was told"),
     ],
 )
-def test_commit_update_is_due_only_if_commit_and_last_sent_index_exceed_sent_commit(
+def test_can_bump_commit_only_if_commit_and_last_sent_index_exceed_the_commit_already_sent(
     sent_commit: int, next: int, index: int, could: bool
 ) -> None:
     assert make(REPLICATE, 0, next, sent_commit=sent_commit).can_bump_commit(index) is could
@@ -231,7 +231,7 @@ def test_maybe_decrease_lowers_next_only_when_the_latest_probe_is_rejected(
         pytest.param(9, True, id="the last sent"),
     ],
 )
-def test_maybe_decrease_while_replicating_restarts_after_match(rejected: int, accepted: bool) -> None:
+def test_rejection_above_match_in_replicate_state_resets_next_to_match_plus_one(rejected: int, accepted: bool) -> None:
     before = make(REPLICATE, 5, 10, under_way=(7, 9), sent_commit=8, flow_paused=True)
     progress = before.clone()
     assert progress.maybe_decrease(rejected, 1) is accepted

@@ -189,7 +189,7 @@ def test_a_dropped_proposal_raises_with_its_reason_and_leaves_the_state_unchange
         node.raw.propose_conf_change(change("v4"))
 
 
-def test_drop_reason_priority_is_not_member_then_transferring_then_size_limit() -> None:
+def test_dropped_proposal_reports_leader_removal_over_a_transfer_and_a_transfer_over_the_size_limit() -> None:
     """When a proposal is dropped for several reasons at once, the error should name the one that waiting will not
     resolve.
     """
@@ -241,7 +241,7 @@ def test_payload_counts_against_the_uncommitted_limit_until_applied() -> None:
     node.raw.propose(b"1234")
 
 
-def test_first_and_empty_proposals_bypass_the_uncommitted_limit() -> None:
+def test_uncommitted_size_limit_admits_an_oversized_first_proposal_and_empty_proposals() -> None:
     """`max_uncommitted_entries_size` may delay a proposal, but must never block it for good. An oversized proposal is
     therefore accepted when no other payload is uncommitted.
     """
@@ -322,7 +322,7 @@ def test_uncommitted_size_is_the_sum_of_unapplied_payloads(
         pytest.param((1, 2, 3), (), (2,), [2, 3, 4], id="a follower was faster than the disk"),
     ],
 )
-def test_leader_announces_each_commit_index_of_a_batch_separately(
+def test_leader_sends_one_commit_update_per_proposal_when_one_write_commits_several(
     voters: tuple[int, ...], learners: tuple[int, ...], early: tuple[int, ...], announced: list[int]
 ) -> None:
     node = leader(voters=voters, learners=learners)

@@ -21,7 +21,9 @@ from pyraft.core.quota import UncommittedQuota
         pytest.param(1, 10, False, id="too large for what is left"),
     ],
 )
-def test_admit_refuses_a_payload_over_the_limit_unless_first_or_empty(taken: int, size: int, admitted: bool) -> None:
+def test_uncommitted_quota_refuses_a_nonempty_payload_over_the_limit_unless_the_quota_is_unused(
+    taken: int, size: int, admitted: bool
+) -> None:
     quota = UncommittedQuota(10)
     quota.admit(taken)
     assert quota.admit(size) is admitted
@@ -49,7 +51,7 @@ def test_reset_frees_the_whole_quota() -> None:
 
 
 @given(st.integers(1, 30), st.lists(st.tuples(st.booleans(), st.integers(0, 20))))
-def test_quota_admits_payloads_that_fit_and_only_a_lone_payload_exceeds_the_limit(
+def test_uncommitted_size_exceeds_its_limit_only_with_a_single_oversized_payload(
     limit: int, calls: list[tuple[bool, int]]
 ) -> None:
     quota = UncommittedQuota(limit)

@@ -102,7 +102,9 @@ def test_a_read_state_alone_makes_has_ready_true() -> None:
         pytest.param(lambda node: node.status(), id="a look at it"),
     ],
 )
-def test_calls_without_output_produce_no_ready(move: Callable[[RawNode], object]) -> None:
+def test_has_ready_stays_false_on_a_follower_after_calls_with_nothing_to_send_persist_or_apply(
+    move: Callable[[RawNode], object],
+) -> None:
     node = follower()
     move(node.raw)
     assert not node.raw.has_ready()

@@ -19,7 +19,7 @@ def contexts(reads: list[PendingRead]) -> list[bytes]:
     return [read.context for read in reads]
 
 
-def test_reads_leave_in_the_order_of_their_arrival() -> None:
+def test_release_returns_pending_reads_in_arrival_order() -> None:
     queue = asked(b"a", b"b", b"c")
     assert contexts(queue.release(2)) == [b"a", b"b"]
     assert (len(queue), queue.confirmed, queue.last) == (1, 2, 3)
@@ -66,7 +66,7 @@ def test_released_read_keeps_its_sender_context_and_index() -> None:
 
 
 @given(st.lists(st.one_of(st.none(), st.integers(0, 30)), max_size=40))
-def test_add_and_release_match_a_list_model(calls: list[int | None]) -> None:
+def test_random_adds_and_releases_return_each_read_once_in_arrival_order(calls: list[int | None]) -> None:
     queue = ReadQueue()
     added: list[bytes] = []
     released = 0

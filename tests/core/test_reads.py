@@ -396,7 +396,7 @@ def test_an_aborted_read_alone_does_not_trigger_a_ready() -> None:
     assert node.raw.ready().aborted_reads == ()
 
 
-def test_read_numbers_restart_each_term_and_old_confirmations_are_ignored() -> None:
+def test_heartbeat_response_from_an_earlier_term_does_not_confirm_a_reelected_leaders_read() -> None:
     node = ready_leader()
     node.raw.read_index(b"a")
     node.settle()
@@ -540,7 +540,7 @@ def _removing_2(**knobs: Any) -> Host:
 
 
 @pytest.mark.parametrize("on", [True, False])
-def test_a_read_that_waits_is_answered_when_its_leader_is_the_only_voter_left(on: bool) -> None:
+def test_recheck_reads_answers_a_pending_read_once_the_leader_is_the_only_voter_left(on: bool) -> None:
     node = _removing_2(recheck_reads=on)
     node.step(acked(node.last, node.term))
     assert node.raw.status().config.voters == (1,)

@@ -160,7 +160,7 @@ def test_proposals_are_applied_when_the_application_persists_to_its_own_storage(
         driven.make_snapshot(b"")
 
 
-def test_add_rejects_a_log_that_the_loop_cannot_write() -> None:
+def test_adding_a_node_with_a_log_of_an_unsupported_type_raises_misuse_error() -> None:
     with pytest.raises(MisuseError, match="pass None, and save in persist"):
         ReadyLoop().add(RawNode(config_of(1, MemoryStorage())), object(), App())
 
@@ -189,7 +189,7 @@ def test_adding_a_node_without_a_log_or_a_persist_callback_raises_misuse_error()
 
 
 @pytest.mark.slow
-def test_only_ticked_or_bootstrapped_nodes_are_marked_active() -> None:
+def test_idle_nodes_are_not_scheduled_when_other_nodes_of_the_loop_tick_or_bootstrap() -> None:
     loop = ReadyLoop()
     logs = [MemoryStorage() for _ in range(5000)]
     nodes = [RawNode(config_of(1, log)) for log in logs]
@@ -434,7 +434,7 @@ def test_lagging_follower_catches_up_from_a_snapshot(is_async: bool) -> None:
 
 
 @pytest.mark.parametrize("view", [lambda state: state, memoryview], ids=["bytearray", "memoryview"])
-def test_make_snapshot_copies_mutable_data_for_a_custom_log(view) -> None:
+def test_mutating_the_buffer_passed_to_make_snapshot_does_not_change_a_custom_logs_snapshot(view) -> None:
     class OwnLog:
         def __getattr__(self, name):
             return getattr(memory, name)
@@ -449,7 +449,7 @@ def test_make_snapshot_copies_mutable_data_for_a_custom_log(view) -> None:
     assert snapshot.data == b"old"
 
 
-def test_snapshot_is_sent_over_the_existing_channel() -> None:
+def test_sending_a_snapshot_opens_no_second_channel_to_the_peer() -> None:
     """`ReadyLoop` must send a snapshot through the send function that it already has for the peer. Asking the
     application for another could open a second connection, which would reorder messages.
     """
@@ -500,7 +500,7 @@ def test_snapshot_in_flight_is_resent_only_after_a_reported_failure() -> None:
     assert group.apps[1].calls.count("send_snapshot") == 2
 
 
-def test_leader_wants_a_new_snapshot_when_the_old_lacks_a_new_member() -> None:
+def test_wants_snapshot_is_set_while_the_leaders_snapshot_does_not_list_a_new_member() -> None:
     group = Group()
     group.write(b"a")
     group.driven[1].make_snapshot(b"a")

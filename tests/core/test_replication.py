@@ -164,13 +164,15 @@ def test_learners_do_not_count_towards_the_commit_quorum() -> None:
         pytest.param((2, 4), 1, id="both"),
     ],
 )
-def test_a_joint_configuration_commits_with_both_halves(acks: tuple[int, ...], commit: int) -> None:
+def test_commit_in_a_joint_configuration_needs_majorities_of_incoming_and_outgoing_voters(
+    acks: tuple[int, ...], commit: int
+) -> None:
     node = leader(conf_state=ConfState((1, 2, 3), (), (1, 4, 5)))
     follow(node, *acks)
     assert node.commit == commit
 
 
-def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
+def test_entries_of_earlier_terms_commit_only_with_an_entry_of_the_leaders_term() -> None:
     """Entries of earlier terms commit only with an entry of the leader's own term (Raft thesis, figure 3.7)."""
     node = leader((1, 2, 2))
     node.step(acked(3, 3), acked(3, 3, from_=3))
@@ -238,7 +240,7 @@ def test_commit_index_in_flight_is_not_sent_again() -> None:
     assert appends(node.step(acked(2, 1, from_=3)), 3) == []
 
 
-def test_commit_index_is_resent_after_a_heartbeat_lowers_sent_commit() -> None:
+def test_commit_index_is_resent_after_a_heartbeat_carried_a_lower_one() -> None:
     """A heartbeat with a lower commit index may overtake an append that carried a higher one, so the leader sends the
     higher commit index again at the follower's next ack.
     """

@@ -47,12 +47,12 @@ def with_a_snapshot_under_way(to, **knobs):
 @EITHER_WAY
 @pytest.mark.parametrize("window", [1, 256])
 @pytest.mark.parametrize("make", [leader, with_entries_under_way])
-def test_append_retries_on_heartbeat_responses_back_off_if_enabled(make, window, on, expected):
+def test_back_off_retries_throttles_appends_resent_on_heartbeat_responses(make, window, on, expected):
     assert retries(make(back_off_retries=on, max_inflight_msgs=window)) == expected
 
 
 @EITHER_WAY
-def test_retries_of_a_failed_snapshot_back_off_if_enabled(on, expected, caplog):
+def test_back_off_retries_throttles_resends_of_a_failed_snapshot(on, expected, caplog):
     node = with_a_snapshot_under_way(2, back_off_retries=on)
     assert retries(node, report=lambda: node.raw.report_snapshot(2, SnapshotStatus.SnapshotFailure)) == expected
     node.step(acked(0, node.term))
@@ -60,7 +60,7 @@ def test_retries_of_a_failed_snapshot_back_off_if_enabled(on, expected, caplog):
 
 
 @EITHER_WAY
-def test_snapshot_omitting_its_receiver_is_resent_with_backoff_and_one_warning_if_enabled(on, expected, caplog):
+def test_back_off_retries_throttles_resends_of_a_snapshot_that_does_not_list_its_receiver(on, expected, caplog):
     node = with_a_snapshot_under_way(4, back_off_retries=on)
     assert "does not list" not in caplog.text
     refusal = acked(0, node.term, from_=4)
@@ -71,7 +71,7 @@ def test_snapshot_omitting_its_receiver_is_resent_with_backoff_and_one_warning_i
 
 
 @EITHER_WAY
-def test_retries_on_stale_acks_after_report_unreachable_back_off_if_enabled(on, expected):
+def test_back_off_retries_throttles_appends_resent_on_stale_acks_after_report_unreachable(on, expected):
     node = with_entries_under_way(back_off_retries=on)
     assert retries(node, acked(1, node.term), lambda: node.raw.report_unreachable(2)) == expected
 
@@ -120,7 +120,7 @@ def recorded(state):
 
 
 @pytest.mark.parametrize("copy", [recorded, lambda state: pickle.loads(pickle.dumps(state))])
-def test_restored_state_keeps_the_retry_count_and_does_not_warn_again(copy, caplog):
+def test_node_rebuilt_from_exported_state_continues_its_snapshot_backoff_without_a_second_warning(copy, caplog):
     node = with_a_snapshot_under_way(4)
     node.tick()
     answer = acked(0, node.term, from_=4)

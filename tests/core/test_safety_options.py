@@ -97,7 +97,7 @@ def test_persist_before_vote_request_prevents_winning_with_pre_crash_votes(on: b
         assert node.last == 2  # committed entries are lost
 
 
-def test_sync_mode_puts_vote_requests_in_a_ready_that_must_sync() -> None:
+def test_without_async_writes_vote_requests_come_in_a_ready_with_must_sync_set() -> None:
     node = host(pre_vote=False, persist_before_vote_request=True)
     node.raw.campaign()
     ready = node.raw.ready()
@@ -131,7 +131,7 @@ def test_restarted_node_cannot_campaign_for_an_election_timeout_if_leases_surviv
     assert node.raw.campaign() is None
 
 
-def test_leader_transfer_is_not_delayed_by_the_lease_wait_after_a_restart() -> None:
+def test_just_restarted_node_campaigns_and_votes_in_a_leader_transfer_despite_a_possible_lease() -> None:
     node = restarted(True)
     node.step(heartbeat(1))
     node.step(Message(MSG_TIMEOUT_NOW, 1, 2, 1))
@@ -199,7 +199,7 @@ def transferring(on: bool) -> Host:
 
 
 @ON_OFF
-def test_lease_read_waits_for_a_quorum_during_a_leader_transfer_if_enabled(on: bool) -> None:
+def test_lease_ends_with_transfer_makes_reads_wait_for_a_quorum_during_a_leader_transfer(on: bool) -> None:
     node = transferring(on)
     node.raw.read_index(b"r")
     sent = node.settle()
@@ -211,7 +211,7 @@ def test_lease_read_waits_for_a_quorum_during_a_leader_transfer_if_enabled(on: b
 
 
 @ON_OFF
-def test_lease_ended_by_a_transfer_stays_ended_after_an_abort(on: bool) -> None:
+def test_lease_reads_stay_disabled_after_a_leader_transfer_is_aborted(on: bool) -> None:
     """After a leader transfer is aborted, its MsgTimeoutNow may still arrive and start an election. The leader must
     therefore not go back to lease-based reads.
     """
@@ -247,7 +247,7 @@ def test_transfer_keeps_the_lease_until_timeout_now_is_sent() -> None:
 
 
 @ON_OFF
-def test_single_voter_read_waits_for_a_commit_in_its_term_if_enabled(on: bool) -> None:
+def test_single_voter_reads_need_commit_delays_a_read_until_the_first_commit_of_the_term(on: bool) -> None:
     """A single voter committed entry 2 and crashed before persisting that commit index. If it answered a read right
     after its re-election, the read would miss entry 2.
     """
@@ -290,7 +290,7 @@ def test_strict_pre_votes_ignores_a_grant_for_an_earlier_term(on: bool) -> None:
 
 
 @ON_OFF
-def test_current_grants_and_rejections_count_regardless_of_strict_pre_votes(on: bool) -> None:
+def test_responses_to_the_current_pre_vote_count_with_or_without_strict_pre_votes(on: bool) -> None:
     node = host((1,), strict_pre_votes=on)
     node.raw.campaign()
     node.step(voted(2, pre=True))
@@ -305,7 +305,7 @@ def test_current_grants_and_rejections_count_regardless_of_strict_pre_votes(on: 
 
 
 @ON_OFF
-def test_pending_reads_are_aborted_on_step_down_if_enabled(on: bool) -> None:
+def test_pending_reads_of_a_deposed_leader_are_aborted_only_with_abort_reads_on_step_down(on: bool) -> None:
     node = leader((1,), abort_reads_on_step_down=on)
     node.raw.read_index(b"r")
     node.step(Message(MSG_READ_INDEX, 1, 2, entries=[Entry(data=b"of another")]))
@@ -374,7 +374,7 @@ def test_wiped_node_catches_up_only_after_a_leader_change() -> None:
 
 
 @ON_OFF
-def test_leader_delays_the_resend_to_a_heartbeat_when_an_acked_index_is_rejected_if_enabled(on: bool) -> None:
+def test_retry_lost_acks_at_heartbeat_delays_the_resend_when_a_follower_rejects_an_acked_index(on: bool) -> None:
     """A follower that lost its log rejects every append at an index that it once acknowledged. A leader that resends at
     once, as etcd raft does, traps both nodes in a tight loop.
     """
@@ -454,7 +454,9 @@ def test_wiped_follower_rejects_once_per_heartbeat_even_if_the_leader_retries_at
         pytest.param((1,) * 9, snapshot_message(1, STATE_AT_9), id="snapshot of what is here"),
     ],
 )
-def test_append_rejections_are_no_longer_throttled_once_the_logs_match(terms: tuple[int, ...], met: Message) -> None:
+def test_follower_that_lost_its_log_stops_throttling_rejections_once_it_matches_the_leader(
+    terms: tuple[int, ...], met: Message
+) -> None:
     node = host(terms)
     node.step(heartbeat(1, commit=len(terms) + 9))
     node.step(append(1, (1, 99)))

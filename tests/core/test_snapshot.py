@@ -184,7 +184,7 @@ def test_node_does_not_campaign_while_a_snapshot_is_pending() -> None:
     assert node.raw.campaign() is None
 
 
-def test_late_storage_responses_do_not_disturb_a_pending_snapshot() -> None:
+def test_snapshot_stays_pending_when_earlier_append_and_apply_responses_arrive() -> None:
     node = host((1, 1), commit=0, async_storage_writes=True)
     node.raw.step(append(1, (1, 2), log_of([1, 1], 3), 2))
     node.begin()
@@ -375,7 +375,9 @@ def test_leader_logs_once_when_its_snapshot_stays_unavailable(caplog: pytest.Log
 
 
 @pytest.mark.parametrize("between", ["a snapshot", "the follower is away"])
-def test_separate_short_waits_for_a_snapshot_log_no_warning(caplog: pytest.LogCaptureFixture, between: str) -> None:
+def test_separate_short_periods_of_snapshot_unavailability_do_not_add_up_to_a_warning(
+    caplog: pytest.LogCaptureFixture, between: str
+) -> None:
     node = SlowHost()
     node.step(rejected(5, 2, (0, 1)))
     answer_heartbeats(node, 60)
@@ -422,7 +424,9 @@ class RememberingStorage(SlowStorage):
 
 
 @pytest.mark.parametrize("sends_empty", [True, False], ids=["must send", "may send"])
-def test_compacted_entries_with_known_terms_trigger_a_snapshot_on_a_rejection_not_on_an_ack(sends_empty: bool) -> None:
+def test_if_storage_keeps_compacted_terms_a_rejection_triggers_a_snapshot_but_an_ack_does_not(
+    sends_empty: bool,
+) -> None:
     storage = RememberingStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))
     storage.made = snapshot(5, 1, ConfState((1, 2, 3)))
     node = SlowHost(storage)

@@ -252,7 +252,7 @@ def test_os_error_from_the_storage_propagates_from_the_node_constructor() -> Non
         RawNode(config_of(Broken(HardState())))
 
 
-def test_start_checks_terms_only_at_the_end_of_a_long_log() -> None:
+def test_start_checks_term_order_only_in_the_newest_entries_of_a_long_log() -> None:
     terms = (1, 9, *[2] * 5000)
     storage = Claims(HardState(2, 1, 4), terms)
     RawNode(config_of(storage))
@@ -320,7 +320,7 @@ def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
     assert (status.hard_state.commit, status.applied) == (7, 7)
 
 
-def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
+def test_uncommitted_conf_change_counts_as_committed_at_start_if_the_log_has_a_later_one() -> None:
     """Two conf changes grew a group from three voters to five, and then a power failure lost a node's commit index. The
     node must treat the first change as committed. Otherwise two of the original three voters could elect a leader while
     the present five have another.
@@ -336,7 +336,7 @@ def test_conf_change_followed_by_another_counts_as_committed_at_start() -> None:
 
 
 @pytest.mark.parametrize("page_bytes", [1, 30, 2**20])
-def test_start_finds_conf_changes_in_the_log_at_any_page_size(page_bytes: int) -> None:
+def test_start_finds_conf_changes_in_the_log_at_any_max_committed_size_per_ready(page_bytes: int) -> None:
     # Every mix of five normal and conf change entries is read singly, a few at a time, and all at once.
     for kinds in product((ENTRY_NORMAL, ENTRY_CONF_CHANGE), repeat=5):
         storage = MemoryStorage()
@@ -446,7 +446,7 @@ def new() -> RawNode:
         pytest.param(voted, [Peer(1)], r"^bootstrap needs a new node; this one has seen term 3$", id="a term"),
     ],
 )
-def test_bootstrap_rejects_invalid_peers_or_a_used_node(
+def test_bootstrap_rejects_invalid_peers_or_a_node_with_existing_state(
     made: Callable[[], RawNode], peers: list[Peer], text: str
 ) -> None:
     node = made()
@@ -573,7 +573,7 @@ def test_bootstrap_rejects_a_peer_id_above_63_bits() -> None:
         pytest.param(0, ConfState(), None, False, id="an empty joiner"),
     ],
 )
-def test_a_start_warns_only_if_it_has_a_snapshot_and_no_members(caplog, index, stored, given, warns):
+def test_starting_from_a_snapshot_logs_a_warning_only_if_the_node_knows_no_members(caplog, index, stored, given, warns):
     storage = MemoryStorage()
     if index:
         storage.apply_snapshot(Snapshot(b"state", SnapshotMetadata(stored, index, 2)))

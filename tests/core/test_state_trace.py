@@ -264,7 +264,7 @@ def test_trace_logger_defaults_to_none() -> None:
 
 
 @pytest.mark.parametrize("path", sorted(OWN_TRACES.glob("*.txt")), ids=lambda path: path.stem)
-def test_trace_logger_does_not_change_interaction_output(path: Path) -> None:
+def test_attaching_a_trace_logger_does_not_change_the_output_of_scripted_scenarios(path: Path) -> None:
     recorder = Recorder()
     result = run_trace(path, InteractionEnv(trace_logger=recorder))
     assert result.matches(), str(result)
@@ -294,7 +294,7 @@ def test_pre_votes_are_not_traced() -> None:
         pytest.param(("report-unreachable 1 2",), id="a report"),
     ],
 )
-def test_forwarded_requests_transfers_and_reports_are_not_traced(commands: tuple[str, ...]) -> None:
+def test_forwarded_requests_leader_transfers_and_report_unreachable_are_not_traced(commands: tuple[str, ...]) -> None:
     scene = Scene("2 voters=(1,2) index=10")
     scene.run("campaign 1", "stabilize")
     told = [event.name for command in commands for event in scene.run(command)]
@@ -372,7 +372,7 @@ def test_refused_conf_change_is_traced_as_a_normal_entry() -> None:
     ]
 
 
-def test_removed_leader_traces_appends_without_its_own_progress() -> None:
+def test_append_events_traced_by_a_removed_leader_have_no_match_index() -> None:
     scene = Scene("3 voters=(1,2,3) index=10")
     scene.run("campaign 1", "stabilize", "propose 1 x", "propose-conf-change 1\nr1", "stabilize")
     scene.run("report-unreachable 1 2", "tick-heartbeat 1")

@@ -128,7 +128,7 @@ def test_new_tracker_has_an_empty_configuration_and_no_peers() -> None:
 
 
 @given(configurations())
-def test_install_lists_the_shared_progress_objects_in_id_order(config: Configuration) -> None:
+def test_installing_a_configuration_lists_each_members_progress_in_id_order(config: Configuration) -> None:
     tracker = tracker_of(config)
     assert tracker.config is config
     assert [peer.id for peer in tracker.peers] == list(config.members())

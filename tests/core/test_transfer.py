@@ -106,7 +106,7 @@ def test_heartbeat_response_triggers_timeout_now_only_for_an_up_to_date_target()
     assert node.step(beat_back(1), beat_back(1, from_=3)) == [Message(MSG_TIMEOUT_NOW, 2, 1, 1)]
 
 
-def test_timeout_now_retries_back_off_within_one_tick() -> None:
+def test_repeated_heartbeat_responses_within_one_tick_resend_timeout_now_with_backoff() -> None:
     node = ready_leader()
     node.raw.transfer_leader(2)
     node.settle()
@@ -129,7 +129,7 @@ def test_heartbeats_do_not_renew_the_lease_after_timeout_now_is_sent() -> None:
     assert first.read_states == [], "a late invitation can still elect node 2"
 
 
-def test_a_transfer_that_is_given_up_is_logged_and_not_repeated(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_timed_out_transfer_is_logged_once_and_not_retried(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     node = leader(logger=logging.getLogger("pyraft"))
     follow(node, 2, 3)

@@ -54,7 +54,7 @@ def positions(unstable: Unstable) -> tuple[int, int, int, int]:
         pytest.param(4, (3, 3), (4, 4, 4, 5), id="over what is no longer here"),
     ],
 )
-def test_replaced_entries_must_be_written_again(
+def test_truncate_and_append_marks_the_replacing_entries_as_not_yet_written(
     first: int, terms: tuple[int, ...], expected: tuple[int, int, int, int]
 ) -> None:
     unstable = tail(4, 1, 1, 1, 1, 1, durable=6, taken=7)
@@ -86,7 +86,7 @@ def test_stable_to_advances_only_on_a_matching_term_and_index(term: int, index: 
     assert unstable.has_entries() is (offset < 8)
 
 
-def test_stable_to_advances_past_an_entry_not_yet_marked_in_progress() -> None:
+def test_stable_to_marks_an_entry_stable_even_if_it_was_never_handed_out_for_writing() -> None:
     unstable = tail(4, 1, 1)
     unstable.stable_to(1, 4)
     assert positions(unstable) == (4, 5, 5, 5)
@@ -102,7 +102,7 @@ def test_empty_unstable_has_no_entries_or_snapshot_to_write() -> None:
     assert unstable.term_or_unknown(3) == UNKNOWN
 
 
-def test_term_of_the_last_released_entry_stays_known() -> None:
+def test_term_of_the_last_entry_evicted_from_memory_stays_known() -> None:
     unstable = tail(4, 1, 2, 3, durable=6, taken=6)
     unstable.release(5)
     assert [unstable.term_or_unknown(index) for index in range(3, 8)] == [UNKNOWN, UNKNOWN, 2, 3, UNKNOWN]
@@ -111,7 +111,7 @@ def test_term_of_the_last_released_entry_stays_known() -> None:
     assert unstable.last == 6
 
 
-def test_release_keeps_entries_that_are_not_durable() -> None:
+def test_releasing_entries_from_memory_keeps_those_that_are_not_durable() -> None:
     unstable = tail(4, 1, 1, 1, durable=4, taken=6)
     unstable.release(6)
     assert positions(unstable) == (5, 5, 7, 6)
@@ -144,7 +144,7 @@ def test_restoring_a_snapshot_discards_all_entries() -> None:
     assert unstable.kept_bytes == 0
 
 
-def test_a_snapshot_is_handed_out_once_and_stays_until_it_is_durable() -> None:
+def test_a_snapshot_is_returned_for_writing_once_and_kept_in_memory_until_durable() -> None:
     unstable = Unstable(4)
     unstable.restore(snapshot(20, 3))
     assert unstable.next_snapshot() == snapshot(20, 3)

@@ -140,7 +140,7 @@ def test_tcp_transport_example_replicates_a_proposal_to_all_nodes(capsys: pytest
     [((tcp_transport.MAX_FRAME_BYTES + 1).to_bytes(4), "MAX_FRAME_BYTES"), (b"\0\0\0\1\xff", "cannot be decoded")],
     ids=["too large", "undecodable"],
 )
-def test_the_tcp_transport_logs_a_frame_that_it_refuses(caplog, frame, reason):
+def test_tcp_transport_logs_an_error_and_disconnects_on_an_oversized_or_undecodable_frame(caplog, frame, reason):
     async def send():
         transport = tcp_transport.Transport(print, print, print)
         reader, writer = await asyncio.open_connection("127.0.0.1", await transport.listen("127.0.0.1"))

@@ -121,7 +121,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_and_then_all_nodes_are_ki
             assert [cluster.call(id, "get", key) for key in acknowledged] == acknowledged
 
 
-def test_a_joiner_that_knows_no_address_catches_up_through_one_copy_of_a_large_snapshot(tmp_path):
+def test_joining_node_without_peer_addresses_catches_up_from_a_large_snapshot_sent_once_per_leader(tmp_path):
     values = {key: key * (1 << 20) for key in "abcde"}
     with Cluster(tmp_path, founders=2) as cluster:
         cluster.launch(1, 2)
@@ -157,7 +157,7 @@ def test_a_node_that_was_down_while_the_new_leader_joined_catches_up(tmp_path):
         assert cluster.call(3, "get", "colour") == "green"
 
 
-def test_the_leader_logs_a_frame_that_its_peer_refuses(tmp_path):
+def test_leader_logs_the_reason_when_a_peer_refuses_an_oversized_frame(tmp_path):
     with Cluster(tmp_path, founders=2) as cluster:
         cluster.launch(1, 2)
         cluster.launch(3, frame_limit=1000)
@@ -173,7 +173,7 @@ MALFORMED = [
 ]
 
 
-def test_a_malformed_or_refused_request_gets_its_status_and_the_node_serves_on(tmp_path):
+def test_malformed_or_refused_request_gets_a_grpc_error_status_and_the_node_keeps_serving(tmp_path):
     with Cluster(tmp_path, founders=1) as cluster:
         cluster.launch(1)
         cluster.call(1, "put", "", "чай \ud800")
@@ -207,7 +207,7 @@ def test_a_node_refuses_to_restart_at_another_address(tmp_path):
         assert first in cluster.output(1)
 
 
-def test_the_manual_starts_three_nodes_and_reads_what_it_wrote(tmp_path):
+def test_three_node_script_of_the_transport_guide_reads_back_the_value_it_wrote(tmp_path):
     shutil.copy(PROGRAM, tmp_path)
     ports = free_ports(3)
     script = code_of("docs/transport.md", "three_nodes.sh")

@@ -178,7 +178,7 @@ def play(locks: Locks, *requests: bytes) -> list[bytes]:
     return locks.apply([Request(index, 1, request) for index, request in enumerate(requests, 1)])
 
 
-def test_only_the_token_of_the_present_lock_renews_and_unlocks() -> None:
+def test_renew_and_unlock_succeed_only_with_the_current_holders_token() -> None:
     locks = Locks()
     assert play(locks, b"lock a one 1", b"lock a two 1", b"lock b two 1") == [b"1", b"0", b"2"]
     assert play(locks, STEP, b"renew a 1 1", STEP) == [b"", b"1", b""]

@@ -39,7 +39,7 @@ def start(tmp_path):
         yield start
 
 
-def test_patronictl_reads_every_key_and_removes_only_its_cluster(start):
+def test_patronictl_reads_and_deletes_its_clusters_keys_without_affecting_another_scope(start):
     a, ctl, other = start(), start(patronictl=True), start(patronictl=True, scope="demo2")
     assert not a.initialize(create_new=False)
     assert a.initialize()
@@ -165,7 +165,7 @@ def test_initialize_succeeds_when_retried_after_a_lost_reply(start, monkeypatch)
     assert a.initialize()
 
 
-def test_after_a_timeout_writes_are_skipped_until_the_next_cycle(start, monkeypatch):
+def test_after_a_write_times_out_further_writes_fail_until_the_next_get_cluster_call(start, monkeypatch):
     async def time_out(node, function):
         monkeypatch.undo()
         raise TimeoutError
@@ -189,7 +189,7 @@ def test_failed_raft_node_raises_patroni_fatal_exception(start):
         a.get_cluster()
 
 
-def test_patronictl_needs_the_secret(start):
+def test_patronictl_without_the_shared_secret_gets_dcs_error(start):
     start().get_cluster()
     with pytest.raises(DCSError):
         start(patronictl=True, without="secret", retry_timeout=0.3).get_cluster()

@@ -127,7 +127,7 @@ def test_open_group_accepts_any_object_with_the_state_machine_methods(machine):
     play(scenario, size=1)
 
 
-def test_an_install_that_returns_a_coroutine_does_not_serve_an_empty_state():
+def test_open_group_raises_type_error_if_the_state_machines_install_returns_a_coroutine():
     async def scenario(hosts):
         host = await hosts.start(1, "main")
         await hosts.propose(1)

@@ -147,7 +147,7 @@ def test_group_call_names_a_wrongly_typed_argument_and_has_no_effect(call, given
         ("limits", lambda host: HostOptions(cluster="c", node=1, listen="10.0.0.1:7000", limits={})),
     ],
 )
-def test_a_host_names_an_argument_of_a_wrong_type_and_serves_on(named, call):
+def test_host_call_with_a_wrongly_typed_argument_raises_a_type_error_that_names_it(named, call):
     async def scenario(hosts):
         await hosts.start_all("main")
         with pytest.raises(TypeError, match=f"^{named} is .*; expected "):

@@ -155,7 +155,7 @@ def test_closing_a_host_at_any_step_of_connecting_to_a_peer_leaks_no_task_or_soc
     run(scenario())
 
 
-def test_a_port_that_is_closed_while_it_is_opened_stays_closed(run):
+def test_closing_a_client_server_during_its_start_leaks_no_task_or_socket(run):
     async def scenario():
         async with nothing_left():
             server = ClientServer(ClientLimits())
@@ -230,7 +230,7 @@ def test_a_client_refuses_a_second_loop_while_its_own_is_open(run, address):
         first.run(client.close())
 
 
-def test_a_client_goes_on_after_its_task_was_cancelled(run, address):
+def test_client_still_proposes_after_its_background_tasks_are_cancelled(run, address):
     async def scenario():
         others = asyncio.all_tasks()
         async with Client([address]) as client:
@@ -288,7 +288,7 @@ def test_listener_can_make_non_waiting_calls_on_a_blocking_host(call, expected):
         lambda host, _: host.open_group("other", Notebook()),
     ],
 )
-def test_a_listener_that_would_wait_for_its_own_thread_gets_an_error(call):
+def test_blocking_call_from_a_listener_raises_runtime_error_instead_of_deadlocking(call):
     outcome, host, group = in_listener(call)
     with host:
         with pytest.raises(RuntimeError, match="would wait for itself"):

@@ -55,7 +55,7 @@ def lines(nodes: Cluster, id: int) -> Callable[[bytes], bytes]:
 
 
 @pytest.mark.slow
-def test_many_requests_at_a_time_each_have_their_own_answer(tmp_path: Path) -> None:
+def test_concurrent_requests_of_one_client_each_get_their_own_reply(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as addresses, Client(addresses, group="main") as client:
             replies = await asyncio.gather(*(client.propose(b"x%d" % number) for number in range(3000)))
@@ -100,7 +100,7 @@ def test_client_accepts_a_request_of_max_request_bytes_and_refuses_a_longer_one(
 
 
 @pytest.mark.slow
-def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: Path) -> None:
+def test_client_replaces_its_evicted_session_and_no_request_is_applied_twice(tmp_path: Path) -> None:
     async def scenario() -> None:
         # With room for one session, the two clients evict each other's session in every round.
         options = GroupOptions(max_client_sessions=1)
@@ -216,7 +216,7 @@ def test_client_stays_within_the_servers_request_and_byte_limits(tmp_path: Path)
     run(scenario())
 
 
-def test_a_request_whose_answer_was_lost_is_sent_again_with_its_number() -> None:
+def test_client_resends_an_unanswered_request_with_the_same_session_and_sequence_number() -> None:
     def silent_at_first(connection: int, request: Numbered) -> Numbered | None:
         if connection == 0 and request.kind == Ask.PROPOSE:
             return Numbered(99, Code.DONE, b"an answer to nothing, after which the client hangs up")
@@ -353,7 +353,7 @@ def test_client_switches_to_another_node_when_one_keeps_refusing() -> None:
     run(scenario())
 
 
-def test_a_node_that_names_a_dead_leader_does_not_keep_the_client_from_others() -> None:
+def test_client_tries_another_node_after_a_redirect_to_a_dead_leader() -> None:
     dead = f"127.0.0.1:{free_ports(1)[0]}"
 
     def refuse(_: int, request: Numbered) -> Numbered:

@@ -409,7 +409,7 @@ def test_arbitrary_bytes_from_one_client_do_not_disturb_the_server_or_other_clie
     assert problems == []
 
 
-def test_an_answer_that_is_ready_after_a_refusal_is_dropped() -> None:
+def test_pending_reply_is_dropped_after_its_client_is_refused_for_a_malformed_frame() -> None:
     problems: list[dict[str, Any]] = []
 
     async def scenario() -> None:
@@ -575,7 +575,7 @@ def test_a_client_of_a_closed_group_is_disconnected() -> None:
     run(scenario())
 
 
-def test_a_read_is_not_answered_from_the_state_of_a_group_that_was_opened_again() -> None:
+def test_read_is_refused_if_its_group_closes_just_before_the_query_runs() -> None:
     async def scenario() -> None:
         async with serving() as (group, server), raw(server) as client:
             client.ask(Numbered(1, Ask.READ, b"query"))

@@ -123,7 +123,7 @@ def test_opening_a_state_removes_its_leftovers_and_keeps_unrelated_files(tmp_pat
     assert sorted(path.name for path in tmp_path.iterdir()) == ["notes", "raft.db", "state-12.db"]
 
 
-def test_a_state_that_could_not_be_synced_ends_the_host(tmp_path: Path) -> None:
+def test_host_fails_if_syncing_the_durable_state_fails(tmp_path: Path) -> None:
     """A node must stop, and not retry, if syncing its state machine to disk fails. The kernel drops the unwritten
     pages, so a second sync might seem to succeed.
     """
@@ -331,7 +331,7 @@ def request(index: int, data: bytes) -> Request:
     return Request(index, 1, data)
 
 
-def test_a_capture_sees_what_was_saved_while_writes_go_on(tmp_path: Path, kind: Kind) -> None:
+def test_snapshot_of_a_durable_state_excludes_writes_saved_after_its_capture(tmp_path: Path, kind: Kind) -> None:
     sums = kind(tmp_path / "sums")
     state = ReplicaState(sums)
     sums.apply([request(1, b"a 1")])

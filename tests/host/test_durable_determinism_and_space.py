@@ -70,7 +70,7 @@ def test_a_deferred_constraint_fails_the_request_that_breaks_it(sql, statements,
     assert sql.run("SELECT count(*) FROM (SELECT * FROM late UNION ALL SELECT * FROM soon)") == f"[({rows},)]"
 
 
-def test_the_check_of_deferred_constraints_reads_no_table(sql):
+def test_deferred_constraint_violation_is_detected_without_a_table_scan(sql):
     sql.run(
         "INSERT INTO parents VALUES (1, 0); INSERT INTO late VALUES (1)" + "; INSERT INTO late SELECT * FROM late" * 12
     )
@@ -127,7 +127,7 @@ def test_connection_settings_and_functions_survive_a_snapshot_install(sql):
     assert cursor.execute("SELECT id FROM parents").fetchall() == [(3,)]
 
 
-def test_a_reader_and_a_request_do_not_disturb_each_other(sql):
+def test_request_succeeds_while_a_select_cursor_is_open_and_the_cursor_keeps_its_rows(sql):
     sql.run("INSERT INTO parents VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0)")
     for request in ("DROP TABLE soon", "ROLLBACK"):
         rows = sql.connection.execute("SELECT id FROM parents")
@@ -143,7 +143,7 @@ def test_request_blocked_by_an_untracked_cursor_stops_the_node(sql):
     rows.close()
 
 
-def test_an_open_cursor_does_not_keep_a_closed_state_open(sql, tmp_path):
+def test_closing_a_state_machine_closes_its_database_despite_an_open_cursor(sql, tmp_path):
     sql.run("INSERT INTO parents VALUES (1, 0), (2, 0), (3, 0)")
     sql.save(b"1")
     rows = sql.connection.execute("SELECT id FROM parents")

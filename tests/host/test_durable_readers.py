@@ -93,7 +93,7 @@ def test_connection_of_another_process_to_a_replaced_database_fails(sums):
         assert "a snapshot has replaced this file" in reader.communicate("\n")[1]
 
 
-def test_an_open_transaction_keeps_its_view_until_it_ends(sums):
+def test_read_transaction_sees_the_old_rows_across_a_snapshot_install_until_it_ends(sums):
     with connect(sums.database_path()) as old:
         old.execute("BEGIN")
         assert rows(old) == OLD
@@ -105,7 +105,7 @@ def test_an_open_transaction_keeps_its_view_until_it_ends(sums):
 
 
 @pytest.mark.parametrize("is_synced", [False, True])
-def test_a_capture_of_the_replaced_state_stays_whole(sums, tmp_path, is_synced):
+def test_snapshot_capture_keeps_its_rows_when_an_installed_snapshot_replaces_the_database(sums, tmp_path, is_synced):
     if is_synced:  # The capture then reads only the database, and the write-ahead log may begin anew.
         sums.sync()
     copy = tmp_path / "copy.db"
@@ -118,7 +118,9 @@ def test_a_capture_of_the_replaced_state_stays_whole(sums, tmp_path, is_synced):
 
 @pytest.mark.parametrize("suffixes", [[""], ["", "-wal"]], ids=["the database", "with its log"])
 @pytest.mark.parametrize("has_reader", [False, True])
-def test_hard_links_to_the_replaced_state_stay_whole(sums, tmp_path, suffixes, has_reader):
+def test_hard_link_to_a_database_keeps_its_rows_after_a_snapshot_replaces_the_database(
+    sums, tmp_path, suffixes, has_reader
+):
     link = tmp_path / "link.db"
     sums.sync()
     for suffix in suffixes:

@@ -209,7 +209,7 @@ def test_after_a_rollback_the_host_stops_and_a_restart_has_each_request_once(tmp
     run(scenario())
 
 
-def test_no_checkpoint_starts_while_a_commit_could_begin_the_write_ahead_log_anew(
+def test_sync_starts_no_sqlite_checkpoint_when_the_wal_is_already_fully_checkpointed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once a checkpoint has copied SQLite's whole write-ahead log, the next commit may reset that log. SQLite up to
@@ -265,7 +265,7 @@ def test_nothing_is_saved_after_rocksdb_could_not_be_read_for_a_request(tmp_path
                 call()
 
 
-def test_a_cursor_that_outlives_a_closed_state_keeps_no_lock(tmp_path):
+def test_leftover_cursor_of_a_closed_state_machine_does_not_lock_the_database(tmp_path):
     def work(connection):
         cursor = connection.execute("SELECT name FROM rows")
         raise LookupError(cursor.fetchone())

@@ -89,7 +89,7 @@ def test_unexpected_apply_exception_stops_all_groups_of_the_host(tmp_path: Path)
     run(scenario())
 
 
-def test_a_listener_may_stop_the_host():
+def test_listener_that_calls_host_fail_still_gets_leader_stopped_and_closed():
     async def scenario():
         class Stopping(Events):
             def leader_started(self, term):
@@ -206,7 +206,7 @@ def test_disk_error_during_close_is_raised_after_callers_and_listeners_are_notif
     run(scenario())
 
 
-def test_a_node_with_a_full_disk_asks_for_space_before_its_next_start(caplog):
+def test_node_stopped_by_a_full_disk_logs_advice_to_free_space(caplog):
     class Log(MemoryLog):
         is_full = False
 
@@ -252,7 +252,7 @@ def test_cancelled_wait_for_host_failure_closes_the_host_and_stores_the_commit_i
     assert group.commit == group.last
 
 
-def test_a_failure_after_a_wait_with_a_timeout_stops_the_host(tmp_path):
+def test_host_failure_can_still_be_awaited_after_an_earlier_wait_for_it_timed_out(tmp_path):
     async def main():
         async with await Host.open(options(tmp_path)) as host:
             group = await host.open_group("words", Words())

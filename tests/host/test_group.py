@@ -53,7 +53,7 @@ def test_the_first_request_does_not_wait_for_a_tick() -> None:
     simulate(scenario())
 
 
-def test_requests_that_wait_together_go_into_one_entry() -> None:
+def test_hundred_concurrent_proposals_are_batched_into_at_most_two_entries() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -174,7 +174,7 @@ def test_forwarded_requests_are_applied_once_after_the_leader_crashes() -> None:
     simulate(scenario())
 
 
-def test_a_deposed_leader_has_its_requests_carried_out_by_the_next() -> None:
+def test_proposal_pending_on_a_deposed_leader_is_committed_by_the_new_leader() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         old = await cluster.leader()
@@ -191,7 +191,7 @@ def test_a_deposed_leader_has_its_requests_carried_out_by_the_next() -> None:
     simulate(scenario())
 
 
-def test_without_a_quorum_a_sent_request_may_still_happen() -> None:
+def test_proposal_on_a_leader_that_lost_its_quorum_fails_with_may_still_happen() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -205,7 +205,7 @@ def test_without_a_quorum_a_sent_request_may_still_happen() -> None:
     simulate(scenario())
 
 
-def test_without_a_leader_an_unsent_request_never_happens() -> None:
+def test_proposal_that_fails_for_lack_of_a_leader_is_never_applied_later() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()

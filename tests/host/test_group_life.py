@@ -164,7 +164,7 @@ def test_a_group_that_is_closed_while_it_is_opened_can_be_opened_again(end: str)
 
 
 @pytest.mark.slow
-def test_a_group_stays_busy_while_a_thread_still_loads_its_state() -> None:
+def test_open_group_raises_group_busy_error_while_a_cancelled_open_still_loads_the_state() -> None:
     """Cancelling `open_group` does not stop the thread that loads the group's snapshot. A second `open_group` must be
     refused until that thread ends, or both would write the same files.
     """
@@ -243,7 +243,7 @@ def test_second_host_close_waits_for_the_first_to_finish() -> None:
 
 
 @pytest.mark.slow
-def test_a_group_that_fails_while_it_is_opened_says_why() -> None:
+def test_apply_error_during_open_group_is_the_cause_of_the_raised_group_error() -> None:
     class Explosive(Notebook):
         def apply(self, requests: Sequence[Request]) -> list[bytes]:
             raise ZeroDivisionError
@@ -261,7 +261,7 @@ def test_a_group_that_fails_while_it_is_opened_says_why() -> None:
 
 
 @pytest.mark.slow
-def test_joiner_can_destroy_a_group_while_it_records_its_first_contact_with_the_group(tmp_path: Path) -> None:
+def test_destroying_a_group_while_a_joining_node_writes_its_group_record_does_not_fail_the_host(tmp_path: Path) -> None:
     class SlowLog(MemoryLog):
         """Takes its time to write down which group it is."""
 

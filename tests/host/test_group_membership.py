@@ -209,7 +209,7 @@ def test_node_added_after_log_compaction_catches_up_by_snapshot() -> None:
 
 
 @pytest.mark.slow
-def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
+def test_snapshot_excludes_a_membership_change_made_while_it_is_being_written() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         cluster = await Cluster.open(options=FEW)
@@ -236,7 +236,7 @@ def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
 
 
 @pytest.mark.slow
-def test_a_removed_member_serves_nothing_ever_again() -> None:
+def test_removed_member_raises_removed_error_for_every_call_even_after_a_restart() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
@@ -605,7 +605,7 @@ def test_removed_node_is_not_needed_for_an_election_once_the_change_returns() ->
     simulate(scenario())
 
 
-def test_a_change_without_a_quorum_may_still_happen() -> None:
+def test_membership_change_without_a_quorum_fails_with_may_still_happen() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -622,7 +622,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
 
 
 @pytest.mark.slow
-def test_change_whose_outcome_was_missed_fails_with_may_still_happen() -> None:
+def test_change_fails_with_may_still_happen_if_its_partitioned_caller_cannot_learn_the_outcome() -> None:
     """A node requests a membership change and is then partitioned, while the change is made and undone and many others
     follow. After catching up by snapshot it cannot tell whether its change was made, and its error must say so.
     """
@@ -683,7 +683,7 @@ def test_foreign_or_out_of_sequence_conf_change_entries_leave_the_members_unchan
     simulate(scenario())
 
 
-def test_a_node_whose_log_ends_with_a_refused_change_starts() -> None:
+def test_node_restarts_alone_if_its_last_committed_entry_is_a_rejected_conf_change() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()

@@ -177,7 +177,7 @@ def test_node_removed_from_one_group_is_accepted_by_a_peer_that_missed_it_joinin
 
 
 @pytest.mark.slow
-def test_a_node_that_left_all_groups_is_refused() -> None:
+def test_peer_refuses_connections_from_a_node_that_was_removed_from_all_groups() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -349,7 +349,7 @@ def test_custom_log_store_without_a_snapshot_store_is_refused() -> None:
 
 
 @pytest.mark.slow
-def test_a_founder_that_ended_before_its_first_entry_founds_the_group_again() -> None:
+def test_node_that_failed_before_storing_its_first_entry_bootstraps_the_group_on_restart() -> None:
 
     class FullDisk(MemoryLog):
         is_full = True
@@ -395,7 +395,7 @@ def test_blocking_host_serves_calls_from_several_threads(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_a_closed_group_gives_no_backup() -> None:
+def test_backup_of_a_closed_group_raises_not_served_error() -> None:
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK)
         async with await Host.open(options) as host:
@@ -423,7 +423,7 @@ def test_a_blocking_host_can_be_closed_after_a_callback_has_ended_its_loop() -> 
 
 
 @pytest.mark.slow
-def test_calls_from_other_threads_end_while_the_host_is_closed() -> None:
+def test_closing_a_blocking_host_completes_or_fails_every_call_from_other_threads() -> None:
     options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK)
     for _ in range(5):
         host = BlockingHost(options)

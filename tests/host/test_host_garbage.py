@@ -42,7 +42,7 @@ def refuse(data):
 
 
 @pytest.mark.long
-def test_calls_and_connections_leave_no_cycles(tmp_path):
+def test_group_calls_and_client_connections_leave_no_reference_cycles(tmp_path):
     async def ask(address, request, **options):
         async with Client([address], **options) as client:
             await request(client)
@@ -96,7 +96,7 @@ def test_calls_and_connections_leave_no_cycles(tmp_path):
 
 
 @pytest.mark.slow
-def test_admin_requests_leave_no_cycles(tmp_path):
+def test_admin_requests_leave_no_reference_cycles(tmp_path):
     async def main():
         async with (
             cluster(tmp_path, "main", size=1) as hosts,
@@ -140,7 +140,7 @@ def test_admin_requests_leave_no_cycles(tmp_path):
 
 
 @pytest.mark.slow
-def test_listings_of_a_service_leave_no_cycles(tmp_path):
+def test_listing_a_services_keys_locks_and_jobs_leaves_no_reference_cycles(tmp_path):
     async def main():
         anywhere = dict.fromkeys(("listen", "client_listen", "admin_listen"), "127.0.0.1:0")
         app = Service(settings=Settings(data_dir=tmp_path, tick_seconds=0.02, **anywhere))

@@ -162,7 +162,9 @@ def test_joiner_started_as_a_founder_is_refused_until_it_is_wiped_and_joins(
 
 
 @pytest.mark.slow
-def test_a_joiner_that_nobody_has_added_waits_and_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_joining_node_logs_that_it_must_be_added_and_serves_once_a_member_adds_it(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", spare=1) as nodes:
             await nodes.start(4, "main")
@@ -266,7 +268,7 @@ def test_emptied_majority_refuses_to_serve_beside_a_node_with_the_original_data(
 
 
 @pytest.mark.slow
-def test_a_directory_keeps_its_cluster_whatever_the_options_say(
+def test_data_directory_keeps_its_cluster_id_when_restarted_with_other_initial_members(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:

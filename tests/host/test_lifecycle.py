@@ -183,7 +183,7 @@ def is_free(address):
     return False
 
 
-def test_cancelled_scope_does_not_wait_for_a_thread_job_that_has_not_started():
+def test_cancelling_background_work_does_not_wait_for_a_thread_job_that_has_not_started():
     """Cancelling a group's background work must not wait for a job that is still queued for a worker thread. All worker
     threads may be busy with another group's snapshot for hours.
     """
@@ -204,7 +204,7 @@ def test_cancelled_scope_does_not_wait_for_a_thread_job_that_has_not_started():
     run(scenario())
 
 
-def test_the_address_has_the_port_that_the_system_chose():
+def test_host_listening_on_port_zero_is_reachable_at_its_reported_address():
     async def scenario():
         async with await Host.open(ALONE) as first:
             joiner = HostOptions(cluster="c", node=2, join=[first.address], listen="127.0.0.1:0", tick_seconds=0.01)
@@ -260,7 +260,7 @@ def test_close_does_not_wait_for_a_rate_limited_snapshot(tmp_path):
     run(scenario())
 
 
-def test_a_start_that_fails_says_why_even_if_closing_takes_too_long(tmp_path):
+def test_failed_host_open_raises_the_original_error_even_if_its_cleanup_times_out(tmp_path):
     tls = TlsFiles(*[tmp_path / "missing.pem"] * 3)
 
     async def scenario():

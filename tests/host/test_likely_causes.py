@@ -115,7 +115,7 @@ def test_peer_that_disconnects_before_the_handshake_is_not_logged_as_a_tls_misma
     assert "TLS" not in caplog.text
 
 
-def test_client_that_is_disconnected_at_once_mentions_the_open_files_limit():
+def test_client_error_suggests_the_open_files_limit_if_the_server_hangs_up_at_once():
     async def scenario():
         async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -136,7 +136,7 @@ def test_second_start_on_a_directory_says_that_this_process_holds_the_lock(tmp_p
     asyncio.run(scenario())
 
 
-def test_a_host_logs_decimal_ids(caplog):
+def test_host_logs_node_ids_in_decimal_and_not_in_hex(caplog):
     caplog.set_level(logging.DEBUG, "pyraft")
     asyncio.run(write_and_snapshot(node=0xFACADE))
     assert f"{0xFACADE}: leader at term" in caplog.text
@@ -156,7 +156,7 @@ def test_exception_notes_escape_a_newline_in_the_group_name(method):
     assert r"group two\nlines" in error.__notes__[0]
 
 
-def test_rename_and_remove_take_a_str(tmp_path):
+def test_file_helpers_rename_and_remove_accept_str_paths(tmp_path):
     (tmp_path / "draft").touch()
     support.rename(f"{tmp_path}/draft", f"{tmp_path}/final")
     support.remove(f"{tmp_path}/final")

@@ -84,7 +84,9 @@ def test_requested_change_is_merged_into_the_pending_target_membership() -> None
         (Wish({5: "e:1"}, {}, frozenset({4})), {1, 2, 5}),
     ],
 )
-def test_a_replaced_voter_leaves_only_if_it_is_named_or_has_another_successor(wish: Wish, voters: set[int]) -> None:
+def test_cancelling_a_replacement_keeps_the_old_voter_unless_it_is_removed_or_replaced_again(
+    wish: Wish, voters: set[int]
+) -> None:
     replacing = THREE.with_goal(Wish({4: "d:1"}, {}, frozenset({3})).goal_after(THREE))
     assert wish.goal_after(replacing).voters == voters
 
@@ -160,7 +162,7 @@ def test_founders_write_the_same_entries_in_whatever_order_they_are_named() -> N
 
 
 @given(st.binary(max_size=60) | st.text(max_size=60).map(str.encode) | st.just(b"[" * 100_000))
-def test_arbitrary_bytes_round_trip_as_context_or_goal_or_are_refused(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_as_conf_change_context_or_target_membership_or_are_refused(data: bytes) -> None:
     for kind in (Context, Goal):
         try:
             value = kind.decode(data)

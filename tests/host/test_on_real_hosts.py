@@ -56,7 +56,7 @@ def test_invariants_hold_across_log_stores_state_machines_and_offline_operations
 
 
 @pytest.mark.long
-def test_invariants_hold_in_a_random_sequence_of_steps():
+def test_cluster_invariants_hold_under_a_random_sequence_of_operations():
     run_state_machine_as_test(
         Steps, settings=settings(SETTINGS, derandomize=True, max_examples=1, stateful_step_count=4)
     )

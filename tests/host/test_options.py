@@ -124,7 +124,7 @@ def test_numeric_option_given_as_str_raises_a_type_error_that_names_it(name):
 # -- what Python lets a program pass in place of the declared types works in every build
 
 
-def test_numbers_and_flags_of_options_get_their_declared_types():
+def test_numeric_and_boolean_options_are_converted_to_their_declared_types():
     options = GroupOptions(
         catch_up_bytes=4e6, slow_follower_bytes=math.inf, lease_reads=1, batch_seconds=Fraction(1, 8)
     )

@@ -243,7 +243,7 @@ def test_show_and_move_refuse_the_directory_of_a_running_node(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("is_let_in", [False, True])
-def test_a_directory_without_data_is_not_recovered(tmp_path: Path, is_let_in: bool) -> None:
+def test_recover_refuses_a_data_directory_without_log_entries(tmp_path: Path, is_let_in: bool) -> None:
     """`recover` rebuilds a cluster from one surviving node's data directory. With a directory that has no log entries,
     it would create a cluster without members and seem to succeed, so it must refuse.
     """

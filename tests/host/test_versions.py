@@ -53,7 +53,7 @@ async def start(hosts, id, newest):
     return await hosts.on(id, host.open_group("main", Counter(newest)))
 
 
-def test_upgrade_needs_all_members_to_support_the_version_and_allows_downgrades_before():
+def test_upgrade_is_refused_until_all_members_support_the_new_state_machine_version():
     async def scenario(hosts):
         group, _, _ = [await start(hosts, id, newest) for id, newest in ((1, 2), (2, 2), (3, 1))]
         await hosts.propose(1, b"5")
@@ -108,7 +108,7 @@ def test_idle_group_detects_a_diverged_replica_by_its_digest(idle_ticks, value):
     play(scenario)
 
 
-def test_a_client_cannot_raise_the_version():
+def test_version_upgrade_request_proposed_by_a_client_is_refused():
     async def scenario(hosts):
         group = await start(hosts, 1, 1)
         server = await hosts.on(1, serve_clients(group, "10.0.0.1:8000", system=hosts.hosts[1].system))
@@ -146,7 +146,7 @@ def test_watch_joiners_reports_a_joiner_until_it_is_added():
     play(scenario, size=1)
 
 
-def test_an_upgrade_that_the_state_machine_ignores_is_no_success():
+def test_upgrade_raises_change_refused_error_if_the_state_machine_ignores_the_request():
     class Forgetful(Counter):
         def one(self, data):
             return b""
@@ -159,7 +159,7 @@ def test_an_upgrade_that_the_state_machine_ignores_is_no_success():
     play(scenario, 1)
 
 
-def test_a_joiner_whose_disk_fails_as_it_is_let_in_reports_that_once():
+def test_disk_error_while_joining_a_cluster_fails_the_host_without_an_unhandled_exception():
     async def scenario(hosts):
         host = await hosts.start(1, "main")
         joiner = await hosts.start(2)

@@ -90,7 +90,7 @@ def test_data_dir_with_dot_dot_follows_symlinks_and_survives_removal_of_the_old_
     run(scenario())
 
 
-def test_rocksdb_opens_below_a_name_that_is_not_utf_8(home):
+def test_rocksdb_log_works_in_a_working_directory_whose_name_is_not_utf_8(home):
     pytest.importorskip("rocksdict")
     os.mkdir(b"caf\xe9")
     os.chdir(b"caf\xe9")

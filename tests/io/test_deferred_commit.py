@@ -116,7 +116,7 @@ def test_idle_leader_sends_a_deferred_commit_after_2_ms_and_persists_it_on_close
 
 @pytest.mark.parametrize("later", [BEAT, EARLIER], ids=["another type", "an append of earlier entries"])
 @pytest.mark.parametrize("how", ["send", "save_and_send"])
-def test_messages_to_a_peer_keep_their_order(play, later, how):
+def test_deferred_commit_message_arrives_before_later_messages_to_the_same_peer(play, later, how):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         if how == "send":
@@ -146,7 +146,9 @@ def test_new_term_with_the_same_vote_is_written_at_once(tmp_path):
 
 
 @pytest.mark.parametrize("next_ready_comes_first", [False, True])
-def test_commit_deferral_pauses_after_a_slow_apply(play, next_ready_comes_first):
+def test_commit_index_is_sent_without_deferral_for_seconds_after_a_slow_apply_blocks_the_event_loop(
+    play, next_ready_comes_first
+):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         asyncio.get_running_loop()._now += 0.105  # An apply blocks the loop, and the append is 0.1 s late.
@@ -161,7 +163,7 @@ def test_commit_deferral_pauses_after_a_slow_apply(play, next_ready_comes_first)
     play(scenario)
 
 
-def test_commit_deferral_pauses_only_after_repeated_short_stalls(play):
+def test_commit_index_stops_being_deferred_after_three_event_loop_stalls_of_25_ms(play):
     async def scenario(leader):
         held = []
         for _ in range(6):
@@ -203,7 +205,7 @@ def test_commit_is_not_deferred_for_a_second_after_a_follower_forwards_a_request
     play(scenario)
 
 
-def test_traced_node_sends_messages_without_merging_or_dropping(play):
+def test_appends_of_a_node_with_a_trace_logger_are_neither_merged_nor_dropped(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         await leader.handle(Ready(entries=[SECOND], messages=[EARLIER, NEXT], must_sync=True))

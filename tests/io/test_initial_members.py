@@ -77,7 +77,7 @@ def test_members_of_one_group_with_term_1_snapshots_are_not_taken_for_different_
 
 
 @pytest.mark.parametrize("start", ["bootstrap", "joins", "is given its members"])
-def test_initial_members_are_complete_only_after_a_local_bootstrap(start):
+def test_initial_member_list_read_from_a_snapshot_counts_as_complete_only_on_a_bootstrapped_node(start):
     storage = MemoryStorage()
     if start == "is given its members":
         storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1,)), 0, 0)))

@@ -70,7 +70,7 @@ def test_same_seed_produces_the_same_trace(program):
     assert run(options).trace == run(options).trace
 
 
-def test_invariants_hold_while_a_received_snapshot_with_other_members_is_pending():
+def test_no_invariant_is_violated_while_a_received_snapshot_that_changes_membership_is_pending():
     for seed in range(1, 30):
         result = run(plain(seed, "change", "stale-leader", program="aio"))
         assert result.violation is None, "\n".join(result.trace[-50:])

@@ -98,7 +98,9 @@ async def elect(one):
 @pytest.mark.parametrize("limits", [Limits(message_bytes=1000), Limits(message_bytes=2 * MIB, snapshot_bytes=1)])
 @pytest.mark.parametrize("proposer", [1, 2])
 @virtual
-async def test_large_entry_within_either_size_limit_is_replicated(network, limits, proposer):
+async def test_large_entry_is_replicated_if_it_fits_the_message_size_limit_or_the_snapshot_size_limit(
+    network, limits, proposer
+):
     members = {id: Member(network, id, limits=limits) for id in PEERS}
     await elect(members[1])
     await asyncio.sleep(0.2)
@@ -341,7 +343,7 @@ def test_snapshot_missing_its_last_chunk_raises_decode_error():
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_a_snapshot_is_never_copied_as_a_whole(is_released):
+def test_splitting_and_reassembling_a_snapshot_message_makes_no_extra_copy_of_its_data(is_released):
     """Copying a large snapshot in one step would block the event loop.
 
     The test detects such a copy by peak memory use, which would reach twice the snapshot's size.

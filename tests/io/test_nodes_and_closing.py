@@ -134,7 +134,7 @@ def test_recording_replays_after_a_restart_with_a_lowered_entry_size_limit(stora
 
 
 @pytest.mark.parametrize("kind", WRAPPERS)
-def test_sending_a_recorded_nodes_vote_before_saving_is_refused(storage, tmp_path, kind):
+def test_sending_a_vote_response_of_a_recording_node_before_saving_raises_misuse_error(storage, tmp_path, kind):
     async def main():
         async with transport(WRAPPERS[kind](node)) as net:
             node.step(VOTE)
@@ -154,7 +154,9 @@ def test_invalid_max_entry_size_is_refused(size, error):
 
 
 @pytest.mark.parametrize("end", ["snapshot", "removal", "assignment"])
-def test_wants_snapshot_clears_on_snapshot_member_removal_or_reset(storage, tmp_path, end):
+def test_wants_snapshot_is_cleared_by_a_new_snapshot_by_removing_the_waiting_learner_or_by_assignment(
+    storage, tmp_path, end
+):
     with closing(lead(RecordingNode(Config(id=1, storage=storage), tmp_path))) as node:
         loop = ReadyLoop()
         driven = loop.add(node, None, Saving(storage))

@@ -180,7 +180,7 @@ async def test_8_messages_from_a_peer_that_fails_identity_checks_are_rejected(st
 
 
 @in_loop
-async def test_8_forwarded_requests_arrive_and_the_receiver_replies_without_the_senders_address(start):
+async def test_8_peer_without_the_senders_address_receives_forwarded_requests_and_can_reply(start):
     secret = Secret(Secret.generate())
     two, joiner = await start(2, tls=secret)
     one, net = await start(1, joiner, tls=secret)
@@ -227,7 +227,7 @@ async def test_9_message_above_the_peers_limit_is_dropped_and_reported_unreachab
 
 
 @in_loop
-async def test_10_local_messages_are_refused(start):
+async def test_10_sending_a_message_addressed_to_the_local_node_or_its_storage_thread_raises_misuse_error(start):
     _, net = await start(1)
     for m in (Message(MessageType.MsgStorageAppend, LOCAL_APPEND_THREAD, 1), beat(1)):
         with pytest.raises(MisuseError, match="stays in this process"):

@@ -117,7 +117,7 @@ def test_read_snapshots_with_rejects_a_non_callable_pool(start):
         start().storage.read_snapshots_with(ManualPool())
 
 
-def test_make_snapshot_preloads_the_data_only_while_a_follower_waits(start):
+def test_make_snapshot_keeps_its_data_in_memory_only_if_a_follower_is_waiting_for_a_snapshot(start):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     assert leader.answer_heartbeat() == []
@@ -142,7 +142,7 @@ def test_make_snapshot_does_not_preload_the_data_for_a_silent_follower(start, is
     assert leader.answer_heartbeat() == ([NEW] if is_live else [])
 
 
-def test_restarted_node_starts_at_the_snapshot_index_without_waiting_for_a_read(start):
+def test_restarted_node_starts_at_the_snapshot_index_without_waiting_for_a_background_snapshot_read(start):
     leader = start()
     leader.node.propose(b"command")
     leader.work()
@@ -212,7 +212,7 @@ def test_snapshot_replaced_during_a_read_yields_the_new_data_without_error(start
     assert "cannot be read" not in caplog.text
 
 
-def test_read_that_ends_after_a_newer_snapshot_does_not_replace_it(start, monkeypatch):
+def test_slow_read_of_an_old_snapshot_does_not_replace_a_snapshot_made_during_the_read(start, monkeypatch):
     leader, load = start(), SnapshotFiles.load
     before = leader.storage.snapshot_metadata()
 
@@ -240,7 +240,9 @@ def test_damage_found_by_a_background_read_sets_needs_snapshot(start, tmp_path):
 
 
 @pytest.mark.parametrize("is_making_one", [False, True])
-def test_snapshot_omitting_its_receiver_logs_a_warning_unless_a_newer_one_is_in_progress(start, caplog, is_making_one):
+def test_sending_a_snapshot_whose_conf_state_lacks_the_receiver_warns_unless_a_newer_one_is_being_made(
+    start, caplog, is_making_one
+):
     leader = start()
     leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 3))
     leader.work()

@@ -156,7 +156,7 @@ async def test_commit_index_covering_a_conf_change_is_saved_before_it_is_sent(
 @either_way
 @pytest.mark.parametrize(("stored", "commit", "waits"), [(1, 2, True), (2, 2, False), (2, 3, False), (3, 4, True)])
 @connected
-async def test_only_the_first_commit_of_a_conf_change_delays_an_append_until_saved(
+async def test_append_waits_for_the_save_only_if_its_commit_index_newly_commits_a_conf_change(
     sender, in_thread, stored, commit, waits
 ):
     kinds = [EntryType.EntryNormal, EntryType.EntryConfChange, EntryType.EntryNormal, EntryType.EntryConfChangeV2]
@@ -193,7 +193,7 @@ async def assert_has_ended_after_the_append(sender):
 
 @either_way
 @connected
-async def test_a_failed_save_ends_the_loop_and_sends_nothing_more(sender, in_thread):
+async def test_failed_save_ends_the_ready_loop_and_no_further_message_is_sent(sender, in_thread):
     sender.save_error = StorageError("the disk is full")
     with pytest.raises(StorageError, match="the disk is full"):
         await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND, *OTHERS]), in_thread=in_thread)
@@ -201,7 +201,7 @@ async def test_a_failed_save_ends_the_loop_and_sends_nothing_more(sender, in_thr
 
 
 @connected
-async def test_a_cancelled_save_ends_the_loop_and_sends_nothing_more(sender):
+async def test_cancelled_save_ends_the_ready_loop_and_no_further_message_is_sent(sender):
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(THREAD_SECONDS / 2):
             await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND, *OTHERS]), in_thread=True)
@@ -209,7 +209,7 @@ async def test_a_cancelled_save_ends_the_loop_and_sends_nothing_more(sender):
 
 
 @connected
-async def test_after_a_close_the_last_ready_is_still_saved(sender):
+async def test_save_and_send_on_a_closed_transport_saves_the_ready_and_sends_nothing(sender):
     await sender.net.close()
     await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND, *OTHERS]))
     await asyncio.sleep(0.1)

@@ -90,7 +90,9 @@ def test_memoryview_piece_is_measured_in_bytes_not_items(start, tmp_path, size, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "is_due"), [(0, True), (8, False)])
-def test_needs_snapshot_accounts_for_the_size_of_an_on_disk_snapshot(start, count, is_due):
+def test_same_log_growth_triggers_needs_snapshot_after_an_empty_snapshot_but_not_after_a_large_one(
+    start, count, is_due
+):
     node, storage = start()
     storage.make_snapshot(node, pieces(count))
     for _ in range(10_000):
@@ -168,7 +170,9 @@ def failing(error):
         (lambda: {b"key": b"value"}, TypeError, "expected bytes, or an iterator"),
     ],
 )
-def test_failing_iterator_leaves_the_last_snapshot_and_the_log(start, tmp_path, make_data, error, words):
+def test_failing_chunk_iterator_leaves_the_previous_snapshot_and_the_log_intact(
+    start, tmp_path, make_data, error, words
+):
     node, storage = start()
     storage.make_snapshot(node, pieces(9))
     write(node)
@@ -232,7 +236,9 @@ def test_small_snapshot_pieces_are_batched_into_few_writes(start, monkeypatch):
 
 
 @pytest.mark.parametrize("damage", ["changed", "EIO", "EACCES"])
-def test_damaged_file_is_reported_and_replaced_by_the_next_snapshot(start, tmp_path, caplog, monkeypatch, damage):
+def test_damaged_snapshot_file_raises_snapshot_unavailable_error_until_a_new_snapshot_replaces_it(
+    start, tmp_path, caplog, monkeypatch, damage
+):
     def fail_to_open(path, _flags):
         number = getattr(errno, damage)
         raise OSError(number, os.strerror(number), str(path))

@@ -183,7 +183,7 @@ def moments_of_conversions(tree, home, faults):
     ("format", "states", "every"),
     [(1, 3, 40), *(pytest.param(format, 12, 3, marks=pytest.mark.extended) for format in (0, 1))],
 )
-def test_the_conversion_survives_a_crash_at_any_point(format, states, every, tmp_path, caplog):
+def test_storage_format_conversion_loses_no_data_after_a_crash_at_any_point(format, states, every, tmp_path, caplog):
     """A power failure is simulated before each fsync while a storage file is converted from an old format.
 
     In further runs, a first conversion is killed or finds the disk full, and the power fails during the second. The

@@ -15,7 +15,7 @@ def path(tmp_path):
 
 
 @OTHERS
-def test_claim_by_another_node_logs_an_error_at_every_start(path, other, caplog):
+def test_claiming_a_storage_owned_by_another_node_or_group_logs_an_error_each_time(path, other, caplog):
     for claimant in (other, other, (3, "users")):
         with SqliteStorage(path) as log:
             log.claim(*claimant)

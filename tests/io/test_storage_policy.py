@@ -92,7 +92,7 @@ def test_host_and_storage_default_to_the_same_log_retention_limit_for_slow_follo
     assert GroupOptions().slow_follower_bytes == followers.SLOW_FOLLOWER_BYTES
 
 
-def test_a_snapshot_with_the_members_of_an_earlier_index_is_refused():
+def test_keep_snapshot_refuses_a_conf_state_that_is_outdated_at_the_snapshot_index():
     leader = Leader()
     earlier = leader.members
     leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
@@ -155,7 +155,7 @@ def retained_after_each(leader, rounds):
 @pytest.mark.parametrize(
     ("log_per_snapshot", "lengths"), [(1, [10, 20, 30, 40, 41]), (3, [10, 20, 20]), (4, [10, 10]), (9, [10, 10])]
 )
-def test_entries_for_a_catching_up_follower_outlast_more_snapshots_if_those_are_frequent(
+def test_entries_for_a_lagging_follower_are_kept_across_more_snapshots_if_log_per_snapshot_is_lower(
     monkeypatch, log_per_snapshot, lengths, is_silent
 ):
     monkeypatch.setattr(followers, "SLOW_FOLLOWER_BYTES", 0)

@@ -137,7 +137,7 @@ def test_a_connection_that_does_not_finish_its_http_request_is_closed(tmp_path, 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("name", ALL)
-def test_a_forked_child_has_none_of_the_sockets(tmp_path, name):
+def test_a_forked_child_inherits_no_listening_or_accepted_socket_of_a_port(tmp_path, name):
     async def scenario():
         async with opened(name, tmp_path) as port:
             known = port.sockets()

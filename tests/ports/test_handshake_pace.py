@@ -79,7 +79,7 @@ def test_at_most_four_tls_handshakes_begin_per_event_loop_iteration(run):
     run(scenario())
 
 
-def test_a_silent_connection_is_closed(run, caplog):
+def test_a_connection_that_never_begins_its_tls_handshake_is_closed_after_the_timeout(run, caplog):
     async def scenario():
         async with connected(1, seconds=0.01) as (_, ends, _):
             await until_closed(ends[0])

@@ -136,7 +136,7 @@ async def connect_without_token(stack, port):
         pytest.param(1024, 512, 100, HANDSHAKES, id="few free slots"),
     ],
 )
-def test_pending_handshakes_use_free_connection_slots_only_from_a_file_limit_of_1024(
+def test_extra_tls_handshakes_may_use_free_connection_slots_only_if_the_file_limit_is_at_least_1024(
     tmp_path, monkeypatch, limit, cap, strangers, kept
 ):
     monkeypatch.setattr(http_port, "_MAX_HANDSHAKES", cap)
@@ -256,7 +256,7 @@ def test_raise_open_files_limit_raises_the_soft_limit_and_never_lowers_it():
         assert open_files_limit() == 1024
 
 
-def test_the_default_of_max_clients_follows_the_current_limit():
+def test_max_clients_defaults_to_half_the_current_open_files_limit():
     with soft_limit(600):
         assert parse([]).max_clients == 300
 

@@ -138,7 +138,7 @@ def test_a_token_read_from_a_pipe_stays_valid_after_the_pipe_closes():
 
 
 @pytest.mark.parametrize("read", [read_secret, TokenFile, lambda path: read_pem(path, "PRIVATE KEY")])
-def test_a_huge_file_is_refused(tmp_path, read):
+def test_a_secret_token_or_key_file_over_16_mib_is_refused(tmp_path, read):
     write_secret(tmp_path / "huge", b"")
     os.truncate(tmp_path / "huge", (16 << 20) + 1)
     with pytest.raises(ValueError, match=r"huge.*at most 16 MiB"):

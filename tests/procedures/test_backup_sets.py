@@ -59,7 +59,7 @@ DAMAGE = {
 
 
 @pytest.mark.parametrize("reason", DAMAGE)
-def test_a_damaged_set_is_refused_before_anything_is_written(reason, sets, tmp_path):
+def test_verify_and_restore_refuse_a_damaged_backup_set_and_create_no_directory(reason, sets, tmp_path):
     here = shutil.copytree(sets / "monday", tmp_path / "set")
     DAMAGE[reason](here, sets)
     for words in (["pyraft", "verify", str(here)], restoring(here, tmp_path / "new")):
@@ -68,7 +68,7 @@ def test_a_damaged_set_is_refused_before_anything_is_written(reason, sets, tmp_p
     assert not (tmp_path / "new").exists()
 
 
-def test_set_without_contents_json_is_restored_with_the_unlisted_flag(sets, tmp_path):
+def test_backup_set_that_lacks_its_manifest_is_restored_if_the_unlisted_flag_is_given(sets, tmp_path):
     here = shutil.copytree(sets / "monday", tmp_path / "set")
     (here / "contents.json").unlink()
     assert "groups may be missing: 3 groups" in succeed(["pyraft", "verify", str(here), "--unlisted"])

@@ -50,7 +50,7 @@ def test_backup_from_a_lagging_member_has_all_acknowledged_writes(log, machine, 
 
 
 @pytest.mark.slow
-def test_a_stale_backup_is_made_only_when_asked_for(tmp_path):
+def test_backup_from_an_isolated_leader_fails_unless_max_age_allows_stale_state(tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
         id, file = await cluster.leader("g"), tmp_path / "backup"
@@ -120,7 +120,7 @@ def test_blocking_group_streams_a_valid_backup_until_its_host_closes(tmp_path):
         (FOUNDER, "is damaged"),
     ],
 )
-def test_a_restore_that_refuses_makes_no_directory(arguments, reason, tmp_path):
+def test_restore_with_invalid_arguments_or_a_damaged_backup_creates_no_directory(arguments, reason, tmp_path):
     simulate(backed_up, tmp_path)
     file = tmp_path / "backup"
     file.write_bytes(file.read_bytes().replace(b"shop-1", b"shop-?"))
@@ -175,7 +175,7 @@ def contents(directory):
 @pytest.mark.long
 @pytest.mark.parametrize("log", [LOGS[0], *(pytest.param(log, marks=pytest.mark.extended) for log in LOGS[1:])])
 @pytest.mark.parametrize("name", ["restore", "recover", "migrate-log"])
-def test_a_command_that_is_killed_at_any_write_can_be_repeated(name, log, tmp_path):
+def test_restore_recover_and_migrate_log_can_be_rerun_after_a_kill_at_any_write(name, log, tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2], "h": [1, 2]})
         await cluster.call(1, save(cluster.group(1, "g"), tmp_path / "backup"))

@@ -9,12 +9,14 @@ MORE = {"restore": 3, "restore_all": 1, "recover": 9, "move": 2, "replace": 2, "
 
 @pytest.mark.long
 @pytest.mark.parametrize("procedure", PROCEDURES)
-def test_interrupted_procedure_keeps_the_acknowledged_writes_of_its_source(procedure, tmp_path):
+def test_interrupted_admin_procedure_keeps_acked_writes_of_the_backup_or_surviving_nodes(procedure, tmp_path):
     run_seed(procedure, QUICK[procedure], tmp_path)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("procedure", "seed"), [(one, 100 + n) for one in PROCEDURES for n in range(MORE[one])])
 @pytest.mark.extended
-def test_interrupted_procedure_keeps_the_acknowledged_writes_of_its_source_on_more_seeds(procedure, seed, tmp_path):
+def test_interrupted_admin_procedure_keeps_acked_writes_of_the_backup_or_survivors_on_many_seeds(
+    procedure, seed, tmp_path
+):
     run_seed(procedure, seed, tmp_path)

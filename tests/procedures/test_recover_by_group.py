@@ -88,7 +88,7 @@ def test_survivor_with_the_highest_last_term_is_chosen_over_a_longer_log(log, tm
 
 
 @pytest.mark.slow
-def test_a_log_that_lacks_a_committed_entry_is_not_chosen(tmp_path):
+def test_recovery_does_not_choose_a_survivor_that_lacks_a_committed_entry(tmp_path):
     """Two nodes survive a loss of quorum. Node 2 has uncommitted entries of a later term, but lacks an entry that node
     1 knows to be committed. Recovery must therefore continue from node 1's log, despite its lower last term.
     """
@@ -126,7 +126,7 @@ def test_best_survivor_is_chosen_separately_for_each_group(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("log", "machine"), KINDS)
-def test_a_group_that_has_its_quorum_is_left_alone(log, machine, tmp_path):
+def test_recovering_one_group_leaves_the_voters_and_writes_of_the_nodes_other_group_intact(log, machine, tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3], "b": [1, 4, 5]})
         await asyncio.sleep(1)
@@ -163,7 +163,7 @@ def test_member_dropped_by_a_recovery_gets_removed_error_and_keeps_its_other_gro
 
 
 @pytest.mark.long
-def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(tmp_path):
+def test_old_group_leader_unknown_to_the_recovered_node_cannot_depose_it_with_a_higher_term(tmp_path):
     """While node 1 is down, node 4 joins its group and becomes leader in a higher term. Node 1 is then forcibly
     recovered as a group of one. Node 4 still treats node 1 as its follower, but must not depose it.
     """
@@ -239,7 +239,7 @@ def test_recovery_commits_a_pending_removal_of_the_other_voter(groups, tmp_path)
 
 @pytest.mark.long
 @pytest.mark.parametrize(("log", "machine"), KINDS)
-def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_path):
+def test_survivor_whose_log_holds_its_own_removal_can_be_recovered_only_under_a_new_id(log, machine, tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
         await stop_all(cluster)
@@ -289,7 +289,7 @@ def test_survivor_with_a_damaged_snapshot_is_refused_until_it_fetches_one_from_a
 
 @pytest.mark.long
 @pytest.mark.parametrize("log", LOGS)
-def test_show_and_unconfirmed_recover_change_no_file(log, tmp_path):
+def test_show_command_and_unconfirmed_recover_command_modify_no_file(log, tmp_path):
     async def scenario(cluster):
         await cluster.found({"line\nend \x1b[0m": [1, 2]})
         cluster.kill(1, 2)
@@ -307,7 +307,7 @@ def test_show_and_unconfirmed_recover_change_no_file(log, tmp_path):
 
 
 @pytest.mark.slow
-def test_directories_that_do_not_belong_together_are_refused(tmp_path):
+def test_show_command_refuses_directories_of_different_clusters_or_two_copies_of_one_node(tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
         await stop_all(cluster)
@@ -325,7 +325,7 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seconds", [1, 60])
-def test_the_old_quorum_that_returns_stops_serving(seconds, tmp_path):
+def test_old_majority_that_restarts_after_a_forced_recovery_accepts_no_writes(seconds, tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3], "b": [1, 4, 5]})
         await stop_all(cluster)

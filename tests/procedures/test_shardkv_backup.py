@@ -61,7 +61,7 @@ async def once(client, key):
 
 
 @pytest.mark.slow
-def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
+def test_keys_that_move_between_shards_during_a_backup_are_restored_exactly_once(tmp_path):
     file = tmp_path / "store.backup"
 
     async def scenario(cluster):
@@ -107,7 +107,7 @@ def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
 
 
 @pytest.mark.slow
-def test_backup_taken_while_a_group_leaves_restores_balanced_with_no_pending_moves(tmp_path, capsys):
+def test_backup_taken_while_a_shard_group_is_removed_restores_balanced_with_no_pending_moves(tmp_path, capsys):
     file = tmp_path / "store.backup"
 
     async def scenario(cluster):

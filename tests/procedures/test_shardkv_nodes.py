@@ -118,7 +118,7 @@ def test_store_keeps_its_data_and_clients_when_all_initial_nodes_are_replaced(tm
 
 
 @pytest.mark.long
-def test_a_founder_that_has_lost_its_disk_is_down_and_is_replaced_at_its_address(tmp_path):
+def test_initial_node_with_a_wiped_disk_is_reported_down_and_can_be_replaced_at_the_same_address(tmp_path):
     async def scenario(cluster):
         cluster.places[4] = 1
         await cluster.found_store(5, "1,2,3")
@@ -148,7 +148,7 @@ def test_a_founder_that_has_lost_its_disk_is_down_and_is_replaced_at_its_address
 
 
 @pytest.mark.long
-def test_leaders_are_spread_and_a_replica_keeps_its_state_backend_after_a_restart(tmp_path, caplog):
+def test_leader_balance_and_each_replicas_state_backend_are_the_same_after_a_full_restart(tmp_path, caplog):
     async def scenario(cluster):
         cluster.kinds[3] = OTHER
         await cluster.found_store(3, "1,2,3", "1,2,3", "1,2,3")
@@ -207,7 +207,7 @@ def test_leader_balancing_skips_a_node_whose_disk_is_full(tmp_path, monkeypatch)
 
 
 @pytest.mark.long
-def test_membership_change_blocked_by_a_recovery_logs_its_reason_once(tmp_path, caplog):
+def test_re_adding_a_node_that_a_forced_recovery_removed_stalls_and_logs_the_reason_once(tmp_path, caplog):
     async def scenario(cluster):
         await cluster.found_store(4, "1,2,3")
         await asyncio.sleep(1)

@@ -122,5 +122,5 @@ class TestBundles:
         said = bundle_and_run(pure, tmp_path, SERVICE, PYRAFT_SECRET=Secret.generate(), **addresses)
         assert said == "green 200 True\n"
 
-    def test_bundled_traces_and_old_import_paths_work_without_extras(self, pure, tmp_path):
+    def test_pyinstaller_bundle_without_extras_runs_a_trace_and_imports_old_module_paths(self, pure, tmp_path):
         assert bundle_and_run(pure, tmp_path, TRACE_AND_OLD_PATHS) == "2 None\n"

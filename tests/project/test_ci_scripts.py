@@ -31,7 +31,7 @@ def test_no_command_runs_if_its_python_cannot_be_installed(tmp_path):
     assert (done.returncode, done.stdout) == (77, "")
 
 
-def test_an_extended_step_fails_without_its_python_and_names_its_commit(tmp_path):
+def test_extended_ci_step_fails_and_prints_the_commit_if_its_python_cannot_be_installed(tmp_path):
     done = run(tmp_path, ROOT / ".ci/extended", "python-3.12", micromamba="exit 1", make="", git="echo abc")
     assert done.returncode != 0
     assert "python-3.12 failed at commit abc" in done.stdout
@@ -45,7 +45,7 @@ def test_an_unknown_extended_step_is_refused_before_any_step_runs(tmp_path):
 
 @pytest.mark.skipif(not shutil.which("make"), reason="needs make")
 @pytest.mark.parametrize(("packages", "installs"), [("aiohttp pytest", 0), ("aiohttp", 1), ("", 2)])
-def test_make_installs_again_what_was_removed_from_its_environment(tmp_path, packages, installs):
+def test_make_reinstalls_requirements_if_packages_are_missing_from_the_venv(tmp_path, packages, installs):
     for name in ("pip", *packages.split()):
         (tmp_path / f".venv/lib/python3.11/site-packages/{name}-1.0.dist-info").mkdir(parents=True)
     for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml", ".venv/.runs", ".venv/.ready"):

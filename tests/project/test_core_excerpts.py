@@ -48,7 +48,7 @@ def node(storage):
     return node
 
 
-def test_a_snapshot_is_made_when_it_is_due(node, storage):
+def test_documented_snapshot_code_saves_the_application_state_to_storage(node, storage):
     run_block("docs/snapshots.md", "After advance", json=json, node=node, storage=storage, state={"a": 1})
     assert json.loads(storage.snapshot().data) == {"a": 1}
 

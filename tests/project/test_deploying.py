@@ -166,7 +166,7 @@ def lose_all_and_restore(pods):
 
 @extended
 @pytest.mark.long
-def test_restore_works_after_emptied_replicas_have_founded_and_backed_up_a_new_cluster(deploy):
+def test_old_backup_can_be_restored_after_pods_with_wiped_volumes_bootstrap_a_new_cluster(deploy):
     pods = deploy(Kubernetes)
     pods.order_at(0)
     good = back_up(pods)
@@ -202,7 +202,7 @@ def test_compose_and_systemd_clusters_keep_their_writes_through_backup_and_resto
 
 @extended
 @pytest.mark.long
-def test_voters_grow_to_five_with_a_longer_founders_list_and_shrink_back_to_three(deploy):
+def test_kubernetes_cluster_scales_from_three_voters_to_five_and_back_under_load(deploy):
     pods = deploy(Kubernetes)
     three = pods.environment(0)["PYRAFT_FOUNDERS"]
     with pods.load():
@@ -221,7 +221,7 @@ def test_voters_grow_to_five_with_a_longer_founders_list_and_shrink_back_to_thre
 
 @extended
 @pytest.mark.long
-def test_recover_job_refuses_live_or_empty_volumes_and_new_cluster_no_prevents_bootstrap(deploy):
+def test_recover_job_and_pods_with_bootstrap_disabled_both_refuse_empty_volumes(deploy):
     pods = deploy(Kubernetes)
     assert pods.run_job(survivor=0).returncode != 0
     pods.set_variable("PYRAFT_NEW_CLUSTER", "no")
@@ -253,7 +253,7 @@ def test_compose_and_systemd_clusters_bootstrap_and_replace_an_emptied_replica(d
         assert [after[number] == before[number] for number in range(3)] == [False, True, True]
 
 
-def test_the_manifest_lets_pods_find_each_other_and_keeps_their_volumes():
+def test_kubernetes_manifest_publishes_unready_pod_addresses_and_retains_volumes():
     """The other deployment tests run pods as local processes, where the Kubernetes settings for DNS and for volume
     retention have no effect. This test therefore reads those settings from `kubernetes.yaml`.
     """

@@ -117,7 +117,9 @@ def _class_of(page: Path, name: str) -> Any:
         ("examples.other_libraries.floyd", "Store"),
     ],
 )
-def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, name: str, tmp_path: Path) -> None:
+def test_documented_state_machines_keep_serving_after_malformed_requests(
+    source: str, name: str, tmp_path: Path
+) -> None:
     if "rocksdb" in source:
         pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     if source.startswith("examples."):
@@ -159,7 +161,7 @@ def test_differences_page_lists_the_config_defaults_that_differ_from_etcd() -> N
     assert corrections < differing
 
 
-def test_local_messages_cannot_be_encoded() -> None:
+def test_encoding_a_message_to_the_local_append_thread_raises_encode_error() -> None:
     with pytest.raises(EncodeError):
         encode_message(Message(MSG_STORAGE_APPEND, LOCAL_APPEND_THREAD, 1))
 
@@ -226,7 +228,7 @@ def test_a_link_to_the_api_has_an_anchor_unless_it_names_the_whole_page():
     assert without_anchor == []
 
 
-def test_every_page_is_in_the_navigation_unless_kept_for_messages_of_old_releases():
+def test_every_page_is_in_the_site_navigation_except_those_that_old_releases_link_to():
     if not (ROOT / "mkdocs.yml").exists():
         pytest.skip("needs the checkout")
     named_by_released_messages = {
@@ -242,7 +244,7 @@ def test_every_page_is_in_the_navigation_unless_kept_for_messages_of_old_release
 
 
 @pytest.mark.checkout
-def test_the_list_of_examples_is_complete_and_begins_with_own_loop():
+def test_examples_readme_links_to_every_example_and_lists_own_loop_first():
     examples = ROOT / "examples"
     listed = re.findall(r"\]\((\w[\w.]*)", (examples / "README.md").read_text())
     assert set(listed) == {path.name for path in examples.glob("[a-z]*")}

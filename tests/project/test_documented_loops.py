@@ -220,7 +220,7 @@ def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
 
 
 @pytest.mark.parametrize("spare", [0, 2, 1000])
-def test_a_compacted_log_keeps_spare_entries_and_restarts(spare: int) -> None:
+def test_nodes_restart_with_all_writes_after_a_compaction_that_keeps_trailing_entries(spare: int) -> None:
     group = Group()
     words = [b"%d" % number for number in range(5)]
     for word in words:

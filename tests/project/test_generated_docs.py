@@ -17,7 +17,7 @@ def test_the_generated_pages_are_up_to_date():
 
 
 @pytest.mark.slow
-def test_an_edited_block_is_noticed_and_restored(tmp_path):
+def test_hand_edit_of_generated_text_is_detected_and_undone_by_regenerating(tmp_path):
     shutil.copytree(ROOT / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns("images"))
     generate_docs.main(tmp_path)
     page = tmp_path / "docs" / "contributing" / "invariants.md"

@@ -31,7 +31,7 @@ def folder(wheel, tmp_path_factory):
     return folder
 
 
-def test_the_wheel_has_every_file_of_the_packages_and_three_examples_and_no_other(wheel):
+def test_wheel_contains_exactly_the_library_packages_and_three_examples(wheel):
     with zipfile.ZipFile(wheel) as archive:
         found = {name for name in archive.namelist() if ".dist-info/" not in name}
     examples = "examples/own_loop examples/raftexample examples/shardkv"
@@ -82,7 +82,7 @@ def test_command_prints_its_help_with_no_extras_installed(folder, command):
         ("shardkv serve --id 1 --http 127.0.0.1:0", "examples"),
     ],
 )
-def test_a_missing_extra_is_named_in_one_line(folder, command, extra):
+def test_command_that_lacks_an_optional_dependency_fails_with_a_one_line_pip_install_hint(folder, command, extra):
     done = run(folder, command)
     assert done.returncode != 0
     (line,) = done.stderr.splitlines()
@@ -103,7 +103,7 @@ def test_shardkv_local_serves_without_the_extra_for_its_web_page(folder, tmp_pat
 
 
 @pytest.mark.extended
-def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
+def test_c_compiler_failure_in_mid_build_gives_a_wheel_with_no_compiled_modules(tmp_path):
     compiler = tmp_path / "cc"
     # This fake compiler passes the build's compiler check and builds the first module, and then fails.
     compiler.write_text(

@@ -56,7 +56,7 @@ def check_command(command, expected, directory, must_fail=False):
 
 @pytest.mark.long
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_each_step_prints_what_the_page_shows(page, tmp_path):
+def test_each_console_command_in_the_manual_prints_its_documented_output(page, tmp_path):
     text = with_free_ports(page)
     for other_page, title in re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text, flags=re.MULTILINE):
         (tmp_path / title).write_text(code_of(DOCS / other_page, title))

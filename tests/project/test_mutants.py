@@ -24,7 +24,7 @@ def test_mutant_ids_are_unique_and_cover_the_numbers_0_to_128() -> None:
     assert len({row.id for row in ROWS}) == len(ROWS)
 
 
-def test_each_mutant_is_listed_in_the_file_of_its_nearest_package():
+def test_each_mutant_is_listed_in_the_toml_file_of_the_package_that_it_edits():
     files = {file.stem.replace(".", "/") + "/": file for file in HERE.glob("*.toml")}
     for package, file in files.items():
         for row in rows_of(file):

@@ -34,13 +34,13 @@ def test_parsed_code_blocks_have_their_language_title_and_heading():
     assert blocks_in(PAGE)[2:] == [Block("python", "a.py", True, "Second", "more\n")]
 
 
-def test_command_is_expected_to_fail_only_below_a_fails_marker_or_with_a_fails_comment():
+def test_documented_command_is_expected_to_fail_only_if_its_page_marks_it_as_failing():
     marked, later = blocks_in("<!-- fails: false -->\n\n" + "```console\n$ true\n$ false\n```\n" * 2)
     assert (marked.must_fail("true"), marked.must_fail("false"), later.must_fail("false")) == (False, True, False)
     assert later.must_fail("false  # fails")
 
 
-def test_a_title_selects_exactly_one_block_and_its_continuations(tmp_path):
+def test_code_of_returns_a_markdown_block_by_title_and_raises_for_a_missing_or_duplicate_title(tmp_path):
     page = tmp_path / "page.md"
     page.write_text(PAGE)
     assert code_of(page, "a.py") == "# no heading\nmore\n"
@@ -55,7 +55,7 @@ def virtual_until(condition, **options):
 
 
 @pytest.mark.parametrize("wait", [virtual_until, blocking_until])
-def test_waiting_ends_with_a_result_a_failed_check_or_the_timeout(wait):
+def test_polling_helpers_return_the_first_truthy_result_or_raise_on_an_error_or_timeout(wait):
     def time_out():
         raise TimeoutError
 

@@ -53,7 +53,7 @@ def check_refused(starts=1):
             visit()
 
 
-def test_a_database_is_refused_at_every_start_after_data_dir_was_deleted(tmp_path):
+def test_application_database_is_refused_at_every_start_after_the_raft_log_was_deleted(tmp_path):
     visit(b"a")
     shutil.rmtree("data")
     check_refused(starts=5)  # Each start makes the new log longer.
@@ -61,7 +61,7 @@ def test_a_database_is_refused_at_every_start_after_data_dir_was_deleted(tmp_pat
     assert visit(b"b") == [b"b"]
 
 
-def test_a_database_is_refused_beside_an_old_copy_of_data_dir():
+def test_application_database_is_refused_if_the_raft_log_is_rolled_back_to_an_older_copy():
     visit(b"a")
     shutil.copytree("data", "copy")
     assert visit(b"b") == [b"a", b"b"]
@@ -70,14 +70,14 @@ def test_a_database_is_refused_beside_an_old_copy_of_data_dir():
     check_refused()
 
 
-def test_a_database_is_refused_beside_a_longer_log_of_another_history():
+def test_application_database_is_refused_with_the_longer_raft_log_of_another_cluster():
     visit(b"a", data_dir="other")
     visit(b"x", b"y", b"z", database="other.db")
     check_refused(starts=2)
 
 
 @pytest.mark.parametrize("journal_mode", ["DELETE", "WAL"])
-def test_a_restart_installs_the_snapshot_and_writes_later_requests_again(journal_mode):
+def test_restart_restores_the_database_from_its_snapshot_and_reapplies_later_entries(journal_mode):
     with closing(sqlite3.connect("visits.db")) as other:
         other.execute(f"PRAGMA journal_mode = {journal_mode}")
     visit(b"a", b"\xff", snapshot=True)
@@ -100,7 +100,7 @@ def test_snapshot_taken_during_replay_installs_into_a_database_with_another_page
 
 
 @pytest.mark.parametrize(("error", "stops"), [(sqlite3.OperationalError, True), (OSError, False)])
-def test_an_error_in_capture_stops_the_host_unless_it_is_an_os_error(error, stops):
+def test_error_while_capturing_a_snapshot_stops_the_host_unless_it_is_an_os_error(error, stops):
     class Down(Visits):
         def capture(self):
             raise error("the database is down")

@@ -51,7 +51,7 @@ KIND_OF: Final = {kind.name: kind for kind in KINDS}
 @pytest.mark.slow
 @each_kind
 @given(data=st.data())
-def test_values_survive_the_wire_and_protobuf_reads_and_writes_the_same_bytes(kind: Kind, data: st.DataObject) -> None:
+def test_encoded_values_round_trip_and_match_the_bytes_that_protobuf_writes(kind: Kind, data: st.DataObject) -> None:
     value = data.draw(kind.values)
     encoded = kind.encode(value)
     assert kind.decode(encoded) == value
@@ -277,7 +277,7 @@ def test_unknown_fields_and_groups_anywhere_are_skipped(kind: Kind, data: st.Dat
 @pytest.mark.long
 @each_kind
 @given(data=st.data())
-def test_two_encodings_in_a_row_are_merged_as_protobuf_does(kind: Kind, data: st.DataObject) -> None:
+def test_concatenated_encodings_decode_to_one_merged_value_as_in_protobuf(kind: Kind, data: st.DataObject) -> None:
     encoded = kind.encode(data.draw(kind.values)) + kind.encode(data.draw(kind.values))
     assert kind.decode(encoded) == kind.value_of(kind.pb.FromString(encoded))
 

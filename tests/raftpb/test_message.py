@@ -220,14 +220,14 @@ def test_conf_state_with_any_field_set_is_not_empty(state: ConfState) -> None:
     assert state.equivalent(state)
 
 
-def test_equivalent_configurations_may_differ_in_order() -> None:
+def test_conf_states_that_differ_only_in_id_order_are_equivalent_but_not_equal() -> None:
     one = ConfState([1, 2], [3, 4], [5, 6], [7, 8], True)
     other = ConfState([2, 1], [4, 3], [6, 5], [8, 7], True)
     assert one.equivalent(other)
     assert one != other
 
 
-def test_a_configuration_takes_any_iterable_and_keeps_its_order() -> None:
+def test_conf_state_accepts_an_iterator_of_voters_and_keeps_their_order() -> None:
     assert ConfState(iter([3, 1, 2])).voters == (3, 1, 2)
 
 
@@ -267,7 +267,7 @@ EXPLICIT: Final = ConfChangeTransition.ConfChangeTransitionJointExplicit
         ("v1 r2", AUTO, False, True),
     ],
 )
-def test_transition_and_change_count_decide_entering_or_leaving_joint(
+def test_conf_change_v2_enters_joint_only_with_several_changes_or_a_non_auto_transition(
     text: str, transition: ConfChangeTransition, leaves: bool, enters: bool
 ) -> None:
     change = ConfChangeV2(parse_changes(text), transition)

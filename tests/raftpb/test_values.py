@@ -54,7 +54,9 @@ VALUES: list[tuple[object, str, list[object]]] = [
 
 
 @pytest.mark.parametrize(("value", "text", "others"), VALUES, ids=[type(value).__name__ for value, _, _ in VALUES])
-def test_small_types_have_value_semantics_and_the_expected_repr(value: object, text: str, others: list[object]) -> None:
+def test_soft_state_read_state_peer_and_similar_types_compare_copy_and_print_by_value(
+    value: object, text: str, others: list[object]
+) -> None:
     assert repr(value) == text
     check_value(value, others)
 

@@ -71,7 +71,7 @@ def test_nondeterministic_request_is_detected_even_after_a_request_that_raises(b
         replay("fine", before, name)
 
 
-def test_state_that_a_snapshot_lacks_is_found():
+def test_check_replay_detects_a_snapshot_that_omits_part_of_the_state():
     with pytest.raises(DeterminismError, match="a snapshot does not keep"):
         replay("forgotten", "forgotten", snapshots=True)
 
@@ -104,7 +104,7 @@ class LocksUntilEncoded(Machine):
         return encode
 
 
-def test_snapshot_capture_may_block_apply_until_it_is_encoded():
+def test_check_replay_accepts_a_state_machine_that_blocks_apply_until_its_snapshot_is_encoded():
     requests = [Request(index, 1, b"fine") for index in (1, 2)]
     check_replay(LocksUntilEncoded, LocksUntilEncoded, requests, snapshots=True)
 

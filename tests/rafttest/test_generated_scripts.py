@@ -44,7 +44,7 @@ def test_seeds_give_different_scripts() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("count", [1, 50, 400])
-def test_a_script_is_about_as_long_as_asked(count: int) -> None:
+def test_script_has_the_requested_number_of_commands_plus_at_most_200(count: int) -> None:
     longest_move_and_end = 200
     for seed in MANY:
         assert count <= len(commands(seed, count)) <= count + longest_move_and_end
@@ -84,7 +84,7 @@ def test_scripts_create_each_node_before_referring_to_it(seed: int) -> None:
 
 
 @pytest.mark.long
-def test_every_command_but_restart_appears() -> None:
+def test_default_scripts_use_every_trace_command_except_restart() -> None:
     assert {command.name for seed in MANY for command in commands(seed)} == set(COMMANDS) - {"restart"}
 
 
@@ -128,7 +128,7 @@ def test_every_listed_command_option_appears_in_some_script(many: str, feature: 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["v", "l", "r", "u"])
-def test_every_kind_of_membership_change_appears(kind: str) -> None:
+def test_every_kind_of_membership_change_appears_in_some_script(kind: str) -> None:
     changes = {
         change[0]
         for seed in MANY
@@ -160,7 +160,7 @@ def test_most_scripts_elect_a_leader_commit_entries_and_append_a_conf_change() -
     assert min(seen.values()) > 2 / 3 * len(MANY), seen
 
 
-def test_the_command_line_writes_one_file_a_seed(tmp_path: Path) -> None:
+def test_generate_command_writes_one_script_file_per_seed(tmp_path: Path) -> None:
     main(["--seed", "7", "--runs", "2", "--commands", "30", "--out", str(tmp_path / "new")])
     written = {path.name: path.read_text(encoding="utf-8") for path in (tmp_path / "new").iterdir()}
     assert written == {"seed_000007.txt": random_script(7, 30), "seed_000008.txt": random_script(8, 30)}

@@ -134,7 +134,7 @@ def test_history_of_200_operations_is_accepted_within_10000_steps(seed: int) -> 
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_one_wrong_result_among_two_hundred_is_found(seed: int) -> None:
+def test_history_of_200_operations_with_one_wrong_read_result_is_rejected(seed: int) -> None:
     random = Random(seed)
     history = a_run(random, 200, 6, fails=0.05)
     reads = [at for at, one in enumerate(history) if isinstance(one.call, Get)]

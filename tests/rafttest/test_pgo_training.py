@@ -11,7 +11,9 @@ from rafttest.training import durable_group, served_client, steady_group
 
 @pytest.mark.parametrize("has_wire", [False, True], ids=["values", "wire"])
 @pytest.mark.parametrize(("size", "batch"), [(1, 1), (3, 64)])
-def test_every_member_of_a_steady_group_applies_everything(size: int, batch: int, has_wire: bool) -> None:
+def test_steady_replication_workload_applies_every_proposal_on_every_member(
+    size: int, batch: int, has_wire: bool
+) -> None:
     members = steady_group(size, batch, 320, has_wire=has_wire)
     assert [member.applied for member in members] == [320] * size
     assert members[0].answered == 320 // batch // 16 + (batch > 16)

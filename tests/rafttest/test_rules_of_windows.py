@@ -56,7 +56,7 @@ def test_recording_segment_is_opened_in_binary_mode(tmp_path, monkeypatch):
     assert alone.node.stopped == "it was closed"
 
 
-def test_a_segment_that_a_reader_holds_is_deleted_later(tmp_path, monkeypatch, windows):
+def test_old_recording_segment_held_open_by_a_reader_is_deleted_after_it_is_released(tmp_path, monkeypatch, windows):
     alone = Alone(tmp_path, segment_bytes=1024, total_bytes=5000)
     first = alone.files()[0]
     held = {first}
@@ -109,7 +109,9 @@ def test_replay_does_not_expand_wildcards_on_posix(here):
 
 
 @pytest.mark.parametrize(("refusals", "code"), [(2, 0), (1000, 2)])
-def test_rewrite_waits_a_moment_for_a_file_that_is_in_use(here, monkeypatch, windows, refusals, code):
+def test_trace_rewrite_retries_a_file_that_is_in_use_and_exits_2_if_it_stays_in_use(
+    here, monkeypatch, windows, refusals, code
+):
     (here / "trace.txt").write_text(BAD, newline="\r\n")
     answers = iter([True] * refusals)
     refuse(monkeypatch, os, "replace", lambda *_: next(answers, False))
@@ -128,7 +130,7 @@ def test_importing_record_and_replay_does_not_load_the_native_system_call_module
 # -- the console
 
 
-def test_a_closed_pipe_ends_a_command_quietly(here, monkeypatch, windows):
+def test_replay_exits_1_without_raising_if_its_stdout_pipe_is_closed(here, monkeypatch, windows):
     (here / "trace.txt").write_text(GOOD)
     with (here / "output").open("w") as file, monkeypatch.context() as patch:
         flush = Mock(side_effect=OSError(errno.EINVAL, "Invalid argument"))

@@ -173,7 +173,7 @@ class Shelf(State):
         return self.item()
 
 
-async def test_query_result_may_be_normalised_but_not_changed_by_serialization(raft_cluster):
+async def test_query_raises_result_error_only_if_serialization_changes_the_meaning_of_its_result(raft_cluster):
     assert await call(raft_cluster, Shelf, Shelf.item) == Item("milk", ["cold", "white"])
     with pytest.raises(ResultError, match="another value"):
         await call(raft_cluster, Shelf, Shelf.price)
@@ -234,7 +234,7 @@ def test_capture_that_fails_in_a_thread_falls_back_to_the_event_loop(tmp_path, c
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("epoch", "is_told"), [(0, False), (5, True), (2**39, False)])
-def test_pyraft_epoch_is_logged_only_when_its_value_has_no_effect(epoch, is_told, tmp_path, caplog):
+def test_pyraft_epoch_setting_logs_a_warning_only_if_the_wall_clock_overrides_it(epoch, is_told, tmp_path, caplog):
     async def life():
         node = await Service(Shelf, settings=alone(tmp_path, epoch=epoch)).start()
         await node.call(Shelf.item)
@@ -245,12 +245,12 @@ def test_pyraft_epoch_is_logged_only_when_its_value_has_no_effect(epoch, is_told
 
 
 @pytest.mark.parametrize("environ", [{"PYRAFT_REPLICAS": "1"}, {"PYRAFT_SEEDS": "42"}, {"PYRAFT_PEERS": "none"}])
-def test_unused_environment_variable_that_names_no_node_only_logs_a_warning(environ, caplog):
+def test_unsupported_environment_variable_only_logs_a_warning_if_it_holds_no_node_address(environ, caplog):
     assert Settings.from_env(environ).founders == {}
     assert f"{next(iter(environ))} is not used" in caplog.text
 
 
 @pytest.mark.parametrize("nodes", ["b:9021", "a,b", "a b", "b.shop", "10.0.0.2"])
-def test_pyraft_peers_that_names_a_node_is_refused_with_a_hint_at_pyraft_founders(nodes):
+def test_node_addresses_in_pyraft_peers_raise_an_error_that_suggests_pyraft_founders(nodes):
     with pytest.raises(SettingsError, match="write PYRAFT_FOUNDERS"):
         Settings.from_env({"PYRAFT_PEERS": nodes})

@@ -217,7 +217,7 @@ async def replace_a_member(nodes, leaving, expected):
 
 
 @long
-def test_a_learner_that_never_ran_joins_and_becomes_a_voter(tmp_path, convert):
+def test_learner_added_in_0_1_but_never_started_becomes_a_voter_after_the_conversion(tmp_path, convert):
     with Nodes(tmp_path, 1, ["--tick-ms", "50"]) as nodes:
 
         async def work(old):
@@ -238,7 +238,7 @@ def test_a_learner_that_never_ran_joins_and_becomes_a_voter(tmp_path, convert):
 
 
 @long
-def test_writes_of_the_old_version_after_a_conversion_are_not_lost(tmp_path, convert):
+def test_directory_that_0_1_wrote_to_after_its_conversion_is_refused_until_converted_again(tmp_path, convert):
     with Nodes(tmp_path, 1, ["--tick-ms", "20"]) as nodes:
         directory, expected = nodes.nodes[1].data, {}
         for key, code in (("before", 0), ("after", 1)):
@@ -330,7 +330,7 @@ def test_source_log_is_chosen_by_last_term_not_by_length_or_commit_index(case, c
 
 
 @long
-def test_too_few_directories_are_refused_unless_the_loss_is_accepted(case, convert):
+def test_converting_only_a_minority_of_the_data_directories_requires_accept_loss(case, convert):
     directories = case("behind")
     said = convert(directories[1], directories[1] / ".." / "1", code=1)
     assert "may be only on nodes 2, 3" in said
@@ -356,7 +356,7 @@ def test_a_directory_of_another_application_is_refused(case, convert, name):
 
 
 @long
-def test_directories_that_do_not_belong_together_are_refused(case, convert, tmp_path):
+def test_convert_refuses_directories_of_different_clusters_or_two_copies_of_one_node(case, convert, tmp_path):
     behind, tails, stranger = case("behind"), case("tails"), case("stranger")
     assert "different clusters" in convert(behind[1], behind[2], stranger[3], code=1)
     assert "different clusters" in convert(behind[2], tails[3], code=1)
@@ -379,7 +379,7 @@ def test_directories_that_do_not_belong_together_are_refused(case, convert, tmp_
         "cut short",
     ],
 )
-def test_a_damaged_directory_is_refused_and_can_be_left_out(case, convert, damage):
+def test_convert_refuses_a_damaged_directory_and_succeeds_with_the_remaining_majority(case, convert, damage):
     directories = case("behind")
     database, mark = directories[2] / "raft.db", directories[2] / "raft.mark"
     if damage == "an older database":
@@ -399,7 +399,7 @@ def test_a_damaged_directory_is_refused_and_can_be_left_out(case, convert, damag
 
 @long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_root_gives_the_new_files_to_the_owner_of_the_old_ones(case, convert):
+def test_convert_run_as_root_gives_the_new_files_the_owner_of_the_old_files(case, convert):
     (directory,) = case("last-voter").values()
     os.chown(directory / "raft.db", 1234, 2345)
     convert(directory)

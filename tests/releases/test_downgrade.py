@@ -48,7 +48,7 @@ def test_directory_with_leader_priorities_opens_in_0_3_and_is_refused_by_0_2(tmp
 
 
 @pytest.mark.parametrize("release", [V0_2, V0_3])
-def test_old_release_opens_a_new_directory_only_with_log_set_to_segments(tmp_path, release):
+def test_old_release_opens_a_current_data_directory_only_with_the_segments_log_backend(tmp_path, release):
     written = look(TODAY, tmp_path)
     assert "holds a log of the kind segments, and sqlite was asked for" in run(release, "-c", LOOK, tmp_path, code=1)
     assert look(release, tmp_path, "segments") == written

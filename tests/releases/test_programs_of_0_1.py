@@ -105,7 +105,7 @@ def test_core_state_can_be_built_from_the_fields_of_0_1():
         ("rafttest.sim.violation.Violation", "rafttest.sim.checker.violation.Violation"),
     ],
 )
-def test_a_moved_name_is_found_with_a_warning(old, new):
+def test_old_import_path_of_a_moved_class_works_with_a_deprecation_warning(old, new):
     def find(path):
         module, _, name = path.rpartition(".")
         return getattr(importlib.import_module(module), name)

@@ -84,7 +84,7 @@ def test_program_of_a_released_manual_still_runs_with_the_expected_output(reader
 
 
 @pytest.mark.parametrize("steps", variants(listed.STEPS), ids=str)
-def test_each_step_prints_what_the_page_shows(reader, steps):
+def test_each_console_command_in_a_released_manual_still_prints_its_documented_output(reader, steps):
     assert fences_of(steps.release, steps.page, "console")
     for block in [*blocks_used_by(steps.release, steps.page), *fences_of(steps.release, steps.page)]:
         if block.title:
@@ -106,7 +106,7 @@ def test_counter_example_on_three_nodes_returns_each_count_once(reader, code):
 
 
 @pytest.mark.parametrize("code", variants(listed.BACKUPS), ids=str)
-def test_the_commands_of_the_guide_to_backups_print_what_it_says(reader, code):
+def test_commands_of_a_released_backup_guide_still_print_their_documented_output(reader, code):
     def without_counts(text):
         """Another election makes them others."""
         return re.sub(r"index \d+, \d+ bytes", "", text)
@@ -122,7 +122,7 @@ def test_the_commands_of_the_guide_to_backups_print_what_it_says(reader, code):
 
 
 @pytest.mark.extended
-def test_the_first_service_counts_each_increment_once(reader):
+def test_released_first_service_tutorial_counts_each_increment_once(reader):
     for name, block in zip(("counter.py", "add.py"), listed.FIRST_SERVICE.blocks(), strict=True):
         reader.save(name, block)
     for id in (1, 2, 3):
@@ -214,7 +214,7 @@ def test_released_own_loop_example_passes_its_simulation_tests(reader, release):
 
 
 @pytest.mark.parametrize("release", cases_since(V0_6))
-def test_the_loop_simulator_keeps_the_names_of_its_faults_and_violations(reader, release):
+def test_simulator_fault_and_violation_names_in_released_manuals_still_exist(reader, release):
     def names_under(heading):
         section = text_of(release, "docs/reference/loop-simulator.md").split(f"\n## {heading}\n")[1].split("\n## ")[0]
         names = re.findall(r"`([\w-]+)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))

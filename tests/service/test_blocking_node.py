@@ -108,7 +108,7 @@ def test_a_failed_start_raises_its_error_and_leaves_nothing_open(app, settings, 
     blocking_until(lambda: set(threading.enumerate()) <= threads)
 
 
-def test_closing_ends_the_threads_that_wait_or_hold_a_lock(app):
+def test_closing_a_blocking_node_unblocks_threads_that_wait_watch_or_hold_a_lock(app):
     has_lock = threading.Event()
 
     def hold():
@@ -136,7 +136,7 @@ def test_the_nodes_own_thread_may_call_close_but_not_make_blocking_calls(app):
 
 
 @pytest.mark.parametrize("cause", [OSError("the disk is gone"), SystemExit(3)])
-def test_wait_raises_the_cause_of_a_failure(app, cause):
+def test_blocking_node_wait_raises_the_exception_that_made_the_node_fail(app, cause):
     async def fail(inner):
         if isinstance(cause, SystemExit):
             raise cause
@@ -152,7 +152,7 @@ def test_wait_raises_the_cause_of_a_failure(app, cause):
             node.kv.get("a")
 
 
-def test_close_raises_an_error_of_the_host_once_and_frees_the_service(app, monkeypatch):
+def test_a_failing_close_raises_only_once_and_the_service_can_be_started_again(app, monkeypatch):
     async def close_and_fail(host):
         monkeypatch.undo()
         await host.close()

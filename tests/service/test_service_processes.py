@@ -89,7 +89,7 @@ def test_a_start_that_fails_leaves_nothing_open(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_single_node_cluster_grows_by_join_and_refuses_a_longer_founders_list(tmp_path):
+def test_a_single_node_cluster_can_grow_by_join_but_not_by_a_longer_founders_list(tmp_path):
     one, two, three = addresses(3)
     alone = Settings(data_dir=tmp_path / "1", listen=one, tick_seconds=0.05)
     founder = replace(alone, founders={1: one, 2: two, 3: three})
@@ -118,7 +118,7 @@ def test_a_single_node_cluster_grows_by_join_and_refuses_a_longer_founders_list(
 
 
 @pytest.mark.slow
-def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path):
+def test_a_service_restored_by_pyraft_restore_has_the_backups_state_and_a_higher_epoch(tmp_path):
     settings = local(tmp_path)
 
     async def main(settings, price):
@@ -162,7 +162,7 @@ def test_fencing_tokens_keep_rising_after_a_recovery_from_an_outdated_directory(
 
 
 @pytest.mark.long
-def test_all_ports_have_tls_and_the_admin_port_upgrades(tmp_path):
+def test_a_service_with_tls_files_serves_its_node_client_and_admin_ports_over_tls(tmp_path):
     from pyraft.admin import AdminClient
 
     authority = trustme.CA()
@@ -225,7 +225,7 @@ def test_a_blocking_client_is_shared_by_threads_and_close_ends_its_background_th
     ("name", "text"),
     [("shops.py", "expected MODULE:NAME"), ("nowhere:app", "no module nowhere"), ("shops:Shop", "use shops:app or")],
 )
-def test_serve_says_what_is_wrong_with_its_argument(name, text, capsys, monkeypatch):
+def test_pyraft_serve_exits_with_an_explanation_if_its_argument_names_no_service(name, text, capsys, monkeypatch):
     monkeypatch.setattr(sys, "path", sys.path.copy())
     assert pyraft.__main__.main(["serve", name]) == 1
     assert text in capsys.readouterr().err
@@ -256,7 +256,7 @@ print(shop.call(Shop.add, "fork"))
 
 
 @pytest.mark.long
-def test_served_nodes_join_by_themselves_and_serve_forked_workers(tmp_path):
+def test_pyraft_serve_processes_form_a_cluster_that_serves_forked_client_processes(tmp_path):
     peers, clients = addresses(3), addresses(3)
     children = {}
     for id, peer, client in zip((1, 2, 3), peers, clients, strict=True):

@@ -115,7 +115,7 @@ def test_a_state_class_that_cannot_be_imported_is_refused_unless_replay_is_off()
 
 
 @pytest.mark.slow
-def test_runs_with_one_seed_are_identical_and_a_paused_leader_is_replaced():
+def test_a_simulated_failover_has_the_same_leaders_and_timing_in_two_runs_with_one_seed():
     async def main():
         nodes = await start_cluster(app, replay=False)
         first = await nodes.leader()
@@ -197,7 +197,7 @@ def test_loaders():
 
 
 @pytest.mark.long
-def test_pytest_rewrites_no_module_that_an_editable_install_lists(tmp_path):
+def test_pytest_does_not_rewrite_asserts_in_pyrafts_modules_after_an_editable_install(tmp_path):
     """pytest rewrites asserts in all packages that ship with a plugin, and `runpy` cannot run a rewritten module. After
     `pip install -e .`, pytest finds those packages in an egg-info that lists the whole source distribution, so pyraft's
     plugin must exempt all of them.
@@ -220,7 +220,7 @@ def test_pytest_rewrites_no_module_that_an_editable_install_lists(tmp_path):
 
 
 @pytest.mark.long
-def test_the_test_in_the_manual_passes(tmp_path):
+def test_the_example_test_in_the_testing_a_service_page_of_the_docs_passes(tmp_path):
     page = "docs/testing-a-service.md"
     (tmp_path / "shop.py").write_text(code_of("docs/commands.md", "shop.py"))
     assert "1 passed" in (said := run_pytest(tmp_path, code_of(page, "test_shop.py"))), said

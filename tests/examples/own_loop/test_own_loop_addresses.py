@@ -39,6 +39,6 @@ def test_unmoved_nodes_ignore_wrong_peer_addresses_given_at_restart(serve):
     serve("ay", "xb")
 
 
-def test_moved_node_with_join_ignores_placeholder_peer_addresses(serve):
+def test_node_restarted_at_a_new_address_with_join_dials_stored_peer_addresses_instead_of_given_ones(serve):
     serve("ab", "ab")
     serve("ab", "xy", join=True)

@@ -102,7 +102,7 @@ def rafttest(*arguments):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_a_history_under_kills_and_pauses_is_linearizable_and_its_recordings_replay(tmp_path):
+def test_client_history_is_linearizable_and_node_recordings_replay_after_node_kills_and_pauses(tmp_path):
     recordings = tmp_path / "recordings"
     history = []
     stop = threading.Event()

@@ -39,7 +39,7 @@ def test_port_in_use_exits_1_and_is_named_in_the_error(tmp_path, ports):
 
 
 @pytest.mark.long
-def test_the_directory_of_another_node_is_refused(tmp_path):
+def test_node_started_on_another_nodes_data_directory_exits_1(tmp_path):
     with Processes(tmp_path, 2) as nodes:
         nodes.start(1)
         nodes.spawn(2, "--data-dir", tmp_path / "data-1")

@@ -141,7 +141,7 @@ def test_accepted_write_that_fails_after_a_leader_change_reports_an_unknown_outc
 
 
 @pytest.mark.parametrize("paused", [0, 1])
-def test_hand_over_skips_a_voter_that_does_not_answer(play, paused):
+def test_stopping_leader_transfers_leadership_to_a_responsive_voter_instead_of_a_paused_one(play, paused):
     async def scenario(group):
         leader, silent, other = group.leader, group.followers[paused], group.followers[1 - paused]
         group.cluster.machines[silent].pause()
@@ -195,7 +195,7 @@ def test_member_that_never_starts_does_not_block_writes_and_can_be_removed(play)
     play(scenario)
 
 
-def test_a_learner_is_promoted_although_the_leader_is_always_ahead(play):
+def test_learner_is_promoted_within_two_seconds_under_continuous_writes(play):
     async def keep_writing(node):
         while node.learners:
             await node.put(b"key", b"value")

@@ -80,7 +80,7 @@ def test_simulation_detects_a_snapshot_that_shares_the_live_state(monkeypatch):
     assert "restarted from index" in first_violation().detail
 
 
-def test_last_learner_is_promoted_after_a_restart_of_all_nodes(monkeypatch):
+def test_simulation_detects_a_learner_left_unpromoted_by_a_faulty_snapshot_restore(monkeypatch):
     def simulate():
         return run(1, program=Simulated(), seconds=0, without=["last-lag"], pages=None)
 
@@ -94,7 +94,7 @@ def test_last_learner_is_promoted_after_a_restart_of_all_nodes(monkeypatch):
     assert "is still a learner" in simulate().violation.detail
 
 
-def test_the_recordings_of_a_simulated_run_replay(tmp_path):
+def test_node_recordings_of_a_simulated_run_replay_without_divergence(tmp_path):
     class Recorded(Simulated):
         def start(self, place):
             return running_node(place.id, place.peers, place.directory, join=place.joins, record=tmp_path)

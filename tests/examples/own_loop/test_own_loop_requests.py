@@ -49,7 +49,7 @@ async def put(request, value, key):
     return await request("PUT", "/key", value, {"Idempotency-Key": key})
 
 
-def test_bad_input_is_explained_and_never_reaches_the_log(tmp_path):
+def test_invalid_request_gets_a_4xx_status_with_a_reason_and_adds_no_log_entry(tmp_path):
     cluster = addresses(2)
     spare = cluster.pop(2).encode()
     cases = [
@@ -121,7 +121,7 @@ def test_keys_and_values_come_back_as_they_were_sent(tmp_path):
 
 
 @pytest.mark.parametrize("from_snapshot", [False, True])
-def test_a_retry_is_applied_once_also_after_a_restart(tmp_path, from_snapshot):
+def test_retried_put_is_deduplicated_before_and_after_a_restart(tmp_path, from_snapshot):
     cluster = addresses(1)
 
     async def scenario():
@@ -182,7 +182,7 @@ def test_without_a_quorum_accepted_requests_get_504_and_refused_requests_503(tmp
     asyncio.run(scenario())
 
 
-def test_waiting_readers_share_a_read_index_and_a_later_reader_does_not(tmp_path):
+def test_concurrent_reads_share_one_read_index_request_unless_they_begin_after_it_is_sent(tmp_path):
     async def scenario():
         async with running_node(1, addresses(1), tmp_path, record=tmp_path / "recording") as node:
             await node.put(b"key", b"value")

@@ -38,7 +38,7 @@ class TestRegister:
             pytest.param(b"\xff", 3, "never written", id="garbage"),
         ],
     )
-    def test_read_check_accepts_only_versions_from_last_acknowledged_to_last_begun(
+    def test_read_checker_accepts_only_values_between_the_last_acknowledged_and_the_last_started_write(
         self, value: bytes | None, oldest: int, wrong: str | None
     ) -> None:
         made = register()
@@ -114,14 +114,14 @@ def loaded(fault: str) -> Load:
 
 class TestLoad:
     @pytest.mark.parametrize("fault", ["none", "refuses and means it", "fails late"])
-    def test_load_reports_no_violations_for_a_correct_store(self, fault: str) -> None:
+    def test_load_generator_reports_no_consistency_violation_for_a_correct_store(self, fault: str) -> None:
         load = loaded(fault)
         assert load.violations == []
         assert (load.counts.refused > 0) == (fault == "refuses and means it")
         assert (load.counts.unknown > 0) == (fault == "fails late")
 
     @pytest.mark.parametrize("fault", ["loses writes", "refuses and does it", "lags behind"])
-    def test_load_reports_violations_for_a_faulty_store(self, fault: str) -> None:
+    def test_load_generator_reports_consistency_violations_for_a_faulty_store(self, fault: str) -> None:
         assert loaded(fault).violations
 
     def test_load_generator_reraises_the_exception_of_a_crashed_client(self) -> None:

@@ -186,7 +186,7 @@ class TestTimeline:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["My Projects", "run-12:00"])
-def test_the_faulty_disk_is_preloaded_from_a_path_with_a_space_or_colon(tmp_path, name):
+def test_disk_fault_library_is_preloaded_even_if_its_path_has_a_space_or_colon(tmp_path, name):
     (tmp_path / name).mkdir()
     if not (variables := Disks(tmp_path / name).environment):
         pytest.skip("needs Linux and a C compiler")

@@ -73,7 +73,7 @@ def ctl(endpoints: str, capsys: pytest.CaptureFixture[str]) -> Shell:
 
 
 @pytest.mark.slow
-def test_put_get_cas_delete_and_txn_exit_0_on_success_and_1_on_a_miss(ctl: Shell) -> None:
+def test_key_commands_exit_0_on_success_and_1_on_a_missing_key_or_failed_condition(ctl: Shell) -> None:
     assert ctl("put", "colour", "green")[0] == 0
     assert ctl("get", "colour") == (0, "green\n")
     assert ctl("get", "colour", "--max-age", "60") == (0, "green\n")
@@ -104,7 +104,7 @@ def test_keys_and_values_may_be_any_bytes(ctl: Shell) -> None:
     assert ctl("get", key) == (1, "ctl: there is no key \\xff\\x80\n")
 
 
-def test_cas_reads_the_standard_input_only_with_its_flag(ctl, monkeypatch):
+def test_cas_reads_its_value_from_stdin_only_with_the_stdin_flag(ctl, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"piped\r\n")))
     code, said = ctl("cas", "dash", "-", "--revision", "0")
     assert (code, "add --stdin" in said) == (0, True)
@@ -123,14 +123,14 @@ def test_txn_with_a_dash_argument_reads_the_transaction_from_stdin(ctl, monkeypa
     assert (code, "expected a transaction in JSON" in said) == (3, True)
 
 
-def test_a_condition_with_a_wrong_type_is_refused_with_the_expected_types(ctl):
+def test_txn_condition_of_a_wrong_json_type_is_refused_with_examples_of_valid_types(ctl):
     code, said = ctl("txn", '{"if": [{"key": "a", "revision": "7"}], "do": [{"delete": "a"}]}')
     assert code == 3
     assert '"revision": 7, "value": "1" and "exists": true' in said
 
 
 @pytest.mark.parametrize("command", ["scan", "watch"])
-def test_truncated_output_warns_once_and_only_in_a_pipe(ctl, monkeypatch, command):
+def test_scan_and_watch_warn_once_about_truncated_rows_unless_stdout_is_a_terminal(ctl, monkeypatch, command):
     def warnings(key, value, *flags):
         revision = json.loads(ctl("--json", "put", key, value)[1])["revision"]
         span = ["--from", str(revision), "--count", "1"] if command == "watch" else []
@@ -181,7 +181,9 @@ def test_a_warning_that_cannot_be_written_changes_neither_output_nor_status(ctl,
 @pytest.mark.long
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_a_full_or_closed_stream_changes_neither_the_exit_code_nor_the_output(endpoints, monkeypatch, unbuffered):
+def test_full_or_closed_standard_stream_causes_no_traceback_and_does_not_mask_the_ctl_exit_code(
+    endpoints, monkeypatch, unbuffered
+):
     monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
     command = shlex.join([sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", endpoints])
     for words, code in {
@@ -227,7 +229,7 @@ def test_cas_stores_almost_1_mib_of_non_ascii_text_unchanged(ctl):
     assert ctl("delete", "letters")[0] == 0
 
 
-def test_watch_drops_a_line_that_a_proxy_has_cut_and_resumes_with_it(capsys):
+def test_watch_requests_an_event_again_and_prints_it_once_after_a_proxy_truncates_it(capsys):
     lines = [json.dumps({"revision": at, "changes": [{"key": "k", "value": "v"}]}).encode() + b"\n" for at in (7, 8)]
 
     class Proxy(BaseHTTPRequestHandler):
@@ -262,7 +264,7 @@ def test_get_distinguishes_a_proxys_own_404_from_a_missing_key(endpoints, has_ro
 
 
 @pytest.mark.long
-def test_local_command_records_into_the_working_directory_without_importing_from_it(tmp_path):
+def test_local_cluster_writes_recordings_to_the_working_directory_but_imports_no_module_from_there(tmp_path):
     (tmp_path / "examples.py").write_text("raise SystemExit(9)")
     port, peer_port = map(str, free_ports(2))
     command = [sys.executable, "-P", "-m", "examples.raftexample", "local", "-n", "1", "--record", "recordings"]

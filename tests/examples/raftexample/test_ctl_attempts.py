@@ -54,7 +54,7 @@ ENDS: dict[str, tuple[Effect, list[Exception], type[Exception]]] = {
 
 
 @pytest.mark.parametrize(("effect", "answers", "expected"), ENDS.values(), ids=ENDS)
-def test_error_after_failed_attempts_reflects_whether_the_outcome_is_known(
+def test_failed_retries_raise_unknown_outcome_error_only_if_an_attempt_may_have_taken_effect(
     effect: Effect, answers: list[Exception], expected: type[Exception]
 ) -> None:
     async def scenario() -> None:

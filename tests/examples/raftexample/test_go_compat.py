@@ -30,7 +30,7 @@ def test_bare_join_flag_takes_its_addresses_from_the_cluster_flag(line, more, ca
     assert ("deprecated" in caplog.text) == (not more)
 
 
-def test_join_false_keeps_the_cluster_flag_as_the_initial_members():
+def test_with_join_set_to_false_the_cluster_flag_lists_the_initial_members():
     settings = parse(["--cluster", THREE, "--join=false"], {})
     assert (list(settings.join), sorted(settings.cluster)) == ([], [1, 2, 3])
 

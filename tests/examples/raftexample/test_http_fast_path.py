@@ -57,7 +57,7 @@ FOR_AIOHTTP: Final = {
 
 
 @pytest.mark.slow
-def test_fast_path_takes_only_usual_requests_and_answers_like_aiohttp(
+def test_fast_path_handles_only_plain_key_reads_and_writes_and_responds_like_aiohttp(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     taken: list[bool] = []
@@ -204,7 +204,7 @@ def test_upload_deadline_is_not_reset_on_fallback_to_aiohttp(tmp_path: Path, mon
 
 
 @pytest.mark.slow
-def test_abandoned_upload_frees_its_slot_and_writes_no_key(tmp_path: Path) -> None:
+def test_upload_aborted_by_the_client_stops_counting_as_active_and_writes_no_key(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             wire = Wire(ask.node._clients._make())
@@ -219,7 +219,9 @@ def test_abandoned_upload_frees_its_slot_and_writes_no_key(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_headers_are_parsed_again_only_if_more_than_the_length_differs(tmp_path: Path, steps: list[str]) -> None:
+def test_cached_request_headers_are_reparsed_only_if_a_header_other_than_content_length_changes(
+    tmp_path: Path, steps: list[str]
+) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             wire = Wire(ask.node._clients._make())
@@ -386,7 +388,7 @@ def test_draining_connection_closes_after_the_response_in_flight(tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("owner", "name"), [(connections, "as_bytes"), (HttpApi, "begin")], ids=["answer", "next"])
-def test_error_in_a_response_or_the_next_request_closes_only_the_connection(
+def test_exception_in_the_fast_path_closes_the_connection_and_the_node_keeps_serving(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, name: str
 ) -> None:
     def fail(*_: object) -> None:

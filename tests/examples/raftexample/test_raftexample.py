@@ -91,7 +91,7 @@ def test_go_compat_adds_members_by_post_and_removes_them_by_delete(tmp_path: Pat
 
 
 @pytest.mark.long
-def test_requests_without_a_quorum_fail_as_refused_or_unknown_outcome(tmp_path: Path) -> None:
+def test_after_quorum_loss_a_pending_write_has_an_unknown_outcome_and_a_new_write_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
             await at.client.put(at.leader, "before", b"")  # registers the node's session

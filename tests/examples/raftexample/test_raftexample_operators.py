@@ -86,7 +86,7 @@ def test_node_with_different_initial_members_stays_out_and_logs_the_mismatch(tmp
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_joiner_started_as_an_initial_member_logs_how_to_rejoin(tmp_path: Path) -> None:
+def test_joining_node_wrongly_started_as_an_initial_member_logs_advice_to_wipe_it_and_join(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
             await at.client.put(1, "key", b"value")

@@ -242,7 +242,7 @@ def test_malformed_snapshot_is_refused_and_changes_nothing(data: bytes) -> None:
     assert store.get(b"key") == (b"key", b"value", 2)
 
 
-def test_version_1_log_gives_the_same_state_from_any_snapshot_index() -> None:
+def test_replaying_a_format_1_log_gives_the_same_state_whichever_snapshot_it_starts_from() -> None:
     def old(operation: int, key: bytes, value: bytes = b"") -> bytes:
         return struct.pack(">BI", operation, len(key)) + key + value
 

@@ -190,7 +190,7 @@ def test_write_retried_with_the_same_idempotency_key_is_applied_once(tmp_path: P
 
 
 @pytest.mark.slow
-def test_watch_streams_changes_in_range_and_reports_lost_history_and_shutdown(
+def test_watch_streams_changes_under_its_prefix_and_raises_on_a_compacted_revision_or_node_shutdown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watches, "_QUIET_SECONDS", 0.05)

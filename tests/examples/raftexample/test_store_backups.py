@@ -151,7 +151,7 @@ def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_fir
 
 
 @pytest.mark.long
-def test_restore_with_a_member_down_fails_and_suggests_reuse_revisions(tmp_path, file, ctl):
+def test_restore_with_a_member_down_fails_and_suggests_the_reuse_revisions_flag(tmp_path, file, ctl):
     with StoreCluster(tmp_path, 3) as cluster:
         cluster.stop(3)
         code, said = ctl(cluster, "restore", file)
@@ -162,7 +162,7 @@ def test_restore_with_a_member_down_fails_and_suggests_reuse_revisions(tmp_path,
 
 
 @pytest.mark.slow
-def test_advance_revision_skips_ahead_and_keeps_the_revisions_of_keys(tmp_path, ctl):
+def test_advance_revision_raises_the_store_revision_and_leaves_key_revisions_unchanged(tmp_path, ctl):
     with StoreCluster(tmp_path, 1) as cluster:
         assert ctl(cluster, "put", "a", "1") == (0, "revision 2\n")
         assert ctl(cluster, "advance-revision")[0] == 0
@@ -173,7 +173,7 @@ def test_advance_revision_skips_ahead_and_keeps_the_revisions_of_keys(tmp_path, 
 
 
 @pytest.mark.long
-def test_disaster_recovery_skips_revisions_of_lost_writes_on_the_first_start_only(tmp_path, ctl):
+def test_revision_jumps_past_lost_writes_only_on_the_first_start_after_disaster_recovery(tmp_path, ctl):
     def write(cluster):
         assert ctl(cluster, "put", "a", "1")[0] == 0
         return cluster.nodes[1].store.revision
@@ -221,7 +221,7 @@ def test_later_restore_starts_at_a_higher_revision_at_any_clock_value(monkeypatc
 
 
 @pytest.mark.slow
-def test_an_export_has_one_revision_whatever_is_written_meanwhile(tmp_path, ctl, file):
+def test_export_still_includes_a_key_that_is_deleted_while_the_export_streams(tmp_path, ctl, file):
     values = {b"%02d" % number: b"x" * 500_000 for number in range(30)}
     backup_file.write(file, 1, values)
     with StoreCluster(tmp_path, 1) as cluster:
@@ -236,7 +236,7 @@ def test_an_export_has_one_revision_whatever_is_written_meanwhile(tmp_path, ctl,
 
 
 @pytest.mark.slow
-def test_backup_needs_no_paging_and_a_truncated_export_is_rejected(tmp_path, ctl, file, monkeypatch):
+def test_backup_reads_all_keys_from_one_export_stream_which_raises_if_truncated(tmp_path, ctl, file, monkeypatch):
     async def export(cluster):
         async with Client(cluster.urls()) as client:
             await client.export(1)

@@ -43,7 +43,7 @@ def check_cluster(nodes: list[Settings]) -> None:
         assert host in node.client_url, "nodes ask each other there, and the certificate names it"
 
 
-def test_compose_runs_three_nodes() -> None:
+def test_compose_file_configures_a_valid_three_node_cluster_with_separate_data_volumes() -> None:
     (file,) = read("compose.yaml")
     services = file["services"]
     nodes = {name: service for name, service in services.items() if name != "certs"}
@@ -68,7 +68,7 @@ def test_dockerfile_copies_the_required_sources_and_only_existing_paths() -> Non
     assert 'ENTRYPOINT ["raftexample"]' in text
 
 
-def test_kubernetes_runs_three_nodes() -> None:
+def test_kubernetes_manifest_configures_a_valid_three_node_cluster() -> None:
     resources = {resource["kind"]: resource for resource in read("kubernetes.yaml")}
     stateful = resources["StatefulSet"]["spec"]
     pod = stateful["template"]["spec"]

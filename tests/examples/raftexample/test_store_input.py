@@ -51,7 +51,7 @@ def test_environment_values_tolerate_quotes_whitespace_and_case(form):
     assert parse([], {f"RAFTEXAMPLE_{name}": form.format(text) for name, text in typed.items()}) == expected
 
 
-def test_existing_literal_tilde_directory_and_padded_cluster_name_are_kept(tmp_path, caplog):
+def test_existing_data_dir_named_tilde_and_cluster_name_with_a_trailing_space_are_used_with_warnings(tmp_path, caplog):
     assert parse(["--data-dir=~/raft"], {}).data_dir == tmp_path / "raft"
     Path("~/raft/snapshots").mkdir(parents=True)
     settings = parse(["--data-dir=~/raft", "--cluster-name=ours \r"], {})
@@ -71,7 +71,7 @@ def test_existing_literal_tilde_directory_and_padded_cluster_name_are_kept(tmp_p
     ],
     ids=lambda value: value[:20],
 )
-def test_refused_settings_name_the_cause(capsys, text, encoding, cause):
+def test_invalid_config_file_is_refused_with_an_error_naming_the_cause(capsys, text, encoding, cause):
     with pytest.raises(SystemExit):
         parse(["--config", str(saved(text, encoding))], {})
     assert cause in capsys.readouterr().err

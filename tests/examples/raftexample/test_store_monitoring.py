@@ -145,7 +145,9 @@ def test_readiness_fails_without_a_quorum_while_health_stays_ok(
 
 
 @pytest.mark.long
-def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_write_gets_a_response_or_a_refusal_while_the_leader_shuts_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Sixteen clients keep writing while the leader shuts down, and each moves to another node when it is refused.
 
     No client may be left without an answer, since it would not know whether its write was applied.

@@ -206,7 +206,9 @@ def test_ctl_needs_a_token_with_a_sufficient_role(
 
 
 @pytest.mark.long
-def test_callers_token_is_forwarded_for_overview_and_leader_transfer(folder: Path, tmp_path: Path) -> None:
+def test_auth_token_is_passed_on_when_an_overview_or_leader_transfer_request_involves_another_node(
+    folder: Path, tmp_path: Path
+) -> None:
     async def transfer() -> None:
         """By way of a follower, which sends the client to the leader."""
         operator, authority = token(folder, Who("operator")), folder / "certs" / "ca.pem"

@@ -146,7 +146,7 @@ class TestDigest:
         assert self.filled(format).digest().hex() == digest
 
     @pytest.mark.parametrize("before", [3, 5, 6])
-    def test_upgraded_restored_and_new_stores_have_equal_digests(self, before: int) -> None:
+    def test_stores_with_the_same_data_have_equal_digests_whether_upgraded_restored_or_new(self, before: int) -> None:
         store, new, copy = self.filled(before), self.filled(6), Store()
         encode, digest = store.capture(), store.digest()
         reply(store, raise_format(6))
@@ -209,7 +209,7 @@ def test_existing_empty_store_keeps_its_format_on_restart(
 
 @pytest.mark.long
 @pytest.mark.parametrize("third", ["late", "announces 5", "announces nothing", "late in an old store"])
-def test_store_upgrades_itself_only_when_it_is_new_and_all_initial_members_are_current(
+def test_store_format_is_raised_automatically_only_in_a_new_cluster_whose_members_all_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, third: str
 ) -> None:
     ports = ClusterProcesses(tmp_path, 3)
@@ -274,7 +274,7 @@ def test_store_upgrades_itself_only_when_it_is_new_and_all_initial_members_are_c
 
 
 @pytest.mark.slow
-def test_a_format_is_raised_only_when_all_members_have_announced_it(tmp_path, monkeypatch):
+def test_store_format_upgrade_gets_503_until_all_members_announce_support_for_the_format(tmp_path, monkeypatch):
     monkeypatch.setattr(node, "is_first_leader", lambda _: False)
 
     async def scenario():

@@ -28,7 +28,9 @@ def apply_at_once(ask, pairs):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("value", "count"), [(b"", 8), (b"x" * 3000, 3)], ids=["by number", "by size"])
-def test_idle_watch_sends_the_revision_whenever_writes_fill_an_eighth_of_the_history(tmp_path, value, count):
+def test_idle_watch_sends_the_current_revision_each_time_other_keys_fill_an_eighth_of_the_history(
+    tmp_path, value, count
+):
     async def scenario():
         async with (
             serving(tmp_path) as ask,
@@ -49,7 +51,7 @@ def test_idle_watch_sends_the_revision_whenever_writes_fill_an_eighth_of_the_his
 
 
 @pytest.mark.slow
-def test_watch_counts_changes_across_reads_to_send_periodic_positions(tmp_path, monkeypatch):
+def test_watch_replaying_past_changes_to_other_keys_sends_progress_revisions_at_fixed_intervals(tmp_path, monkeypatch):
     monkeypatch.setattr(watches, "MAX_CHANGES", 1)
 
     async def scenario():

@@ -135,7 +135,7 @@ class SettlingRoutes:
 
 
 @pytest.mark.parametrize(("reached", "is_settled"), [((1, 2, 5), True), ((1, 2, 4, 5), False)])
-def test_membership_change_settles_only_after_unwanted_nodes_are_removed(
+def test_membership_change_is_reported_complete_only_after_unwanted_nodes_are_removed(
     reached: tuple[int, ...], is_settled: bool
 ) -> None:
     """A membership change that excludes node 4 begins while an earlier change is still adding that node.
@@ -155,7 +155,7 @@ def test_membership_change_settles_only_after_unwanted_nodes_are_removed(
     run(scenario())
 
 
-def test_removed_node_does_not_report_the_membership_change_as_settled() -> None:
+def test_removed_node_does_not_report_the_membership_change_as_complete() -> None:
     """Removed nodes delete their logs once a membership change is reported complete.
 
     A removed leader cannot know whether the remaining members can elect a leader without those logs, so it leaves the
@@ -190,7 +190,7 @@ def test_superseded_membership_change_is_skipped() -> None:
     run(scenario())
 
 
-def test_a_voter_that_a_stalled_change_was_to_remove_stays_if_the_next_change_wants_it():
+def test_new_membership_change_can_keep_a_voter_that_an_unfinished_change_would_remove():
     goals = []
 
     async def change(*, add, remove, **_):

@@ -158,7 +158,9 @@ def test_paging_through_one_hash_bucket_scans_a_bounded_part_of_the_slot_per_pag
 
 
 @pytest.mark.parametrize(("free", "is_short"), [(900, False), (400, True)])
-def test_reusable_database_pages_count_for_up_to_half_of_min_free_bytes(tmp_path, monkeypatch, free, is_short):
+def test_reusable_sqlite_pages_count_as_free_disk_space_up_to_half_of_min_free_bytes(
+    tmp_path, monkeypatch, free, is_short
+):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
     with closing(States(StateOptions(min_free_bytes=1000), 1, tmp_path)) as states:
         asyncio.run(states.open(1))
@@ -169,7 +171,7 @@ def test_reusable_database_pages_count_for_up_to_half_of_min_free_bytes(tmp_path
         assert bool(states.shortage) == is_short
 
 
-def test_a_file_system_that_reports_no_size_is_not_short_of_space(tmp_path, monkeypatch):
+def test_no_disk_space_shortage_is_reported_for_a_file_system_of_reported_size_zero(tmp_path, monkeypatch):
     monkeypatch.setattr("os.statvfs", lambda _: SimpleNamespace(f_frsize=512, f_blocks=0, f_bfree=0, f_bavail=0))
     with closing(States(StateOptions(), 1, tmp_path)) as states:
         states.measure()

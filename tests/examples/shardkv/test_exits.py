@@ -46,7 +46,9 @@ def test_only_an_unexpected_error_is_logged_with_a_traceback(
 
 
 @pytest.mark.slow
-def test_an_error_while_closing_does_not_hide_the_cause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_during_node_shutdown_does_not_mask_the_exception_that_caused_the_shutdown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1):
             monkeypatch.setattr(States, "close", lambda _: 1 / 0)

@@ -28,7 +28,7 @@ def test_same_seed_produces_the_same_history() -> None:
 
 
 @pytest.mark.long
-def test_seed_runner_counts_crashes_by_move_step_and_role(capsys: pytest.CaptureFixture[str]) -> None:
+def test_simulation_runner_prints_crash_counts_for_each_step_of_a_slot_move(capsys: pytest.CaptureFixture[str]) -> None:
     outcomes = (simulate(SeededShards(seed, ("cut",), until=3)) for seed in range(3, 23))
     crashed = next((outcome for outcome in outcomes if outcome.counts.keys() & POINTS.keys()), None)
     assert crashed is not None, "no seed counted a crash at a step of a move"

@@ -202,13 +202,13 @@ def upgraded(groups: str) -> Meta:
 
 
 @pytest.mark.parametrize("command", ["replace 1 4", "add 1 4", "remove 1 1", "carried 1", "node 4 a:1 b:1 2"])
-def test_level_2_command_gets_the_usage_error_at_feature_level_1(command: str) -> None:
+def test_command_that_needs_feature_level_2_gets_a_usage_error_at_feature_level_1(command: str) -> None:
     meta = founded("1,2,3")
     assert meta.apply([Request(1, 1, f"0 {command}".encode())]) == [f"{meta.map.version} {USAGE}".encode()]
     assert b"level" not in meta.map.encode()
 
 
-def test_a_replaced_node_is_forgotten_when_it_has_left_its_last_group() -> None:
+def test_replaced_node_is_dropped_from_the_cluster_map_once_no_group_has_it_as_a_member() -> None:
     meta = upgraded("1,2,3 2,3")
     change = give(meta, "0 replace 1 4")
     assert [group.nodes for group in meta.map.all_groups().values()] == [(4, 2, 3), (4, 2, 3), (2, 3)]
@@ -246,7 +246,7 @@ def test_leaders_are_spread_over_the_nodes() -> None:
     assert spread_leaders(upgraded("1,2,3 1,2,3 1 1,2,3 1,2,3").map) == {3: 1, 1: 2, 2: 3, 4: 1, 5: 2, 0: 3}
 
 
-def test_begin_command_needs_feature_level_3_and_skips_map_versions_once_per_origin() -> None:
+def test_begin_command_advances_the_map_version_once_per_restore_from_feature_level_3_on() -> None:
     meta = upgraded("1,2,3")
     with pytest.raises(RefusedError, match="expected VERSION"):
         give(meta, "0 begin first 1000")

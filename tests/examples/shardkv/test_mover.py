@@ -116,7 +116,7 @@ def move_for_a_while(meta: Meta, routes: TwoGroups) -> None:
 
 
 @pytest.mark.parametrize("owner", [2, META])
-def test_a_group_that_was_lost_before_it_owned_a_slot_can_leave(owner: int) -> None:
+def test_shard_group_that_has_no_quorum_and_owns_no_slot_can_be_removed_from_the_cluster(owner: int) -> None:
     meta, routes = leaving_without_a_quorum(owner)
     move_for_a_while(meta, routes)
     assert (list(meta.map.groups), meta.map.moves, set(meta.map.owners)) == ([2], {}, {2})

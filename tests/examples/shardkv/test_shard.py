@@ -259,7 +259,7 @@ def test_equal_records_have_equal_checksums_regardless_of_their_history(seed: in
     assert (changed.sums(), changed.size) == (written.sums(), written.size)
 
 
-def test_session_id_depends_on_the_nonce_from_feature_level_3_on() -> None:
+def test_session_id_depends_on_the_clients_nonce_only_from_feature_level_3_on() -> None:
     def first_session(level, nonce):
         shard = owning(SLOT)
         shard.apply([Request(1, 1, LEVELS.request(level))])

@@ -82,7 +82,7 @@ def refuse() -> None:
     raise NotServedError("no quorum", may_still_happen=False)
 
 
-def test_later_write_opens_the_session_after_earlier_attempts_failed() -> None:
+def test_write_succeeds_after_earlier_writes_failed_to_open_the_client_session() -> None:
     """A client opens a session on its first write.
 
     One attempt to open it is cancelled and another is refused, and neither failure may keep a third write from
@@ -214,7 +214,7 @@ def test_client_reads_from_the_old_owner_while_the_new_group_imports_the_slot() 
     run(scenario())
 
 
-def test_applied_change_gets_status_unknown_if_the_map_refresh_times_out() -> None:
+def test_applied_group_removal_gets_grpc_status_unknown_if_rereading_the_slot_map_times_out() -> None:
     async def scenario() -> None:
         routes = OneGroup()
         change = pb.ClusterShardGroupChangeReq(change_type=pb.REMOVE_SHARDGROUP, shardgroup_id=1)

@@ -186,7 +186,9 @@ P256, P384, P521 = (f"ec -pkeyopt ec_paramgen_curve:P-{bits}" for bits in (256, 
         (P521, "rsa:2048", ""),
     ],
 )
-def test_a_key_that_grpc_cannot_use_is_refused_at_the_start(tmp_path, authority, key, refusal):
+def test_certificate_with_a_key_type_that_grpc_does_not_support_is_refused_at_startup(
+    tmp_path, authority, key, refusal
+):
     new = "openssl req -x509 -nodes -days 2 -newkey"
     signed = "-CA ca.pem -CAkey ca.key -addext subjectAltName=DNS:node-1 -addext basicConstraints=CA:FALSE"
     for command in (
@@ -210,7 +212,7 @@ def test_a_key_that_grpc_cannot_use_is_refused_at_the_start(tmp_path, authority,
 
 
 @pytest.mark.long
-def test_grpc_streams_with_a_shared_secret_pass_the_authenticated_streams_check():
+def test_grpc_streams_with_a_shared_secret_pass_the_conformance_check_for_authenticated_streams():
     secret = Secret(Secret.generate())
     run_for(check_streams(lambda node: GrpcStreams(secret.for_node(node)), authenticated=True))
 
@@ -248,7 +250,7 @@ def test_slot_move_step_is_refused_unless_it_matches_a_move_in_the_map(group, or
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_a_client_cannot_drop_a_slot_but_can_move_it(tmp_path, has_tls):
+def test_client_may_request_a_slot_move_but_its_direct_freeze_and_drop_commands_are_refused(tmp_path, has_tls):
     authority = trustme.CA()
     tls, own = (files(tmp_path, name, authority) if has_tls else None for name in ("node-1", "operator"))
     peer, server = (f"127.0.0.1:{port}" for port in free_ports(2))

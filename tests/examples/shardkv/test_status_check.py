@@ -28,24 +28,24 @@ def problems(first: Replica, second: Replica = WELL, found: ClusterMap = MAP) ->
     return Survey({one.node: Report.decode(one.encode()) for one in reports}).group_problems(found)
 
 
-def test_a_slot_counts_as_served_at_its_owner_or_its_receiver() -> None:
+def test_slot_is_reported_unserved_unless_its_owner_or_the_destination_of_its_move_serves_it() -> None:
     assert problems(replace(WELL, running=0b11)) == []
     assert problems(replace(WELL, running=0b01)) == ["nobody serves 1 slots of group 1, from slot 1 on"]
     assert problems(replace(WELL, running=0b11), found=replace(MAP, owners=(1, 1, 1, 2), moves={2: Move(1, 2)})) == []
 
 
-def test_check_lists_health_problems_reported_by_a_member_or_by_its_leader() -> None:
+def test_status_check_lists_a_members_health_problems_whether_it_or_its_leader_reports_them() -> None:
     assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is unhealthy: own"]
     assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is unhealthy: seen"]
     assert problems(WELL, replace(WELL, snapshot_problem="full")) == ["group 1: the last snapshot on node 2: full"]
 
 
-def test_check_lists_only_problems_that_make_stopping_a_node_unsafe() -> None:
+def test_status_check_lists_only_problems_that_make_stopping_a_node_unsafe() -> None:
     listed = [Problem("later", "new", bars_serving=False), Problem("harmless", "no matter", bars_stopping=False)]
     assert problems(WELL, replace(WELL, problems=listed)) == ["group 1: node 2 is unhealthy: new"]
 
 
-def test_node_report_of_an_earlier_release_decodes_and_passes_the_check() -> None:
+def test_node_report_of_an_earlier_release_decodes_and_passes_the_status_check() -> None:
     group = {"leader": 1, "term": 1, "level": 2, "kind": "", "size": 0}
     said = {"node": 1, "problem": "", "note": "", "groups": {1: group}, "refusals": {}}
     assert problems(Report.decode(json.dumps(said).encode()).groups[1]) == []

@@ -356,7 +356,7 @@ def test_sole_member_with_a_wrong_state_directory_reports_the_mistake_and_loses_
 
 
 @pytest.mark.slow
-def test_only_a_leader_refuses_writes_for_lack_of_space(tmp_path: Path) -> None:
+def test_full_disk_on_a_node_blocks_writes_only_while_that_node_is_the_leader(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 2) as (nodes, routes):
             await routes.change("join 1,2")

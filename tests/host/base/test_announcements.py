@@ -16,7 +16,7 @@ def supported(hosts: Hosts, name: str = "orders") -> set[int]:
     return {hosts.group(id).supported(name) for id in hosts.hosts}
 
 
-def test_supported_returns_the_lowest_level_that_the_members_announce() -> None:
+def test_supported_returns_the_lowest_feature_level_that_any_member_announces() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", "other")
         await hosts.lead(1)

@@ -7,7 +7,7 @@ from functools import partial
 from pyraft.host.base.apply_queue import ApplyQueue
 
 
-def test_admitted_group_that_applies_nothing_does_not_block_other_groups() -> None:
+def test_group_that_leaves_its_turn_to_apply_unused_does_not_block_other_groups() -> None:
     """The Raft groups of a host take turns to apply entries. A group may leave its turn unused because it is closed, a
     thread holds its state machine, or it has no work left. The groups behind it must still get their turns.
     """

@@ -40,7 +40,7 @@ def test_sync_flushes_the_cache_of_the_drive(sync):
 
 
 @pytest.mark.parametrize("name", ["ENOTSUP", "ENOTTY", "EINVAL"])
-def test_file_system_without_a_full_sync_gets_a_plain_one(sync, name):
+def test_sync_falls_back_to_plain_fsync_if_the_file_system_lacks_f_fullfsync(sync, name):
     assert sync(getattr(errno, name)) == ["full", "plain"]
 
 
@@ -50,7 +50,7 @@ def test_failed_full_sync_is_raised(sync, number):
         sync(number)
 
 
-def test_lock_expires_while_the_machine_is_suspended(monkeypatch):
+def test_time_that_the_machine_is_suspended_counts_toward_a_distributed_locks_expiry(monkeypatch):
     clocks = {"awake": 100.0, "all": 100.0}
     monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
     monkeypatch.setattr(time, "CLOCK_UPTIME_RAW", "awake", raising=False)

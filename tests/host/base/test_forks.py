@@ -11,7 +11,7 @@ import pytest
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("log", "state"), [("sqlite", "sqlite"), ("segments", "sqlite"), ("rocksdb", "rocksdb")])
-def test_a_host_is_unharmed_by_children_and_reopens_while_one_lives(tmp_path, log, state):
+def test_host_keeps_working_after_a_fork_and_reopens_while_the_forked_child_lives(tmp_path, log, state):
     if log == "rocksdb":
         pytest.importorskip("rocksdict")
     program = Path(__file__).parents[1] / "forking_process.py"

@@ -48,7 +48,7 @@ def test_blocked_event_loop_increases_the_count_of_late_ticks(tmp_path: Path) ->
     run(scenario())
 
 
-def test_late_tick_counts_for_every_threshold_that_it_exceeds() -> None:
+def test_late_tick_increments_the_counter_of_every_lateness_threshold_that_it_exceeds() -> None:
     figures = Figures()
     for late in (0.0, 0.0015, 0.03):
         figures.note_tick(late)
@@ -57,7 +57,7 @@ def test_late_tick_counts_for_every_threshold_that_it_exceeds() -> None:
     assert [counts[name] for name in names] == [3, 2, 1, 1, 0]
 
 
-def test_latencies_count_in_their_bucket_and_all_above() -> None:
+def test_latency_histogram_buckets_are_cumulative() -> None:
     figures = Figures()
     for seconds in (0.0001, 0.001, 0.0011, 11.0):
         figures.reads.observe(seconds)
@@ -66,7 +66,7 @@ def test_latencies_count_in_their_bucket_and_all_above() -> None:
     assert (counts["reads"], counts["read_microseconds"], counts["writes"]) == (4, 11_002_200, 0)
 
 
-def test_the_histogram_has_the_time_that_requests_waited_on_their_node(tmp_path: Path) -> None:
+def test_request_duration_histogram_records_reads_and_writes_on_the_calling_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             group, registry = nodes.group(1), Metrics(nodes.hosts[1]).registry

@@ -122,7 +122,7 @@ def test_outbox_sends_in_order_and_never_resends_answered_or_abandoned_requests(
     run(scenario())
 
 
-def test_a_process_registers_before_its_first_request_and_again_if_nobody_answers() -> None:
+def test_outbox_registers_a_session_before_its_first_request_and_resends_an_unanswered_registration() -> None:
     async def scenario() -> None:
         process = Process(is_registered=False)
         outbox = process.outbox
@@ -168,7 +168,7 @@ def test_abandoned_requests_are_freed_while_there_is_no_leader(is_registered: bo
     run(scenario())
 
 
-def test_requests_of_a_lost_session_are_sent_under_the_next() -> None:
+def test_pending_request_is_resent_in_a_new_session_after_its_session_is_lost() -> None:
     async def scenario() -> None:
         process = Process()
         outbox = process.outbox
@@ -184,7 +184,7 @@ def test_requests_of_a_lost_session_are_sent_under_the_next() -> None:
     run(scenario())
 
 
-def test_lost_session_clears_a_requests_dependency_on_an_answered_predecessor() -> None:
+def test_after_session_loss_a_request_no_longer_depends_on_an_already_answered_request() -> None:
     async def scenario() -> None:
         process = Process()
         outbox = process.outbox
@@ -205,7 +205,7 @@ def test_lost_session_clears_a_requests_dependency_on_an_answered_predecessor() 
         pytest.param(None, True, id="nobody knows"),
     ],
 )
-def test_snapshot_answers_sent_requests_from_their_session_or_fails_them_if_it_is_gone(
+def test_sent_request_gets_its_reply_from_an_installed_snapshot_or_fails_if_its_session_is_gone(
     session: Session | None, outcome: bytes | bool | None
 ) -> None:
     async def scenario() -> None:
@@ -284,7 +284,7 @@ def test_outbox_drops_cancelled_requests_on_reply_or_failure_without_an_error() 
     run(scenario())
 
 
-def test_an_overload_refuses_commands_and_not_a_change_of_members() -> None:
+def test_overloaded_outbox_refuses_proposals_but_accepts_a_membership_change() -> None:
     outbox = Outbox(1, 1, GroupOptions(), 50, Latencies())
     outbox.limit(1, "the group is overloaded")
     outbox.add_and_forget(b"first")

@@ -100,7 +100,7 @@ def test_two_attempts_of_a_client_request_are_applied_once_and_get_the_same_repl
     assert member.notebook.lines == [b"x"]
 
 
-def test_discarding_replies_gives_the_same_digest_for_batched_and_single_entries() -> None:
+def test_digest_of_cached_replies_is_the_same_whether_entries_are_applied_singly_or_together() -> None:
     members = [Member(), Member()]
     for member, size in zip(members, (1, 2), strict=True):
         process = member.register()
@@ -186,7 +186,7 @@ def test_client_registrations_at_one_index_with_different_nonces_get_different_s
     assert len(numbers) == 2
 
 
-def test_replies_below_the_clients_low_mark_or_beyond_max_replies_are_forgotten() -> None:
+def test_cached_replies_are_dropped_once_the_client_acknowledges_them_or_max_replies_is_exceeded() -> None:
     member = Member()
     process = member.register()
     client = member.register_client(process, 1)
@@ -207,7 +207,7 @@ def test_replies_below_the_clients_low_mark_or_beyond_max_replies_are_forgotten(
     assert len(session.outcomes) == MAX_REPLIES
 
 
-def test_a_request_takes_effect_only_in_the_term_that_it_names() -> None:
+def test_request_bound_to_a_term_is_refused_in_another_term_unless_already_applied() -> None:
     member = Member()
     process = member.register()
     client = member.register_client(process, 1)
@@ -311,7 +311,7 @@ def test_arbitrary_bytes_round_trip_as_sessions_or_raise_value_error(data: bytes
 
 
 @pytest.mark.parametrize("between", ["nothing", "the leader dies", "all restart", "a snapshot", "it takes part"])
-def test_a_retry_by_way_of_another_node_gets_the_first_reply(between: str) -> None:
+def test_client_request_retried_on_another_node_gets_the_original_reply(between: str) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         first, leader = await cluster.follower(), await cluster.leader()
@@ -393,7 +393,7 @@ def test_unknown_client_gets_session_expired_error_on_every_node() -> None:
 
 
 @pytest.mark.slow
-def test_a_process_that_was_forgotten_registers_again_and_nothing_is_applied_twice() -> None:
+def test_node_whose_session_was_evicted_registers_again_and_no_request_is_applied_twice() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()

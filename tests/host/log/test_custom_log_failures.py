@@ -58,7 +58,7 @@ class LogWithoutBooleans:
         return {id: replace(one, is_destroyed=int(one.is_destroyed)) for id, one in self._log.groups.items()}
 
 
-def test_a_message_for_a_closed_group_is_refused_even_if_is_destroyed_is_an_int(monkeypatch, caplog):
+def test_message_for_a_closed_group_is_refused_even_if_the_store_returns_ints_for_booleans(monkeypatch, caplog):
     usual = HostMachine.host_arguments
 
     def host_arguments(machine):

@@ -92,7 +92,7 @@ def test_a_directory_that_lost_its_segments_is_refused(nodes: Cluster, tmp_path:
         add_line(nodes)
 
 
-def test_a_file_in_place_of_the_directory_is_refused(nodes: Cluster, tmp_path: Path) -> None:
+def test_data_dir_that_is_a_regular_file_raises_data_directory_error(nodes: Cluster, tmp_path: Path) -> None:
     (tmp_path / "1").touch()
     with pytest.raises(DataDirectoryError, match="cannot be used"):
         add_line(nodes)

@@ -143,7 +143,7 @@ def test_refusing_a_durable_state_without_its_log_changes_no_state_file(tmp_path
     assert files(state) == before
 
 
-def test_a_state_that_lacks_its_main_file_is_refused_and_keeps_the_others(tmp_path: Path, kind: Kind) -> None:
+def test_durable_state_without_its_main_database_file_is_refused_and_left_unchanged(tmp_path: Path, kind: Kind) -> None:
     with closing(kind(tmp_path / "live")) as sums:
         sums.apply([Request(1, 1, b"a 1")])
         sums.save(b"1")
@@ -172,7 +172,7 @@ def test_a_state_directory_locked_by_another_process_is_refused_and_left_unchang
     assert files(tmp_path) == before
 
 
-def test_a_damaged_state_is_refused_and_keeps_its_files(tmp_path: Path, kind: Kind) -> None:
+def test_durable_state_with_a_corrupt_database_file_is_refused_and_left_unchanged(tmp_path: Path, kind: Kind) -> None:
     with closing(kind(tmp_path / "live")) as sums:
         sums.apply([Request(1, 1, b"a 1")])
         sums.save(b"1")
@@ -189,7 +189,7 @@ def test_a_damaged_state_is_refused_and_keeps_its_files(tmp_path: Path, kind: Ki
 
 
 @pytest.mark.slow
-def test_a_forked_child_does_not_keep_a_state_locked(tmp_path: Path) -> None:
+def test_forked_child_does_not_keep_the_state_directory_locked_after_its_parent_exits(tmp_path: Path) -> None:
     source = """if True:
         import os, pathlib, sys
         from pyraft.host.state_directory import StateDirectory
@@ -205,7 +205,7 @@ def test_a_forked_child_does_not_keep_a_state_locked(tmp_path: Path) -> None:
         KINDS["sqlite"](tmp_path).close()
 
 
-def test_a_checkpoint_that_a_killed_process_has_begun_is_removed(tmp_path: Path) -> None:
+def test_opening_a_rocksdb_state_removes_an_unfinished_checkpoint_directory(tmp_path: Path) -> None:
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     (tmp_path / "snapshot-12.tmp").mkdir()
     KINDS["rocksdb"](tmp_path).close()
@@ -269,7 +269,7 @@ def test_a_damaged_or_missing_log_is_not_reported_as_a_disk_failure(tmp_path, lo
     assert not caught.value.is_disk_failure
 
 
-def test_a_log_in_use_is_locked_also_without_its_lock_file(tmp_path, log):
+def test_open_log_cannot_be_opened_again_even_if_its_lock_file_is_deleted(tmp_path, log):
     with closing(PLACES[log](tmp_path).open()):
         (tmp_path / "raft.lock").unlink()
         with pytest.raises(DataDirectoryError, match="is locked by"):
@@ -320,7 +320,7 @@ def test_a_log_write_fails_after_the_log_files_are_deleted_moved_or_replaced(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("loss", ["directory deleted", "newest file replaced"])
-def test_an_idle_host_notices_the_loss_of_its_files(tmp_path: Path, log: str, loss: str) -> None:
+def test_idle_host_fails_when_its_log_files_are_lost(tmp_path: Path, log: str, loss: str) -> None:
     async def scenario() -> None:
         founders = {1: "127.0.0.1:0"}
         idle = HostOptions(cluster="idle", node=1, founders=founders, data_dir=tmp_path / "node", log=log)
@@ -412,7 +412,9 @@ def test_apply_save_and_sync_fail_after_the_state_files_are_deleted_moved_or_rep
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", ["data", "state"])
-def test_a_host_acknowledges_nothing_after_a_directory_was_deleted(tmp_path: Path, kind: Kind, lost: str) -> None:
+def test_host_fails_the_next_proposal_after_its_data_or_state_directory_is_deleted(
+    tmp_path: Path, kind: Kind, lost: str
+) -> None:
     async def scenario() -> None:
         with closing(kind(tmp_path / "state")) as sums:
             async with await Host.open(options(tmp_path / "data")) as host:

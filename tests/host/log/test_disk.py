@@ -190,7 +190,7 @@ class Counted(MemoryLog):
         super().commit(records)
 
 
-def test_writes_that_wait_together_share_a_commit() -> None:
+def test_concurrent_log_writes_are_stored_in_one_commit() -> None:
     async def run() -> int:
         store = Counted(cluster="cluster", cluster_id="id", node=1)
         log = LogWriter(store)
@@ -201,7 +201,7 @@ def test_writes_that_wait_together_share_a_commit() -> None:
     assert complete(run()) == 1
 
 
-def test_a_commit_is_one_transaction(tmp_path: Path) -> None:
+def test_commit_of_writes_for_many_groups_uses_one_sqlite_transaction(tmp_path: Path) -> None:
     def sequence() -> int:
         with closing(sqlite3.connect(tmp_path / "raft.db")) as connection:
             return int(connection.execute("SELECT sequence FROM identity").fetchone()[0])
@@ -299,7 +299,7 @@ class Inline(Executor):
         return done
 
 
-def test_the_writer_works_with_the_executor_that_it_is_given(place: Place) -> None:
+def test_log_writer_runs_its_writes_on_a_custom_executor(place: Place) -> None:
     async def run() -> None:
         log = LogWriter(place.open(), executor := Inline())
         await log.write(group(1), Write(1, entries(1, 3)))
@@ -343,7 +343,9 @@ def test_files_stay_small_under_endless_writes(tmp_path: Path) -> None:
     assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 2 << 20
 
 
-def test_the_write_ahead_log_is_overwritten_and_not_made_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sqlite_wal_file_is_reused_at_its_size_limit_without_being_truncated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sqlite, "WAL_LIMIT_BYTES", 64 << 10)
     wal = tmp_path / "raft.db-wal"
     sizes = []

@@ -324,7 +324,9 @@ def test_a_write_ahead_log_cut_short_is_refused(tmp_path: Path, crashed: Path) -
 
 
 @pytest.mark.slow
-def test_old_pages_behind_the_last_transaction_are_not_read(tmp_path: Path, overwritten: Path) -> None:
+def test_stale_pages_after_the_last_transaction_in_a_reused_sqlite_wal_are_ignored(
+    tmp_path: Path, overwritten: Path
+) -> None:
     whole = outcome(killed(overwritten, tmp_path / "whole"))
     assert reopened(tmp_path / "whole")[1][:2] == (1, 52)
     found = []

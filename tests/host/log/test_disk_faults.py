@@ -91,7 +91,7 @@ PLACES = {"sqlite": "raft.db", "segments": "raft.segments"}
 
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "mode", "number", "problem"), FAILURES.values(), ids=FAILURES)
-def test_after_a_failure_nothing_is_acknowledged(
+def test_after_a_disk_error_the_log_refuses_all_writes_until_a_restart(
     faults: FaultyDisk, servers: list[Server], kind: str, mode: str, number: int, problem: str
 ) -> None:
     server = start(servers, faults, kind)
@@ -138,7 +138,7 @@ def test_no_single_failed_write_or_sync_loses_acknowledged_data(
 
 
 @pytest.mark.slow
-def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, servers: list[Server]) -> None:
+def test_segment_log_makes_exactly_one_sync_call_per_durable_write(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults, "segments")
     assert {"raft.new", "raft.mark", "raft.kind.new", "00000001.log", "raft.segments", "node"} <= set(faults.synced())
     for number in range(1, 6):
@@ -211,7 +211,7 @@ def test_a_write_with_sync_false_is_not_synced(faults: FaultyDisk, servers: list
 
 
 @pytest.mark.slow
-def test_the_loop_goes_on_while_a_sync_hangs(faults: FaultyDisk, servers: list[Server]) -> None:
+def test_event_loop_keeps_running_during_a_slow_log_sync(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults)
     faults.begin("slow", 1000)
     began = time.monotonic()

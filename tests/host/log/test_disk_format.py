@@ -68,7 +68,9 @@ def test_format_3_is_written_exactly_as_in_the_golden_dump(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("format", [2, 3])
 @pytest.mark.parametrize("border", [2**32, 2**63 - 2**32])
-def test_a_log_keeps_its_format_version_and_stores_very_large_indexes(tmp_path: Path, format: int, border: int) -> None:
+def test_writing_very_large_indexes_works_without_changing_the_logs_format_version(
+    tmp_path: Path, format: int, border: int
+) -> None:
     directory = written(tmp_path / "node", format)
     replacing = [Entry(EntryType.EntryNormal, 2, index, b"new") for index in range(border - 1, border + 3)]
     first = entries(border - 3, border + 5)
@@ -88,7 +90,9 @@ def test_a_log_keeps_its_format_version_and_stores_very_large_indexes(tmp_path: 
 @pytest.mark.parametrize("groups", [1, 3])
 # At entry sizes of 1,350, 2,030 and 6,130 bytes, one row fewer fits into an SQLite page.
 @pytest.mark.parametrize("size", [200, 1000, 1350, 2030, 4060, 6130, 65536])
-def test_a_log_takes_little_more_than_twice_its_data(tmp_path: Path, size: int, groups: int) -> None:
+def test_sqlite_log_files_are_at_most_220_percent_of_the_size_of_the_entry_data(
+    tmp_path: Path, size: int, groups: int
+) -> None:
     count = 600_000 // size // groups
     with closing(open_log(tmp_path)) as log:
         log.commit([group(id + 1) for id in range(groups)])

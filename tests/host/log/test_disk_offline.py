@@ -138,7 +138,7 @@ def test_an_offline_change_on_a_full_disk_raises_log_error(node: Path, monkeypat
         set_nodes(node, "1 b:1")
 
 
-def test_a_change_that_breaks_an_invariant_changes_nothing(node: Path) -> None:
+def test_offline_commit_with_an_invalid_hard_state_is_refused_and_stores_nothing(node: Path) -> None:
     before = describe(node)
     with pytest.raises(ValueError, match="would take back"), changing(node) as log:
         log.commit([NodesRecord("1 b:1"), Write(1, hard_state=HardState(3, 1, 5))])

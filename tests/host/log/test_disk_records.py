@@ -76,7 +76,7 @@ def test_the_random_directory_id_is_chosen_once_at_creation(tmp_path: Path) -> N
     assert numbers == [6, 9, 6]
 
 
-def test_a_node_that_joins_has_no_cluster_id_until_it_is_let_in(place: Place) -> None:
+def test_joining_nodes_log_has_no_cluster_id_until_an_admission_record_is_stored(place: Place) -> None:
     with closing(place.open(cluster_id="")) as store:
         assert store.identity == identity(1, "")
         store.commit([Admission("id")])
@@ -183,7 +183,7 @@ def test_a_group_destroyed_in_a_failed_commit_keeps_all_its_data(place: Place) -
 
 
 @pytest.mark.slow
-def test_the_memory_of_a_destroyed_group_is_free(place: Place) -> None:
+def test_destroying_a_group_frees_the_memory_of_its_entries(place: Place) -> None:
     tracemalloc.start()
     try:
         with closing(place.open()) as store:
@@ -234,7 +234,7 @@ def test_the_latest_nodes_record_survives_a_reopen(place: Place) -> None:
 
 @pytest.mark.parametrize("sequence", [tuple, deque])
 @pytest.mark.parametrize("number", [int, float, numpy.uint64])
-def test_any_sequence_of_entries_and_any_whole_number_is_stored(place, sequence, number):
+def test_log_store_accepts_tuples_or_deques_of_entries_and_float_or_numpy_integers(place, sequence, number):
     written = entries(1, 3)
     with closing(place.open()) as store:
         assert store.load(number(1)).last_index() == 0

@@ -25,7 +25,7 @@ def settled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[watch.F
         yield files
 
 
-def test_check_calls_stat_only_on_the_directory(
+def test_check_of_an_unchanged_directory_stats_only_the_directory_and_not_its_files(
     settled: watch.FileWatch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, stat = [], os.stat

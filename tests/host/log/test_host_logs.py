@@ -24,7 +24,7 @@ KINDS = [
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_node_that_was_away_catches_up_from_the_log(
+def test_restarted_follower_catches_up_from_log_entries_without_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     monkeypatch.setattr(tail, "MEMORY_BYTES", 4096)

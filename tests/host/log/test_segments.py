@@ -210,7 +210,7 @@ def test_disk_usage_shrinks_when_less_is_written_between_compactions(cycles: Cyc
     assert cycles.size() < 600_000
 
 
-def test_space_is_given_back_if_the_log_stays_short(cycles: Cycles) -> None:
+def test_disk_usage_shrinks_after_a_burst_if_compaction_keeps_the_log_short(cycles: Cycles) -> None:
     cycles.write(1000)
     cycles.compact(50)
     cycles.write(2700, keeping=50)
@@ -356,7 +356,7 @@ def test_reading_entries_damaged_while_the_log_is_open_raises_log_error(node: Pa
 
 
 @pytest.mark.usefixtures("short")
-def test_entries_that_were_replaced_do_not_come_back_when_a_segment_is_lost(tmp_path: Path) -> None:
+def test_log_that_lost_the_segment_that_overwrote_conflicting_entries_is_refused(tmp_path: Path) -> None:
     """A new leader's entries, in one segment file, replace an old leader's entries at the same indexes in an earlier
     file. If the newer file is lost, the log shows no gap, but opening it must fail, or the replaced entries would
     return.

@@ -25,7 +25,7 @@ async def shown(address, tls):
 
 
 @pytest.mark.slow
-def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path):
+def test_nodes_and_clients_switch_to_a_new_ca_without_a_restart(tmp_path):
     async def scenario():
         old, new = trustme.CA(), trustme.CA()
         nodes = Cluster(tmp_path, 2)
@@ -84,7 +84,7 @@ def test_an_unusable_new_certificate_keeps_the_old_one_in_use_and_warns_once(tmp
     assert news.startswith("using the new ")
 
 
-def test_a_key_from_a_pipe_is_read_once(tmp_path):
+def test_tls_context_with_a_key_from_a_pipe_stays_usable_after_the_pipe_is_closed(tmp_path):
     tls = files(tmp_path, "node-1", trustme.CA())
     reading, writing = os.pipe()
     os.write(writing, tls.key.read_bytes())

@@ -257,7 +257,7 @@ def test_finish_on_a_socket_that_the_peer_has_closed_ends_the_connection_with_os
     run(test())
 
 
-def test_a_tls_transport_that_was_closed_twice_can_be_ended():
+def test_ending_a_connection_raises_nothing_if_its_tls_transport_was_closed_twice():
     """Cancelling a connection attempt closes its asyncio TLS transport twice. In Python 3.11.2, `abort` on such a
     transport raises `AttributeError`, which a mock imitates here. `Connection.end` must tolerate that.
     """

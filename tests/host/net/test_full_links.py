@@ -32,7 +32,7 @@ def test_a_follower_catches_up_near_link_speed_when_inflight_appends_exceed_the_
 
 
 @pytest.mark.parametrize("message", [heartbeat(1, 2), append(1, 2, 1)], ids=["heartbeats", "appends"])
-def test_a_burst_that_the_connection_takes_is_not_dropped(message):
+def test_burst_of_5000_messages_to_a_responsive_peer_arrives_without_drops(message):
     async def scenario():
         async with hosts(1, 2, limits=Limits()) as (one, two):
             for group in range(5000):
@@ -44,7 +44,7 @@ def test_a_burst_that_the_connection_takes_is_not_dropped(message):
     run(scenario())
 
 
-def test_an_overflow_stops_the_appends_of_its_group_until_it_is_reported():
+def test_after_a_send_queue_overflow_a_groups_appends_are_dropped_until_the_peer_is_reported_unreachable():
     async def scenario():
         one, two = Host(1, Limits(queued_bytes=1000)), Host(2)
         large, small = append(1, 2, 600), append(1, 2, 1)

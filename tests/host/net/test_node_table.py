@@ -38,7 +38,7 @@ def accept(nodes: NodeTable, said: Hello) -> None:
 
 
 class TestLearning:
-    def test_the_address_in_a_nodes_own_hello_overrides_hints(self) -> None:
+    def test_address_from_a_nodes_own_handshake_overrides_second_hand_addresses(self) -> None:
         nodes = table()
         nodes.hint(2, "10.0.0.9:1")
         nodes.hint(2, "http://10.0.0.8:1/")
@@ -220,7 +220,7 @@ class TestSurviving:
 class TestAdmission:
     JOINER = replace(ME, cluster_id="")
 
-    def test_concurrent_hellos_to_a_joining_node_wait_for_one_durable_admission(self) -> None:
+    def test_joining_node_stores_its_cluster_id_once_when_several_peers_connect_concurrently(self) -> None:
         async def test() -> None:
             admitted: list[str] = []
             durable = asyncio.Event()

@@ -329,7 +329,7 @@ class TestMoving:
 
         run(test())
 
-    def test_addresses_spread_by_way_of_third_nodes(self) -> None:
+    def test_node_learns_an_unknown_nodes_address_from_a_common_peer(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 three = Host(3)
@@ -370,7 +370,7 @@ class TestMoving:
 
         run(test())
 
-    def test_an_on_demand_link_to_an_unreachable_non_member_is_removed(self) -> None:
+    def test_unreachable_non_member_is_dropped_from_the_peer_list_after_a_failed_send(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, _):
                 one.nodes.hint(3, NOBODY)

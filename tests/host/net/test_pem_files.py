@@ -84,7 +84,7 @@ def test_a_ca_certificate_in_der_form_is_accepted(tmp_path):
     connect(files, files)
 
 
-def test_an_intermediate_authority_admits_its_own_nodes_and_no_others(tmp_path):
+def test_trusting_an_intermediate_ca_accepts_its_certificates_but_not_its_roots_or_siblings(tmp_path):
     root = trustme.CA()
     ours = root.create_child_ca()
     own = node(tmp_path / "own", ours, ours)
@@ -99,7 +99,7 @@ def test_an_intermediate_authority_admits_its_own_nodes_and_no_others(tmp_path):
             shake_hands(client_context(own.authority), https(other))
 
 
-def test_an_authority_without_key_usage_works_on_every_python(tmp_path):
+def test_ca_certificate_without_a_key_usage_extension_is_accepted(tmp_path):
     """A CA certificate made by `openssl req -x509` has no key usage extension. Python's default TLS context rejects
     such a CA from 3.13 on, but pyraft's must accept it.
     """

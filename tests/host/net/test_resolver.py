@@ -60,7 +60,7 @@ def test_a_hanging_dns_lookup_blocks_neither_other_peers_nor_shutdown(look_ups: 
     assert time.monotonic() - began < 50
 
 
-def test_a_name_is_looked_up_again_for_each_attempt(look_ups: LookUps) -> None:
+def test_peer_host_name_is_resolved_again_for_each_connection_attempt(look_ups: LookUps) -> None:
     async def test() -> None:
         one, two = Host(1), Host(2)
         async with running(one, two):
@@ -104,7 +104,9 @@ def test_an_ip_address_is_resolved_without_a_dns_lookup(
 
 
 @pytest.mark.parametrize(("name", "is_warned"), [("known.example", True), ("127.0.0.1", False)])
-def test_a_name_that_binds_loopback_is_logged_with_that_address(look_ups, caplog, name, is_warned):
+def test_listening_on_a_host_name_that_unexpectedly_resolves_to_loopback_logs_a_warning(
+    look_ups, caplog, name, is_warned
+):
     async def test():
         one = Host(1)
         await one.start(f"{name}:0")

@@ -377,7 +377,7 @@ def test_a_transfer_from_a_stalled_sender_is_aborted_even_if_the_sender_pings(se
     run(test())
 
 
-def test_a_snapshot_request_is_answered_with_an_offer_and_the_wanted_block() -> None:
+def test_node_asked_for_a_snapshot_sends_its_manifest_and_then_the_requested_block() -> None:
     async def test() -> None:
         async with alone() as one, intruder(one, Lane.SNAPSHOT) as wire:
             wire.write(encode_ask(Ask(7, 70, 12)))

@@ -95,7 +95,7 @@ class TestFrames:
 
         run(test())
 
-    def test_a_group_out_of_range_is_refused(self) -> None:
+    def test_out_of_range_group_id_is_refused_when_encoding_or_decoding_a_message(self) -> None:
         with pytest.raises(FrameError, match="group"):
             decode_messages(b"\x80" + bytes(7) + pack_message(0, 0, b"")[8:])
         with pytest.raises(ValueError, match="group"):
@@ -234,7 +234,7 @@ class TestDelivery:
             pytest.param(Kind.REFUSED, b"\x00\x0blater", False, id="refused"),
         ],
     )
-    def test_a_snapshot_is_reported_successful_only_after_a_valid_taken_reply(
+    def test_sent_snapshot_is_reported_successful_only_after_a_valid_acknowledgement(
         self, answer: Kind, data: bytes, ok: bool
     ) -> None:
         async def test() -> None:
@@ -302,7 +302,9 @@ class TestLoss:
 
     @pytest.mark.slow
     @pytest.mark.parametrize(("size", "fits"), [pytest.param(10, 50, id="count"), pytest.param(60_000, 17, id="bytes")])
-    def test_a_slow_peer_fills_its_own_queue_only(self, size: int, fits: int) -> None:
+    def test_peer_that_reads_nothing_has_a_bounded_send_queue_and_does_not_block_other_peers(
+        self, size: int, fits: int
+    ) -> None:
         async def test() -> None:
             async def serve(_wire: Wire, _lane: Lane) -> None:
                 await asyncio.sleep(20)  # reads nothing

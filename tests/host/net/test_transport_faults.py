@@ -169,7 +169,7 @@ class TestReconnecting:
 
         run(test())
 
-    def test_a_peer_that_redirects_is_not_followed(self) -> None:
+    def test_http_redirect_from_a_peer_address_is_reported_and_not_followed(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
 
@@ -235,7 +235,7 @@ class TestRefusing:
 
         run(test())
 
-    def test_a_newer_connection_takes_the_place_of_the_older(self) -> None:
+    def test_second_connection_from_the_same_peer_replaces_the_first(self) -> None:
         async def test() -> None:
             async with alone(Limits(connections=1)) as one, intruder(one) as older, intruder(one) as newer:
                 assert await older.ended()
@@ -367,7 +367,7 @@ class TestMembers:
 
         run(test())
 
-    def test_peers_may_be_set_before_the_start(self) -> None:
+    def test_transport_connects_to_a_peer_that_was_added_before_it_started(self) -> None:
         async def test() -> None:
             async with hosts(2) as (two,):
                 one = Host(1)

@@ -96,7 +96,7 @@ def test_a_slow_apply_causes_no_election_and_does_not_block_other_groups():
 
 
 @pytest.mark.parametrize(("size", "count", "calls"), [(1, 50, [1, 50]), (300_000, 9, [1, 4, 3, 2])])
-def test_waiting_batches_are_joined_in_order_up_to_a_size(size, count, calls):
+def test_requests_committed_during_an_apply_call_are_applied_in_order_in_size_limited_batches(size, count, calls):
     async def scenario(hosts):
         await start(hosts)
         machine = await hold_in_a_call(hosts, 2)
@@ -170,7 +170,7 @@ def test_a_read_wrapped_in_wait_for_or_gather_never_returns_during_an_apply_call
 
 @pytest.mark.slow
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_steady_writes_starve_no_snapshot_backup_change_or_digest(in_thread):
+def test_snapshots_backups_membership_changes_and_digests_complete_under_continuous_writes(in_thread):
     class Machine(Waiting):
         captures_in_thread = in_thread
 
@@ -196,7 +196,7 @@ def test_steady_writes_starve_no_snapshot_backup_change_or_digest(in_thread):
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_entries_that_waited_for_a_capture_count_toward_the_next_snapshot(in_thread):
+def test_entries_held_back_while_a_snapshot_is_taken_count_toward_the_next_snapshot(in_thread):
     class Machine(Waiting):
         captures_in_thread = in_thread
 
@@ -313,7 +313,7 @@ def test_a_hanging_apply_is_named_in_request_errors_and_in_the_health_reason():
         ([], ValueError),
     ],
 )
-def test_an_exception_or_a_wrong_reply_stops_the_group_as_in_a_plain_apply(outcome, kind, is_isolated):
+def test_async_apply_that_raises_or_returns_invalid_replies_stops_the_group(outcome, kind, is_isolated):
     class Failing(Notebook):
         async def apply(self, requests):
             await asyncio.sleep(0.01)
@@ -388,7 +388,7 @@ def test_system_exit_in_apply_stops_the_host_and_is_the_cause_of_the_proposals_e
     assert isinstance(error.__cause__, SystemExit)
 
 
-def test_a_context_variable_does_not_last_between_calls():
+def test_context_variable_set_in_one_apply_call_is_unset_in_the_next():
     variable, found = ContextVar("variable", default="unset"), []
 
     class Setting(Waiting):

@@ -26,7 +26,7 @@ async def timed(hosts: Hosts, id: int, after: float = 0.0) -> float:
 
 
 @pytest.mark.slow
-def test_writes_that_follow_each_other_take_one_append_and_one_answer_for_each_follower():
+def test_sequential_writes_each_cost_one_append_and_one_response_per_follower():
     async def scenario(hosts):
         await led_by_one(hosts)
         before = sum(host.figures()["sent_messages"] for host in hosts.hosts.values())
@@ -59,7 +59,7 @@ def test_a_write_or_a_read_on_a_follower_takes_at_most_two_round_trips():
     play(scenario)
 
 
-def test_a_leader_that_closes_the_group_tells_the_others_of_its_last_commit():
+def test_leader_sends_its_last_commit_index_to_followers_when_it_closes_the_group():
     async def scenario(hosts):
         await led_by_one(hosts)
         await hosts.propose(1, b"last")
@@ -83,7 +83,7 @@ def test_requests_made_while_an_entry_is_in_flight_share_the_next_entry(batch_se
     play(scenario)
 
 
-def test_requests_that_fill_an_entry_do_not_wait():
+def test_requests_that_reach_batch_bytes_are_proposed_without_a_batching_delay():
     async def scenario(hosts):
         await led_by_one(hosts, GroupOptions(batch_bytes=1))
         assert max(await asyncio.gather(*(timed(hosts, 1, number * 0.0001) for number in range(10)))) < 0.0021
@@ -91,7 +91,7 @@ def test_requests_that_fill_an_entry_do_not_wait():
     play(scenario)
 
 
-def test_a_request_waits_only_briefly_for_an_earlier_uncommitted_entry():
+def test_request_is_held_for_batching_at_most_batch_seconds_while_the_previous_entry_is_uncommitted():
     async def scenario(hosts):
         await led_by_one(hosts)
         hosts.cut_off(1)

@@ -37,7 +37,7 @@ class Counting(Notebook):
         self.lines = [b""] * first
 
 
-def test_a_difference_is_forgotten_once_a_later_digest_is_equal():
+def test_member_is_no_longer_reported_as_differing_once_a_later_digest_matches():
     digests = Digests()
     for index in (7, 8, 9):
         digests.add(index, b"a")
@@ -208,7 +208,7 @@ def test_a_state_that_diverges_during_log_replay_is_reported_as_differing():
 
 
 @pytest.mark.slow
-def test_a_correct_log_replay_clears_a_reported_difference_of_partial_digests(monkeypatch):
+def test_member_with_a_partial_digest_stops_differing_after_a_restart_rebuilds_its_state(monkeypatch):
     monkeypatch.setattr("pyraft.host.replica.applier.EVERY", 4)
 
     class Partial(Outside):

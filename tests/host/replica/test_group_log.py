@@ -128,7 +128,7 @@ def test_a_failed_write_is_reported_and_never_marked_finished() -> None:
     run(scenario())
 
 
-def test_a_leader_that_crashes_after_the_others_were_demoted_can_lead_again() -> None:
+def test_leader_that_crashes_after_demoting_the_only_other_voter_is_elected_again() -> None:
     """A leader demotes the only other voter to a learner, and crashes with entries that are not on its disk yet. It
     must not have sent those entries: after a restart in the old configuration it needs the vote of the demoted node,
     which would refuse because of its longer log, and could not be elected itself.

@@ -64,7 +64,7 @@ def test_a_newer_snapshot_that_arrives_while_an_older_one_is_decoded_ends_up_ins
     simulate(scenario())
 
 
-def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
+def test_follower_persists_a_received_snapshot_before_the_entries_that_follow_it() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -267,7 +267,7 @@ def test_reads_wait_while_a_snapshot_is_installed() -> None:
     simulate(scenario())
 
 
-def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
+def test_disk_space_reserved_for_a_received_snapshot_is_released_if_raft_ignores_the_snapshot() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()

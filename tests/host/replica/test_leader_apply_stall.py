@@ -191,7 +191,7 @@ async def compact(hosts, machines):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("make", [Copied, Stored, CopiedRows])
-def test_the_leader_stays_and_captures_once_for_a_new_member(make):
+def test_leader_keeps_the_leadership_during_one_slow_snapshot_capture_for_a_new_member(make):
     async def scenario(hosts):
         machines = await start(hosts, make, SHORT_LOG)
         term = hosts.group(1).term
@@ -288,7 +288,7 @@ def test_a_preferred_leader_hands_over_on_each_database_outage_and_returns_after
 
 
 @pytest.mark.parametrize(("draining", "successor"), [((2,), 3), ((3,), 2), ((2, 3), 2)])
-def test_a_draining_voter_takes_over_only_if_no_other_can(draining, successor):
+def test_stalled_leader_hands_over_to_a_draining_voter_only_if_all_other_voters_are_draining(draining, successor):
     async def scenario(hosts):
         machines = await start(hosts)
         for id in draining:
@@ -333,7 +333,7 @@ def test_the_leader_stays_if_all_members_are_equally_slow_or_down(name, value, m
 
 
 @pytest.mark.slow
-def test_the_first_voter_whose_database_comes_back_takes_over():
+def test_after_an_outage_of_all_members_databases_the_first_voter_to_recover_becomes_leader():
     async def scenario(hosts):
         machines = await start(hosts)
         for machine in machines.values():

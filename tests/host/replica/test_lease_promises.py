@@ -128,7 +128,7 @@ def test_an_outgoing_voter_without_promise_lease_prevents_the_lease() -> None:
     play(scenario)
 
 
-def test_open_group_waits_and_logs_why_after_the_longest_possible_promise_not_to_vote(
+def test_open_group_blocks_and_logs_why_while_a_promise_not_to_vote_from_before_a_restart_lasts(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario(hosts: Hosts) -> None:

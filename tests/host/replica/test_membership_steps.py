@@ -137,7 +137,7 @@ def status(commit: int, *members: Progress) -> Status:
         pytest.param(progress(4, 50, ProgressState.StateProbe), 0, False, id="is being probed"),
     ],
 )
-def test_a_learner_is_promoted_only_when_active_and_caught_up_within_the_margin(
+def test_learner_is_promoted_only_if_it_is_active_and_within_the_allowed_lag(
     learner: Progress, margin: int, votes: bool
 ) -> None:
     steps, members = Steps(1, margin, 10, "main"), members_of("vvvl", "vvvv")

@@ -72,7 +72,7 @@ def test_requests_beyond_a_slow_state_machines_capacity_are_refused_and_never_ap
         pytest.param(20_000, marks=pytest.mark.xfail(strict=True, reason="most requests are taken, and time out")),
     ],
 )
-def test_a_saturated_link_still_completes_most_of_what_it_can_carry(speed, caplog) -> None:
+def test_overloaded_group_commits_at_least_60_percent_of_what_its_links_can_carry(speed, caplog) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader = await cluster.leader()
@@ -87,7 +87,7 @@ def test_a_saturated_link_still_completes_most_of_what_it_can_carry(speed, caplo
 
 
 @pytest.mark.parametrize("loss", ["reported", "overtaken"])
-def test_a_request_that_is_known_to_be_lost_is_sent_again_at_once(loss: str) -> None:
+def test_forwarded_proposal_is_resent_at_once_if_reported_lost_or_overtaken_by_a_later_one(loss: str) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         follower = await cluster.follower()
@@ -106,7 +106,7 @@ def test_a_request_that_is_known_to_be_lost_is_sent_again_at_once(loss: str) -> 
     simulate(scenario())
 
 
-def test_a_leader_reports_a_proposal_that_it_drops() -> None:
+def test_proposal_dropped_during_a_leader_transfer_is_counted_and_succeeds_on_retry() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -141,7 +141,7 @@ def test_a_read_whose_answer_takes_several_timeouts_completes() -> None:
 
 
 @pytest.mark.slow
-def test_entries_go_once_to_a_follower_that_is_slow_to_answer_a_probe() -> None:
+def test_leader_does_not_resend_entries_to_a_follower_that_is_slow_to_answer_a_probe() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -279,7 +279,7 @@ def test_traffic_of_another_group_does_not_prevent_replacing_a_leader_that_close
 
 
 @pytest.mark.slow
-def test_a_retry_does_not_wait_for_entries_that_the_leader_has_replaced() -> None:
+def test_deposed_leader_resends_its_requests_after_the_new_leader_overwrites_their_entries() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         old = await cluster.leader()

@@ -17,7 +17,7 @@ async def start_with_a_lease(hosts):
 
 
 @pytest.mark.parametrize("reader", [1, 2])
-def test_without_a_quorum_the_lease_answers_only_an_ordinary_read(reader):
+def test_without_a_quorum_a_lease_read_succeeds_and_a_quorum_read_fails(reader):
     async def scenario(hosts):
         await start_with_a_lease(hosts)
         for id in (3, 4, 5):

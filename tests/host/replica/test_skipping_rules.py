@@ -110,7 +110,7 @@ def is_split(world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "restarts"), [(1, 4), (2, 3), pytest.param(3, 2, marks=pytest.mark.long)])
-def test_a_request_that_has_run_anywhere_is_never_skipped(size, restarts):
+def test_request_applied_by_one_member_is_never_skipped_by_another(size, restarts):
     for programs in itertools.combinations_with_replacement((False, True), size):
         worlds, _ = explore(programs, restarts)
         assert not any(map(is_split, worlds))
@@ -118,7 +118,7 @@ def test_a_request_that_has_run_anywhere_is_never_skipped(size, restarts):
 
 
 @pytest.mark.parametrize("programs", [*itertools.combinations_with_replacement((False, True), 3)], ids=str)
-def test_without_crashes_a_request_is_skipped_if_all_members_fail_else_failing_members_stop(programs):
+def test_request_is_skipped_if_apply_fails_on_all_members_and_otherwise_failing_members_stop(programs):
     _, ends = explore(programs, 0)
     expected = ("skipped",) * 3 if all(programs) else tuple("stopped" if fails else "ran" for fails in programs)
     assert {tuple(one.phase for one in world.members) for world in ends} == {expected}
@@ -147,7 +147,7 @@ class ForgetsMarks(Rules):
 
 
 @pytest.mark.parametrize("kind", [MarksOldEntries, TakesAMajority, ForgetsMarks])
-def test_dropping_any_rule_lets_a_request_be_both_applied_and_skipped(kind):
+def test_model_check_finds_diverging_members_if_any_skipping_rule_is_removed(kind):
     assert any(is_split(world) for programs in ((True, False), (True, True)) for world in explore(programs, 1, kind)[0])
 
 

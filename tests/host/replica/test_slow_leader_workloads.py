@@ -291,7 +291,7 @@ WORKLOADS = {
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_each_workload_gives_its_recorded_elections_failed_writes_and_join_time(name):
+def test_elections_failed_writes_and_join_time_match_the_baseline_of_each_workload(name):
     workload, expected = WORKLOADS[name]
 
     async def scenario(hosts):

@@ -212,7 +212,7 @@ def test_closing_the_host_aborts_an_open_group_call_that_waits_for_a_snapshot(tm
 
 
 @pytest.mark.slow
-def test_a_leader_whose_snapshot_is_damaged_sends_another(tmp_path: Path) -> None:
+def test_lagging_follower_catches_up_although_the_leaders_stored_snapshot_is_damaged(tmp_path: Path) -> None:
     seldom = GroupOptions(request_seconds=5.0, catch_up_entries=10, slow_follower_bytes=0)
 
     async def scenario() -> None:

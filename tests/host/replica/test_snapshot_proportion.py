@@ -103,7 +103,9 @@ def test_raftexample_snapshot_count_is_none_unless_the_flag_is_given() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("log", ["segments", ROCKSDB])
 @pytest.mark.parametrize("options", [BY_ENTRIES, BY_BYTES], ids=["entries", "bytes"])
-def test_the_log_grows_to_four_times_the_last_snapshot(tmp_path: Path, options: GroupOptions, log: str) -> None:
+def test_next_snapshot_is_taken_when_the_log_is_four_times_the_size_of_the_last_snapshot(
+    tmp_path: Path, options: GroupOptions, log: str
+) -> None:
     assert counts(tmp_path, options, log=log) == [40, 40]
 
 

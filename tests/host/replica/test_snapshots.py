@@ -302,7 +302,7 @@ def test_the_leaders_snapshot_supersedes_a_concurrent_local_snapshot(late: bool)
         pytest.param(GroupOptions(), True, id="because somebody needs it"),
     ],
 )
-def test_a_snapshot_is_due_by_entries_bytes_or_request_until_one_is_installed(
+def test_installing_a_snapshot_clears_a_pending_trigger_for_a_local_snapshot(
     options: GroupOptions, is_wanted: bool
 ) -> None:
     snapshots = Made(log_of(3), FakeDisk(), options).snapshots
@@ -316,7 +316,7 @@ def test_a_snapshot_is_due_by_entries_bytes_or_request_until_one_is_installed(
     assert not snapshots.is_due()
 
 
-def test_a_log_write_error_during_a_snapshot_is_raised_by_end() -> None:
+def test_finishing_a_snapshot_raises_log_error_if_its_log_write_failed() -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         disk.is_broken = True

@@ -124,7 +124,7 @@ def test_the_transfer_timeout_includes_the_search_for_a_target(to):
     play(scenario)
 
 
-def test_a_transfer_that_waits_for_an_answer_ends_when_the_host_closes():
+def test_pending_leader_transfer_raises_not_served_error_when_the_host_closes():
     async def scenario(hosts: Hosts) -> None:
         await lead_until_quorum_check(hosts)
         hosts.cut_off(1)

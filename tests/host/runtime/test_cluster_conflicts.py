@@ -22,7 +22,7 @@ async def lengthen_list(hosts):
 
 
 @pytest.mark.slow
-def test_new_founders_wait_while_a_listed_node_refuses_them():
+def test_new_nodes_do_not_serve_while_one_of_their_initial_members_runs_in_another_cluster():
     async def scenario(hosts: Hosts):
         await lengthen_list(hosts)
         await hosts.start_all("main")

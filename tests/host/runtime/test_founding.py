@@ -79,7 +79,7 @@ def test_emptied_founders_refuse_to_serve_beside_a_node_restored_by_an_earlier_r
     play(scenario)
 
 
-def test_a_founder_that_began_with_a_wrong_list_stops_no_cluster_that_has_had_a_leader() -> None:
+def test_node_bootstrapped_with_another_member_list_does_not_stop_an_established_cluster() -> None:
     async def scenario(hosts: Hosts) -> None:
         give_cluster_id(hosts, 3, "of another list")
         for id in (1, 2):
@@ -92,7 +92,7 @@ def test_a_founder_that_began_with_a_wrong_list_stops_no_cluster_that_has_had_a_
     play(scenario)
 
 
-def test_a_node_of_the_old_cluster_does_not_stop_the_restored_one() -> None:
+def test_restored_cluster_keeps_serving_when_a_node_from_before_the_restore_starts() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.propose(3)

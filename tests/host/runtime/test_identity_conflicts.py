@@ -47,7 +47,7 @@ async def assert_stopped(hosts: Hosts, id: int, accuser: int, name: str = "main"
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "emptied"), [(3, (1, 2)), (5, (1, 2, 3, 4))])
-def test_a_quorum_with_empty_directories_serves_nothing(
+def test_majority_restarted_with_empty_data_directories_refuses_to_serve(
     size: int, emptied: tuple[int, ...], caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario(hosts: Hosts) -> None:
@@ -74,7 +74,7 @@ def test_a_quorum_with_empty_directories_serves_nothing(
     play(scenario, size)
 
 
-def test_emptied_majority_stops_when_the_node_with_data_returns_until_that_is_emptied() -> None:
+def test_wiped_majority_stops_serving_when_a_node_with_the_old_data_returns() -> None:
     """Two of three nodes restart with empty disks while the third is down, so they cannot tell that their cluster is
     not new, and serve. They must stop when the third returns with the old data, and resume once it is wiped too.
     """
@@ -96,7 +96,7 @@ def test_emptied_majority_stops_when_the_node_with_data_returns_until_that_is_em
     play(scenario)
 
 
-def test_emptied_nodes_serve_after_a_restart_without_the_node_that_refused_them() -> None:
+def test_wiped_majority_serves_again_if_restarted_without_the_node_that_has_the_old_data() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         await start_empty(hosts, 1, 2)
@@ -129,7 +129,7 @@ def test_directory_of_an_earlier_cluster_does_not_stop_the_current_cluster() -> 
     play(scenario)
 
 
-def test_emptied_founder_stops_when_refused_by_a_member_that_joined_later() -> None:
+def test_wiped_initial_member_stops_serving_when_refused_by_a_member_that_joined_later() -> None:
     """Two of a cluster's original members restart with empty disks, and so know nothing of a member that was added
     later. When that member refuses an emptied node, the node must stop serving all the same.
     """
@@ -175,7 +175,7 @@ async def restart(hosts: Hosts, id: int) -> None:
 
 
 @pytest.mark.slow
-def test_an_old_copy_stays_refused_and_the_real_directory_is_admitted() -> None:
+def test_node_on_a_stale_copy_of_its_data_directory_is_refused_until_the_current_one_is_back() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         copy = hosts.disks[3].copy()

@@ -29,7 +29,7 @@ def test_a_leader_whose_process_has_ended_is_replaced_before_the_timeout(is_rest
 
 
 @pytest.mark.parametrize("behind", [1, 2])
-def test_members_campaign_in_turn_until_there_is_a_leader(behind):
+def test_up_to_date_follower_replaces_a_killed_leader_before_the_timeout_whichever_follower_lags(behind):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(3)

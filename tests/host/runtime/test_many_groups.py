@@ -74,7 +74,7 @@ def test_groups_of_a_dead_leader_spread_over_the_survivors_and_quiesce_again(sma
 
 
 @pytest.mark.slow
-def test_groups_without_a_quorum_are_ticked_in_turns_and_block_no_other_election(small_limits, ticked):
+def test_many_groups_without_a_quorum_are_throttled_and_do_not_block_another_groups_election(small_limits, ticked):
     async def scenario(hosts: Hosts):
         await hosts.start(1, *NAMES, options=GroupOptions(request_seconds=1))
         await asyncio.sleep(1)

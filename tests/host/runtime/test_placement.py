@@ -34,7 +34,7 @@ async def prefer(hosts, priorities, name="main"):
 
 
 @pytest.mark.slow
-def test_the_preferred_node_leads_and_transfers_cease():
+def test_leadership_moves_to_the_highest_priority_node_and_stays_there():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -75,7 +75,7 @@ def test_second_priority_node_leads_until_the_preferred_node_returns(loses_power
 
 
 @pytest.mark.parametrize("loses_power", [False, True])
-def test_the_lowest_priority_wins_if_it_alone_has_the_log(loses_power):
+def test_lowest_priority_node_is_elected_if_no_other_survivor_has_all_committed_entries(loses_power):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(3)
@@ -144,7 +144,7 @@ def test_lease_reads_see_every_write_while_the_leadership_moves():
 
 
 @pytest.mark.parametrize("priorities", [{9: 1}, {1: 1.5}, {1: True}, {1: 2**31}])
-def test_wrong_priorities_are_refused(priorities):
+def test_invalid_leader_priorities_raise_change_refused_error(priorities):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         with pytest.raises(ChangeRefusedError, match="priority"):
@@ -164,7 +164,7 @@ def test_members_encoding_omits_priorities_until_they_are_set():
         assert Members.decode(after.encode(), after.conf_state) == after
 
 
-def test_node_without_priority_support_blocks_setting_priorities_or_gets_no_entries(caplog):
+def test_member_without_priority_support_blocks_new_priorities_and_gets_no_entries_where_they_are_set(caplog):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", "other")
         await hosts.lead(1)
@@ -186,7 +186,7 @@ def test_node_without_priority_support_blocks_setting_priorities_or_gets_no_entr
 
 
 @pytest.mark.slow
-def test_a_newcomer_that_does_not_know_priorities_gets_no_snapshot():
+def test_new_member_without_priority_support_gets_no_snapshot_of_a_group_with_priorities():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", options=GroupOptions(catch_up_entries=0))
         await hosts.lead(1)
@@ -281,7 +281,7 @@ def test_campaign_elects_at_once_and_leaves_a_working_leader_alone():
     play(scenario)
 
 
-def test_campaign_returns_a_leader_that_is_heard_again_in_the_same_turn():
+def test_campaign_returns_the_current_leader_if_its_heartbeat_arrives_right_after_the_call():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", options=GroupOptions(election_ticks=1000))
         await asyncio.sleep(0.5)
@@ -299,7 +299,7 @@ def test_campaign_returns_a_leader_that_is_heard_again_in_the_same_turn():
     play(scenario)
 
 
-def test_the_only_voter_campaigns_right_after_its_founding():
+def test_campaign_elects_the_only_voter_of_a_newly_created_group():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", options=GroupOptions(election_ticks=1000))
         assert await hosts.on(1, hosts.group(1).campaign()) == 1

@@ -256,7 +256,7 @@ def lose_wakes(hosts: Hosts, id: int, seconds: float, *, is_old: bool = False) -
 
 
 @pytest.mark.parametrize("seconds", [0.05, 3.0], ids=["one note", "the answers to lists too"])
-def test_followers_at_rest_elect_though_they_are_not_told_that_the_leader_has_closed(seconds: float) -> None:
+def test_quiescent_followers_replace_a_closed_leader_even_if_its_wake_up_message_is_lost(seconds: float) -> None:
     async def scenario(hosts: Hosts) -> None:
         await bring_two_groups_to_rest(hosts)
         lose_wakes(hosts, 1, seconds)
@@ -267,7 +267,7 @@ def test_followers_at_rest_elect_though_they_are_not_told_that_the_leader_has_cl
     play(scenario)
 
 
-def test_followers_at_rest_elect_when_a_follower_and_the_leader_close_within_a_tick() -> None:
+def test_quiescent_followers_elect_a_leader_after_a_follower_and_the_leader_close_within_a_tick() -> None:
     async def scenario(hosts: Hosts) -> None:
         await bring_two_groups_to_rest(hosts)
         await hosts.on(2, hosts.hosts[2].close_group("main"))
@@ -293,7 +293,7 @@ def test_redirecting_a_client_to_the_leader_wakes_a_quiescent_follower() -> None
     play(scenario)
 
 
-def test_members_wake_up_as_soon_as_their_leader_closes_a_group_at_rest():
+def test_quiescent_followers_wake_at_once_when_their_leader_closes_the_group():
     async def scenario(hosts):
         await hosts.start_all("main", "other")
         for name in ("main", "other"):

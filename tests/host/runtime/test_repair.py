@@ -25,7 +25,7 @@ async def lose_state(hosts):
 
 
 @pytest.mark.parametrize("away", [1, 60], ids=["soon", "when it is refused"])
-def test_a_repair_ends_if_the_node_was_removed(away):
+def test_open_group_raises_removed_error_on_a_node_that_lost_its_snapshot_and_was_removed(away):
     async def scenario(hosts):
         await lose_state(hosts)
         await hosts.on(1, hosts.group(1).change(remove=[3]))
@@ -41,7 +41,7 @@ def test_a_repair_ends_if_the_node_was_removed(away):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("call", ["close_group", "destroy_group"])
-def test_a_repair_that_waits_says_why_once_and_can_be_ended(call, caplog):
+def test_open_group_waiting_to_refetch_a_lost_snapshot_is_aborted_by_close_group_or_destroy_group(call, caplog):
     async def scenario(hosts):
         await lose_state(hosts)
         hosts.kill(1)

@@ -81,7 +81,9 @@ def test_leader_warns_once_about_a_connected_node_that_does_not_serve_the_group(
     assert caplog.messages == ["group g1: node 3 does not serve it: the group is not open on node 3"]
 
 
-def test_node_that_opens_a_group_late_causes_no_warning_until_it_falls_silent(caplog: pytest.LogCaptureFixture) -> None:
+def test_peer_that_once_refused_a_group_causes_a_warning_only_when_its_messages_stop(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     group = without_leader(1)
     group.leader = 1
     complaints = Complaints(0.1, lambda: {3: peer(None)})

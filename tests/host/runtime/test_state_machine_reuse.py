@@ -44,7 +44,7 @@ async def fail(host, name="broken"):
 
 
 @pytest.mark.parametrize("kind", [*KINDS.values(), WithForeignKeys])
-def test_a_restart_loop_applies_each_request_once_to_a_durable_object(kind, options, tmp_path, warnings):
+def test_durable_state_machine_reused_after_a_host_failure_applies_each_request_once(kind, options, tmp_path, warnings):
     async def add(machine, amount, *, fails):
         async with await Host.open(options) as host:
             reply = await (await host.open_group("sums", machine)).propose(b"a %d" % amount)
@@ -70,7 +70,7 @@ def names_the_loss(warning):
 
 
 @pytest.mark.parametrize("kind", KINDS.values())
-def test_the_save_after_a_discard_has_none_of_the_discarded_requests(kind, tmp_path):
+def test_save_after_discard_unsaved_stores_none_of_the_discarded_requests(kind, tmp_path):
     with closing(kind(tmp_path / "state")) as machine:
         machine.apply([Request(0, 0, b"a 1"), Request(0, 0, b"b 10")])
         machine.discard_unsaved()
@@ -81,7 +81,7 @@ def test_the_save_after_a_discard_has_none_of_the_discarded_requests(kind, tmp_p
 
 
 @pytest.mark.slow
-def test_the_restart_loop_of_the_manual_keeps_every_write_without_a_warning(options, tmp_path, warnings):
+def test_documented_example_of_restarting_a_failed_host_loses_no_write_and_logs_no_warning(options, tmp_path, warnings):
     manual, opened = {}, []
 
     class ObservedHost(Host):
@@ -104,7 +104,9 @@ def test_the_restart_loop_of_the_manual_keeps_every_write_without_a_warning(opti
     assert warnings() == []
 
 
-def test_a_durable_object_that_cannot_roll_back_gets_a_warning(options, tmp_path, warnings):
+def test_reusing_a_durable_state_machine_without_discard_unsaved_after_a_failure_logs_a_warning(
+    options, tmp_path, warnings
+):
     async def scenario(machine):
         async with await Host.open(options) as host:
             await (await host.open_group("sums", machine)).propose(b"a 1")
@@ -121,7 +123,7 @@ def test_a_durable_object_that_cannot_roll_back_gets_a_warning(options, tmp_path
 
 
 @pytest.mark.parametrize("kind", KINDS.values())
-def test_open_group_keeps_unsaved_requests_of_the_application_or_another_open_group(kind, options, tmp_path):
+def test_open_group_does_not_roll_back_requests_applied_directly_or_by_another_open_group(kind, options, tmp_path):
     async def scenario(machine):
         async with await Host.open(options) as host:
             await (await host.open_group("first", machine)).propose(b"a 10")
@@ -135,7 +137,9 @@ def test_open_group_keeps_unsaved_requests_of_the_application_or_another_open_gr
 
 
 @pytest.mark.parametrize(("writes", "has_snapshot", "expected"), [(1, False, 1), (1, True, 0), (0, False, 0)])
-def test_a_reopened_group_warns_if_its_object_gets_requests_twice(writes, has_snapshot, expected, options, warnings):
+def test_reopening_a_group_with_the_same_state_machine_warns_if_requests_are_applied_again(
+    writes, has_snapshot, expected, options, warnings
+):
     async def scenario():
         async with await Host.open(options) as host:
             group = await host.open_group("notes", machine := Notebook())
@@ -150,7 +154,7 @@ def test_a_reopened_group_warns_if_its_object_gets_requests_twice(writes, has_sn
     run(scenario())
 
 
-def test_an_object_in_several_groups_gets_one_warning(options, warnings):
+def test_sharing_one_state_machine_between_open_groups_logs_one_warning(options, warnings):
     async def scenario():
         machine = Notebook()
         async with await Host.open(options) as host:
@@ -172,7 +176,7 @@ class Slotted:
 
 
 @pytest.mark.parametrize("kind", [AlwaysEqual, Slotted])
-def test_new_objects_get_no_warning(kind, options, warnings):
+def test_reopening_a_group_with_a_new_state_machine_logs_no_warning(kind, options, warnings):
     async def scenario():
         async with await Host.open(options) as host:
             for machine in kind(), kind():

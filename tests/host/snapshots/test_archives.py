@@ -57,7 +57,7 @@ def test_an_archive_that_tar_has_packed_again_is_read(samples):
 
 
 @pytest.mark.slow
-def test_the_fuzzer_can_run_its_samples(samples):
+def test_every_fuzz_target_runs_its_seed_inputs_without_an_error(samples):
     for target, inputs in samples.values():
         assert inputs
         for data in inputs:

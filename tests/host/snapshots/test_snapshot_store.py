@@ -76,7 +76,9 @@ def test_snapshot_reads_back_its_files_members_and_sessions(files: Files, tmp_pa
     assert not (tmp_path / "made").exists()
 
 
-def test_a_file_from_another_disk_is_copied(files: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_moving_a_file_into_a_snapshot_falls_back_to_copying_across_file_systems(
+    files: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(source: Path, place: str) -> None:
         raise OSError(errno.EXDEV, "another disk")
 
@@ -107,7 +109,7 @@ def finish(writer: SnapshotWriter) -> Snapshot:
     return writer.finish(SnapshotMetadata(CONF, 5, 1), Members(CONF), b"sessions", has_machine=True)
 
 
-def test_a_file_may_be_closed_twice_and_is_complete_then() -> None:
+def test_snapshot_file_closed_twice_keeps_its_data_and_refuses_further_writes() -> None:
     writer = (store := SnapshotStore()).begin(GROUP)
     with writer.open("state") as file:
         file.write(STATE)
@@ -408,7 +410,7 @@ def test_invalid_manifest_raises_value_error(old: str, new: str) -> None:
         Manifest.decode(text.replace(old, new, 1).encode())
 
 
-def test_a_state_that_is_too_large_for_a_snapshot_ends_no_host(
+def test_host_keeps_serving_after_a_snapshot_fails_because_the_state_is_too_large(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("pyraft.host.snapshots.manifest.MANIFEST_BYTES", 100)
@@ -467,7 +469,7 @@ def test_space_for_installing_a_received_snapshot_stays_reserved_until_the_copy_
 
 @pytest.mark.long
 @pytest.mark.parametrize(("blocks", "fits"), [(63, True), (70, False)])
-def test_a_snapshot_that_does_not_fit_leaves_space_to_the_log(blocks: int, fits: bool) -> None:
+def test_snapshot_write_that_does_not_fit_raises_enospc_before_the_disk_is_full(blocks: int, fits: bool) -> None:
     """Writing a snapshot must fail before it fills the disk. A node without space for its log stops and cannot restart,
     whereas a node without a snapshot merely has a long log.
     """

@@ -128,7 +128,9 @@ def test_mismatches_are_printed_as_unified_diffs_with_file_and_line(here: Path, 
     )
 
 
-def test_folders_are_searched_in_the_order_of_names(here: Path, shell: Shell) -> None:
+def test_folder_replay_runs_traces_in_path_order_and_skips_hidden_backup_and_readme_files(
+    here: Path, shell: Shell
+) -> None:
     for name in ("b/2.txt", "b/1", "a.txt", "c.trace"):
         write(here / name, BAD)
     for name in (".hidden", "#a.txt#", "a.txt~", "README.md", ".git/a.txt", "b/.x/a.txt"):
@@ -208,7 +210,7 @@ def test_closed_stdout_pipe_exits_1_without_a_traceback(here: Path) -> None:
 # -- rewriting
 
 
-def test_rewriting_makes_traces_match_and_changes_nothing_else(here: Path, shell: Shell) -> None:
+def test_rewrite_corrects_a_differing_trace_and_does_not_touch_a_matching_one(here: Path, shell: Shell) -> None:
     path = write(here / "sub" / "bad.txt", BAD)
     good = write(here / "sub" / "good.txt", GOOD)
     good_before = good.stat().st_mtime_ns
@@ -251,7 +253,7 @@ def test_nothing_outside_the_current_folder_is_rewritten(here: Path, shell: Shel
         pytest.param("----\n\ncampaign 1\n----\n----\n", id="two separators after each command"),
     ],
 )
-def test_rewriting_deletes_no_command(here, shell, tool, rest):
+def test_rewrite_exits_2_and_keeps_the_trace_if_it_would_delete_a_command(here, shell, tool, rest):
     text = f"add-nodes 1 voters=(1) index=2\n----\n{rest}"
     path = write(here / "a.txt", text)
     finished = shell.run(tool, "--rewrite", "a.txt")
@@ -267,7 +269,7 @@ def test_output_path_equal_to_the_input_is_refused(here, shell, tool, flag):
 
 
 @pytest.mark.parametrize("tool", ["replay", pytest.param("compare", marks=pytest.mark.long)])
-def test_rewriting_keeps_a_comment_that_lacks_its_blank_line(here, shell, tool):
+def test_rewrite_keeps_a_comment_that_directly_follows_an_empty_expected_output(here, shell, tool):
     if tool == "compare" and shutil.which("go") is None:
         pytest.skip("needs Go")
     path = write(here / "a.txt", "add-nodes 1 voters=(1) index=2\n----\n# To do.\n")

@@ -92,7 +92,7 @@ def test_stored_failure_is_reported_without_a_rerun_until_the_program_changes(tm
     assert "second bug" in simulate(tmp_path, "sim-loop", "mine:Mine")[1]
 
 
-def test_a_result_without_a_hash_of_the_code_is_kept_but_not_used(tmp_path):
+def test_seed_whose_stored_result_has_no_code_hash_is_rerun_and_the_old_result_is_kept(tmp_path):
     write(tmp_path / "mine.py", MACHINE.format(top="", inside="pass"))
     simulate(tmp_path, "sim-host", "--machine", "mine:Mine")
     file = tmp_path / "seeds.jsonl"

@@ -56,7 +56,7 @@ def test_ctrl_c_removes_the_directories_of_workers(notes, monkeypatch):
     assert is_removed(notes.read_text())
 
 
-def test_the_directory_of_a_seed_that_hangs_is_removed(notes, monkeypatch, capsys):
+def test_worker_directory_is_removed_after_its_simulation_hangs(notes, monkeypatch, capsys):
     wait = processes.wait
 
     def wait_and_lose_patience_once_it_has_started(*arguments):

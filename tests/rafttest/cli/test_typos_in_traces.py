@@ -90,7 +90,7 @@ def test_rewrite_stores_a_typo_error_as_expected_output_in_a_generated_trace():
 
 
 @pytest.mark.parametrize("command", ["propose 1 x=1", "read-index 1 x=1"])
-def test_data_with_an_equals_sign_is_refused_with_the_reason(command):
+def test_propose_and_read_index_commands_refuse_an_argument_containing_an_equals_sign(command):
     with pytest.raises(CommandError, match="argument cannot contain '='"):
         InteractionEnv().handle(command)
 

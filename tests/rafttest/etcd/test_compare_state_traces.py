@@ -200,7 +200,7 @@ def test_missing_file_exits_2_and_is_named(tmp_path: Path, capfd: pytest.Capture
     assert "nowhere.txt: there is no such file or folder" in capfd.readouterr().err
 
 
-def test_without_go_nothing_is_compared(
+def test_comparison_is_skipped_with_exit_code_0_if_go_is_not_installed(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))

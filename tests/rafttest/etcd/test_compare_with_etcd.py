@@ -187,7 +187,7 @@ def test_etcd_panic_is_reported_and_ends_the_trace(tmp_path: Path, capfd: pytest
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_rewrite_stores_etcd_output_and_comments_out_commands_from_a_panic_on(tmp_path: Path) -> None:
+def test_rewrite_stores_etcd_output_until_etcd_panics_and_comments_out_the_remaining_commands(tmp_path: Path) -> None:
     forgotten = "\n".join(line for line in PANICKING.splitlines() if not line.startswith(("1:", "2:", "1/", "INFO")))
     path = write(tmp_path, forgotten)
     assert compare([str(path)], rewrite=True) == 0
@@ -360,7 +360,7 @@ def fake_go(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(folder))
 
 
-def test_without_go_nothing_is_compared(
+def test_comparison_is_skipped_with_exit_code_0_if_go_is_not_installed(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -370,7 +370,7 @@ def test_without_go_nothing_is_compared(
     assert "no `go` on the path" in skipped
 
 
-def test_without_the_go_sources_nothing_is_compared(
+def test_comparison_is_skipped_with_exit_code_0_if_the_go_sources_are_missing(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     installed = tmp_path / "compare_installed.py"  # as in a wheel: the module without the folder beside it

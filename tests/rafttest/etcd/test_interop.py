@@ -164,7 +164,7 @@ def test_unreached_coverage_points_are_listed_per_library() -> None:
 
 
 @pytest.mark.parametrize("number", ["0", "-3"])
-def test_a_number_of_groups_below_one_is_refused(number: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_mixed_command_refuses_a_run_count_below_one(number: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["mixed", "--runs", number])
     assert f"expected at least 1, got {number}" in capsys.readouterr().err

@@ -125,7 +125,9 @@ def older(programs: dict[str, str]) -> Iterator[GoProcess]:
 
 
 @pytest.mark.parametrize("length", [1, 7, 8, 9, 256])
-def test_a_go_leader_confirms_reads_through_a_follower_of_this_library(process: GoProcess, length: int) -> None:
+def test_etcd_leader_confirms_reads_with_a_quorum_that_includes_a_pyraft_follower(
+    process: GoProcess, length: int
+) -> None:
     group = Three(process, "gpg")
     group.away = {3}
     group.elect(1)
@@ -187,7 +189,7 @@ def test_read_with_an_empty_context_is_answered_by_etcd_3_7_but_not_by_3_6(proce
 
 
 @pytest.mark.parametrize("libraries", ["ppg", "ggp"])
-def test_only_node_without_pre_vote_and_check_quorum_cannot_rejoin_after_a_partition(
+def test_node_lacking_the_pre_vote_and_check_quorum_of_its_peers_cannot_rejoin_after_a_partition(
     process: GoProcess, libraries: str
 ) -> None:
     """Node 3, the only node without pre-vote and check-quorum, raises its term during a partition. Afterwards it

@@ -64,7 +64,7 @@ def test_some_seed_crashes_a_process_while_it_makes_a_snapshot() -> None:
         ("absence", "snapshots installed"),
     ],
 )
-def test_targeted_fault_reaches_its_coverage_point_without_a_violation(fault: str, reached: str) -> None:
+def test_injected_fault_produces_the_situation_it_targets_and_violates_no_invariant(fault: str, reached: str) -> None:
     options = replace(draw(11), founders=3, seconds=4.0, latency=0.002, clients=0, faults={fault: 0.3, "leases": 1.0})
     for seed in range(1, 6):
         result = run(seed, options=replace(options, seed=seed))
@@ -137,7 +137,7 @@ def test_sim_host_stores_results_and_resumes_from_a_truncated_results_file(
 
 
 @pytest.mark.long
-def test_a_planted_bug_is_found_shrunk_and_shown(
+def test_sim_host_reports_a_planted_bug_with_a_shrunk_command_that_reproduces_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     propose = Group.propose
@@ -167,7 +167,9 @@ def test_a_planted_bug_is_found_shrunk_and_shown(
         (["--machine", "pathlib:Path"], "to make an Application, got PosixPath"),
     ],
 )
-def test_bad_arguments_are_refused(arguments: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_sim_host_exits_with_an_explanation_for_invalid_arguments(
+    arguments: list[str], said: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit):
         main(["sim-host", *arguments])
     assert said in capsys.readouterr().err
@@ -191,7 +193,7 @@ def test_an_application_with_an_async_apply_is_refused(capsys: pytest.CaptureFix
     assert "argument --machine: _LedgerMachine.apply" in capsys.readouterr().err
 
 
-def test_leave_out_removes_faults_from_the_options_and_adds_the_without_flag() -> None:
+def test_faults_left_out_of_a_run_are_disabled_and_listed_in_its_reproduction_arguments() -> None:
     one = SeededRun(3, until=30).leave_out(["crash", "cut"])
     assert one.options().seconds == 3.0
     assert {"crash", "cut"} & one.options().faults.keys() == set()

@@ -69,7 +69,7 @@ def test_simulator_detects_an_election_that_never_ends_on_slow_disks(monkeypatch
 
 
 @pytest.mark.slow
-def test_a_slow_seed_gives_the_same_run_each_time() -> None:
+def test_seed_run_twice_with_the_slow_flag_gives_the_same_trace_hash() -> None:
     one = SeededRun(20, is_slow=True)
     assert one.arguments() == "--seed 20 --slow"
     first, second = simulate(one), simulate(one)

@@ -80,7 +80,7 @@ def test_random_settings_cover_every_listed_value_of_every_option():
             assert {2**62 if one == math.inf and one not in seen else one for one in given} <= seen, name
 
 
-def test_choices_without_recorded_draws_give_first_options_and_default_settings():
+def test_random_choices_replayed_from_an_empty_list_pick_first_options_and_default_settings():
     choose = Choices.from_tape([])
     assert (choose.pick("abc"), choose.chance(0.9), choose.rarely(1, 2), choose.some("abc", 2)) == (
         "a",

@@ -68,7 +68,7 @@ class Bank(Application):
 
 @pytest.mark.parametrize("machine", [MakesNoCopy, InstallsNothing])
 @pytest.mark.parametrize("seed", [1, 3, 7])
-def test_a_wrong_snapshot_is_found_even_without_a_digest(machine, seed):
+def test_faulty_snapshot_code_is_detected_even_if_the_state_machine_has_no_digest_method(machine, seed):
     assert run(seed, application=Bank(machine)).violation.invariant in ("H1", "H4")
 
 
@@ -80,13 +80,13 @@ def test_correct_state_machine_passes_with_nothing_listed_as_unchecked(machine):
 
 
 @pytest.mark.parametrize(("machine", "named"), [(Account, "digest()"), (AlsoInstallsFiles, "install_files()")])
-def test_missing_digest_or_untried_install_files_is_listed_as_unchecked(machine, named):
+def test_result_notes_a_skipped_check_if_digest_is_undefined_or_install_files_was_never_called(machine, named):
     result = run(1, application=Bank(machine))
     assert result
     assert [named in sentence for sentence in result.unchecked] == [True]
 
 
-def test_replay_check_skipped_for_a_local_class_is_listed_as_unchecked():
+def test_result_notes_a_skipped_check_if_the_application_class_is_defined_in_a_function():
     class Local(Bank):
         pass
 

@@ -94,7 +94,7 @@ def test_second_hash_seed_reports_a_violation_only_for_hash_dependent_state(prog
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
-def test_a_program_that_cannot_be_simulated_is_refused_once(jobs, capsys):
+def test_program_with_a_blocking_sleep_exits_2_with_one_error_regardless_of_job_count(jobs, capsys):
     assert main(["sim-loop", f"{__name__}:Sleeps", "--jobs", jobs]) == 2
     assert capsys.readouterr().err.count("Use `await asyncio.sleep` instead") == 1
 
@@ -109,7 +109,7 @@ def test_a_program_that_cannot_be_simulated_is_refused_once(jobs, capsys):
         (["loop_programs:Tutorial", "--seconds", "nan"], "expected a time"),
     ],
 )
-def test_bad_arguments_are_refused(arguments, said, capsys):
+def test_sim_loop_exits_with_an_explanation_for_invalid_arguments(arguments, said, capsys):
     with pytest.raises(SystemExit):
         main(["sim-loop", *arguments])
     assert said in capsys.readouterr().err

@@ -84,7 +84,7 @@ def test_node_may_remove_its_working_directory():
     ("statements", "syncs"),
     [("BEGIN; COMMIT", False), ("UPDATE mark SET n = n", False), ("UPDATE mark SET n = n + 1", True)],
 )
-def test_transaction_syncs_earlier_commits_only_if_it_changes_a_page(statements, syncs):
+def test_synced_sqlite_transaction_makes_earlier_commits_durable_only_if_it_changes_data(statements, syncs):
     def load(log):
         log.database = sqlite3.connect("log.db", isolation_level=None)
         log.database.executescript(
@@ -102,7 +102,7 @@ def test_transaction_syncs_earlier_commits_only_if_it_changes_a_page(statements,
     assert syncs or "unsynced changes of log.db" in result.violation.detail
 
 
-def test_program_without_a_snapshot_for_a_new_member_is_told_to_make_one():
+def test_violation_advises_making_a_snapshot_if_a_new_member_is_stuck_without_one():
     def needs_snapshot(log, node, every):
         return node.applied_state()[0] >= log.snapshot().metadata.index + 4
 

@@ -93,7 +93,7 @@ def test_global_interpreter_state_is_restored_after_keyboard_interrupt():
     assert interpreter() == before
 
 
-def test_a_killed_process_runs_its_finally_blocks_only_on_discarded_files(tmp_path, monkeypatch):
+def test_files_written_by_the_finally_blocks_of_a_killed_process_are_discarded(tmp_path, monkeypatch):
     ended = []
 
     class Tidy(Tutorial):
@@ -146,7 +146,7 @@ def test_unsupported_call_is_reported_even_if_the_program_catches_exceptions(act
     )
 
 
-def test_executor_job_may_sleep_and_call_the_loop_and_all_tasks_hides_simulator_tasks():
+def test_simulated_program_can_sleep_in_to_thread_and_sees_no_simulator_task_in_all_tasks():
     async def use_thread():
         loop, called = asyncio.get_running_loop(), asyncio.Event()
         begin = time.monotonic()
@@ -195,7 +195,7 @@ def test_every_simulator_wrapper_around_a_pyraft_function_is_called(monkeypatch,
         ({"without": ["rain"]}, ValueError),
     ],
 )
-def test_bad_arguments_are_refused(arguments, error):
+def test_run_raises_for_an_invalid_program_size_duration_or_fault_name(arguments, error):
     with pytest.raises(error, match="expected"):
         run(1, **{"program": Tutorial(), **arguments})
 

@@ -143,7 +143,7 @@ class Rocks(Tutorial):
         return replica.database.get("state", "{}")
 
 
-def test_state_in_rocksdb_is_opened_again_after_kills():
+def test_program_that_keeps_its_state_in_rocksdb_passes_a_run_with_power_losses():
     pytest.importorskip("rocksdict")
     result = run(1, program=Rocks(), seconds=5, pages=None)
     assert result, str(result)

@@ -67,7 +67,7 @@ def test_clocks_are_virtual_wherever_they_were_imported_and_real_afterwards():
     assert {type(one) for one in (monotonic, *by_default.__defaults__, Clocks.plain, Clocks.static)} == {type(len)}
 
 
-def test_calendar_is_virtual_and_new_year_falls_into_a_run():
+def test_date_functions_return_a_simulated_date_that_crosses_new_year_during_a_run():
     readers = [lambda: datetime.now().date(), lambda: datetime.now(UTC).date(), lambda: time.strftime("%F")]
     readers.append(lambda: date.today())  # noqa: PLW0108
     days = set()
@@ -80,7 +80,7 @@ def test_calendar_is_virtual_and_new_year_falls_into_a_run():
     assert days == {("2026-12-31",), ("2027-01-01",)}
 
 
-def test_import_during_a_run_changes_neither_the_run_nor_the_module(tmp_path, monkeypatch):
+def test_module_first_imported_during_a_run_keeps_it_deterministic_and_gets_the_real_clock_after(tmp_path, monkeypatch):
     (tmp_path / "imported_late.py").write_text(
         "import os, random, socket\nfrom time import monotonic\nfrom asyncio import Task\n"
         "os.urandom(4), random.random(), socket.socket().close()\nSTART = monotonic()\n"
@@ -173,7 +173,7 @@ SHARED_CONTEXT = contextvars.Context()
         lambda work: asyncio.get_running_loop().call_later(0, asyncio.create_task, work, context=contextvars.Context()),
     ],
 )
-def test_task_with_an_empty_context_dies_with_its_process(spawn):
+def test_task_created_with_its_own_contextvars_context_stops_when_its_process_is_killed(spawn):
     newest, steps = {}, []
 
     async def count(id, replica):
@@ -193,7 +193,7 @@ def test_task_with_an_empty_context_dies_with_its_process(spawn):
 
 
 @pytest.mark.parametrize("chains", [False, True])
-def test_exception_is_a_violation_only_if_a_custom_handler_passes_it_to_the_default(chains):
+def test_exception_given_to_a_custom_loop_handler_fails_the_run_only_if_passed_to_the_default_one(chains):
     def install_and_fail():
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: chains and loop.default_exception_handler(context))
@@ -227,7 +227,7 @@ class Revisioned(dict):
 
 
 @pytest.mark.parametrize("differs", [False, True])
-def test_collection_attribute_that_differs_between_nodes_is_listed_as_unchecked(differs):
+def test_extra_attribute_of_a_collection_that_differs_between_nodes_is_noted_without_failing(differs):
     program = Tutorial()
     program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id, replica)]
     result = run_briefly(program)

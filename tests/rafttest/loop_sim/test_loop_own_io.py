@@ -31,13 +31,13 @@ def nothing(*_):
     pass
 
 
-def test_missing_sync_is_found_and_names_its_file():
+def test_log_that_never_syncs_causes_a_violation_that_names_the_unsynced_file():
     violation = first_violation(changed(sync=nothing))
     assert violation.invariant in ("votes", "saved-first")
     assert "unsynced changes of log; --without unsynced" in violation.detail
 
 
-def test_missing_sync_passes_as_unchecked_when_the_unsynced_fault_is_disabled():
+def test_log_that_never_syncs_passes_with_a_note_if_loss_of_unsynced_writes_is_disabled():
     result = run_last_phases(changed(sync=nothing), without=["unsynced", "last-lag"])
     assert result, str(result)
     assert ["check_crashes" in sentence for sentence in result.unchecked] == [True]
@@ -49,7 +49,7 @@ def test_log_that_loses_everything_on_restart_passes_when_no_fault_restarts_a_no
     assert result, str(result)
 
 
-def test_log_that_drops_only_the_vote_is_found(monkeypatch):
+def test_simulator_detects_a_log_that_saves_the_hard_state_without_the_vote(monkeypatch):
     def encode_without_vote(state):
         return encode_hard_state(HardState(term=state.term, commit=state.commit))
 
@@ -59,11 +59,11 @@ def test_log_that_drops_only_the_vote_is_found(monkeypatch):
     assert "has voted for node" in violation.detail
 
 
-def test_torn_tail_that_is_not_cut_off_is_found():
+def test_simulator_detects_a_log_that_does_not_truncate_a_torn_last_record():
     assert "JSONDecodeError" in first_violation(changed(cut_tail=nothing)).detail
 
 
-def test_acknowledgement_before_the_save_is_found():
+def test_simulator_detects_a_program_that_sends_messages_before_saving_their_ready():
     async def send_then_save(transport, ready):
         transport.send(ready.messages)
         await asyncio.sleep(0.0001)
@@ -78,7 +78,7 @@ def test_missing_report_snapshot_call_is_detected():
     assert "call report_snapshot" in violation.detail
 
 
-def test_field_that_a_codec_drops_is_found(monkeypatch):
+def test_simulator_detects_a_message_decoder_that_drops_a_field(monkeypatch):
     def decode_without_commit(data):
         m = decode_message(data)
         return Message(m.type, m.to, m.from_, m.term, m.log_term, m.index, m.entries, reject=m.reject)
@@ -121,7 +121,7 @@ def test_atomic_file_replacement_passes_only_if_file_and_directory_are_synced():
         assert "unsynced changes of" in first_violation(program).detail
 
 
-def test_log_opened_with_o_dsync_passes_and_is_listed_as_unchecked():
+def test_log_opened_with_o_dsync_passes_with_a_note_that_its_syncs_were_not_checked():
     def store(log, line):
         with open(os.open("log", os.O_WRONLY | os.O_APPEND | os.O_DSYNC), "ab", buffering=0) as file:
             file.write(line + b"\n")
@@ -170,12 +170,12 @@ NORMAL = f"{WAL}; -- for speed\n PRAGMA synchronous = NORMAL"
     ("settings", "after_commit"),
     [("", ""), (WAL, ""), ("PRAGMA synchronous = NORMAL", ""), (NORMAL, "PRAGMA wal_checkpoint(FULL)")],
 )
-def test_database_that_syncs_its_commits_passes(settings, after_commit):
+def test_log_in_an_sqlite_database_that_syncs_its_commits_violates_no_invariant(settings, after_commit):
     result = run_last_phases(in_sqlite(settings, after_commit), without=["last-lag", "last-member"])
     assert result, str(result)
     assert not any("Syncs" in sentence for sentence in result.unchecked)
 
 
 @pytest.mark.parametrize("settings", [NORMAL, "pragma main.synchronous(0)"])
-def test_database_that_does_not_sync_its_commits_is_found(settings):
+def test_simulator_detects_an_sqlite_log_that_does_not_sync_its_commits(settings):
     assert "unsynced changes of log.db" in first_violation(in_sqlite(settings)).detail

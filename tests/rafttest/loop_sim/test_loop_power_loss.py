@@ -76,7 +76,9 @@ def read_files():
         ("a", True, "oldnew"),
     ],
 )
-def test_unsynced_write_is_lost_but_its_truncation_is_not(after_power_loss, mode, sync, left):
+def test_power_loss_drops_an_unsynced_write_but_keeps_the_truncation_from_opening_with_mode_w(
+    after_power_loss, mode, sync, left
+):
     def act(_):
         write("state", "old")
         write("state", "new", mode, sync=sync)
@@ -110,7 +112,7 @@ def test_sync_covers_every_hard_link_of_a_file_and_no_other_file(after_power_los
 
 @pytest.mark.posix
 @pytest.mark.parametrize("sync", [False, True])
-def test_file_keeps_its_permissions(after_power_loss, sync):
+def test_file_keeps_its_permissions_after_a_power_loss(after_power_loss, sync):
     def act(_):
         os.close(os.open("secret", os.O_WRONLY | os.O_CREAT, 0o600))
         write("secret", "old")
@@ -151,7 +153,7 @@ def read_rows():
         pytest.param(lambda: os.sync(), [1], id="all files", marks=needs_sync_of_all),  # noqa: PLW0108 - a run replaces it
     ],
 )
-def test_sync_saves_a_commit_only_if_it_covers_the_database(after_power_loss, sync, left):
+def test_unsynced_sqlite_commit_survives_only_if_a_later_sync_includes_the_database_file(after_power_loss, sync, left):
     def act(stack):
         connect(stack, "OFF", "DELETE").execute("INSERT INTO log VALUES (1)")
         sync()
@@ -168,7 +170,9 @@ def test_sync_saves_a_commit_only_if_it_covers_the_database(after_power_loss, sy
         ("OFF", "PRAGMA wal_checkpoint", []),
     ],
 )
-def test_checkpoint_saves_earlier_commits_unless_syncs_are_off(after_power_loss, level, later, left):
+def test_sqlite_checkpoint_makes_earlier_commits_durable_unless_synchronous_is_off(
+    after_power_loss, level, later, left
+):
     def act(stack):
         connect(stack, level).executescript(f"INSERT INTO log VALUES (1); {later}")
 

@@ -81,7 +81,7 @@ class Interrupted(Tutorial):
     [partial, lambda real: wraps(real)(partial(real)), lambda real: SimpleNamespace(func=real)],
     ids=["partial", "decorated partial", "attribute"],
 )
-def test_log_that_syncs_through_a_stored_fsync_reference_passes_with_a_warning(store):
+def test_log_that_calls_an_unpatched_reference_to_fsync_passes_with_an_unchecked_syncs_warning(store):
     holder = store(os.fsync)
     with pytest.warns(UncheckedSyncsWarning, match=r"Seed 1 .* has held os\.fsync") as caught:
         result = run_power_losses(syncing_by(lambda file: holder.func(file.fileno())))
@@ -108,7 +108,7 @@ def test_missing_sync_is_detected_despite_unused_references_to_fsync(monkeypatch
         assert_missing_sync_is_found()
 
 
-def test_missing_sync_is_detected_despite_garbage_that_references_fsync():
+def test_missing_sync_is_detected_even_if_an_unreachable_object_holds_the_unpatched_fsync():
     garbage = [os.fsync]
     garbage.append(garbage)
     gc.collect()  # Now it is too old for the collection at the end of a run.
@@ -122,7 +122,7 @@ def test_missing_sync_is_detected_while_fsync_is_mocked():
         assert_missing_sync_is_found()
 
 
-def test_failing_seed_runs_only_once_if_no_reference_to_fsync_is_stored():
+def test_failing_seed_is_not_rerun_if_no_object_holds_the_unpatched_fsync():
     first_starts = []
 
     class Counted(Forgets):
@@ -143,7 +143,7 @@ def test_passing_seed_does_not_warn_about_a_stored_fsync_reference():
 
 
 @pytest.mark.filterwarnings("error")
-def test_command_reports_a_skipped_sync_check_in_its_output_instead_of_warning(capsys):
+def test_sim_loop_prints_that_syncs_were_not_checked_if_an_object_holds_the_unpatched_fsync(capsys):
     _holder = [os.fsync]
     assert (
         main(["sim-loop", f"{__name__}:NeverSyncs", "--seed=1", "--seconds=0", "--without", ",".join(ONLY_POWER)]) == 0
@@ -170,7 +170,7 @@ def test_unreachable_new_member_gets_advice_about_addresses_and_not_snapshots():
     assert "make a snapshot" not in detail
 
 
-def test_failure_that_persists_without_loss_of_unsynced_writes_is_reported(tmp_path):
+def test_failure_is_reported_if_it_recurs_in_a_rerun_that_keeps_unsynced_writes(tmp_path):
     _holder = [os.fsync]
     detail = run_power_losses(Forgets(), tmp_path).violation.detail
     assert "unsynced changes" not in detail
@@ -178,7 +178,7 @@ def test_failure_that_persists_without_loss_of_unsynced_writes_is_reported(tmp_p
     assert f"page: {tmp_path}" in detail
 
 
-def test_command_reports_and_shrinks_the_rerun_without_loss_of_unsynced_writes(tmp_path, capsys):
+def test_reproduction_commands_disable_write_loss_if_an_object_holds_the_unpatched_fsync(tmp_path, capsys):
     _holder = [os.fsync]
     flags = ["--seed", "1", "--seconds", "0", "--without", ",".join(ONLY_POWER), "--pages", str(tmp_path)]
     assert main(["sim-loop", f"{__name__}:Forgets", *flags]) == 1
@@ -227,7 +227,7 @@ def test_objects_frozen_with_gc_freeze_stay_frozen_after_a_run(request):
     assert not any(one is frozen for one in gc.get_objects())
 
 
-def test_clock_is_virtual_although_a_subclass_stands_for_datetime(monkeypatch):
+def test_datetime_now_is_simulated_even_if_datetime_was_replaced_by_a_subclass(monkeypatch):
     class Frozen(datetime.datetime):
         """Like the class of freezegun, which takes the place of `datetime` in all modules."""
 
@@ -257,7 +257,7 @@ def test_running_out_of_file_descriptors_in_a_simulated_disk_is_reported_as_unsu
     assert run_power_losses(OwnIo()).violation.invariant == "unsupported"
 
 
-def test_interrupted_command_names_its_seed(capsys):
+def test_interrupted_sim_loop_exits_130_and_prints_the_seed_that_was_running(capsys):
     assert main(["sim-loop", f"{__name__}:Interrupted", "--seed", "7"]) == 130
     assert capsys.readouterr().err.endswith(":Interrupted --seed 7\n")
 

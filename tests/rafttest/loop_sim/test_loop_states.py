@@ -77,7 +77,7 @@ def test_frozen_copy_of_a_state_is_unaffected_by_later_mutation():
     assert copy == frozen({"a": [1], "b": {2}, "c": {"d": 3}})
 
 
-def test_an_object_that_cannot_be_copied_is_reported():
+def test_copying_a_state_reports_the_type_of_an_uncopyable_object_as_skipped():
     skipped = []
     with closing(sqlite3.connect(":memory:")) as connection:
         freeze({"database": connection}, skipped.append)

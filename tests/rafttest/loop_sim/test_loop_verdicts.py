@@ -37,7 +37,7 @@ def assert_gaps(result, words):
 
 
 @pytest.mark.parametrize("program", GAPS)
-def test_a_correct_program_passes(program, tmp_path):
+def test_correct_program_passes_a_simulation_with_power_losses_and_snapshots(program, tmp_path):
     result = run(1, program=program(), pages=tmp_path)
     assert_gaps(result, GAPS[program])
     assert all(result.counts[point] for point in ("calls answered", "power losses", "starts from a snapshot"))
@@ -46,7 +46,7 @@ def test_a_correct_program_passes(program, tmp_path):
 @pytest.mark.extended
 @pytest.mark.parametrize("program", GAPS)
 @pytest.mark.parametrize("size", [1, 3, 5])
-def test_a_correct_program_passes_more_seeds(program, size, tmp_path, monkeypatch):
+def test_correct_program_passes_several_seeds_with_one_three_and_five_nodes(program, size, tmp_path, monkeypatch):
     for module in (TUTORIAL, AioTutorial.module):
         monkeypatch.setattr(module, "INITIAL_MEMBERS", list(range(1, size + 1)))
     for seed in range(2, 6):
@@ -68,13 +68,13 @@ def applying(value):
 
 
 @pytest.mark.parametrize("value", [lambda: random.random(), lambda: time.time(), lambda: time.monotonic() // 60])  # noqa: PLW0108
-def test_a_state_that_depends_on_chance_or_a_clock_is_found(value):
+def test_simulator_detects_replicated_state_that_depends_on_randomness_or_a_clock(value):
     violation = first_violation(applying(value))
     assert violation.invariant == "equal-states"
     assert "state['extra'] is " in violation.detail
 
 
-def test_a_snapshot_that_loses_a_key_is_found_when_it_is_restored():
+def test_simulator_detects_a_snapshot_restore_that_loses_a_key_at_the_snapshots_index():
     def restore(replica, snapshot):
         replica.state = {key: value for key, value in json.loads(snapshot.data or "{}").items() if key != "a"}
 
@@ -106,14 +106,14 @@ async def apply_after_advance(replica):
             replica.save_snapshot()
 
 
-def test_loop_that_applies_after_advance_passes_only_if_it_defines_program_applied():
+def test_program_that_applies_entries_after_advance_passes_only_if_it_reports_its_applied_index():
     program = with_replica(run=apply_after_advance, index=0)
     assert "define Program.applied" in first_violation(program).detail
     type(program).applied = lambda _, replica: replica.index
     assert_gaps(run(1, program=program, seconds=5, pages=None), [])
 
 
-def test_a_save_without_a_sync_is_found():
+def test_simulator_detects_a_ready_that_is_saved_without_a_sync():
     async def run_without_sync(replica):
         async for ready in replica.transport.readies():
             parts = {name: getattr(ready, name) for name in ("snapshot", "entries", "hard_state")}
@@ -137,7 +137,7 @@ def test_node_that_applies_an_added_voter_as_a_learner_is_detected():
     assert "the learners [" in violation.detail
 
 
-def test_a_storage_that_forgets_its_vote_is_found():
+def test_simulator_detects_a_node_that_restarts_without_its_term_and_vote():
     class Forgetful(Tutorial):
         state = Program.state
 
@@ -169,7 +169,7 @@ def test_unanswered_writes_are_a_progress_violation_even_if_reads_succeed():
     assert "TimeoutError" in violation.detail
 
 
-def test_a_loop_that_never_waits_is_found():
+def test_simulator_detects_a_task_that_busy_loops_on_sleep_0():
     async def spin(_):
         while True:
             await asyncio.sleep(0)
@@ -177,7 +177,7 @@ def test_a_loop_that_never_waits_is_found():
     assert "without waiting" in first_violation(with_replica(run=spin)).detail
 
 
-def test_an_exception_that_asyncio_would_only_log_is_found_with_its_line():
+def test_unhandled_exception_in_a_background_task_is_a_violation_that_names_its_line():
     async def fail():
         raise KeyError("lost")
 

@@ -197,7 +197,7 @@ def test_data_of_large_snapshots_is_left_out_of_the_recording(tmp_path: Path) ->
         assert player.state_differs(following.opening) == []
 
 
-def test_recording_stores_over_90_percent_of_storage_responses_as_references(
+def test_over_90_percent_of_storage_responses_are_recorded_by_number_instead_of_in_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, files = recorded_history(monkeypatch, tmp_path, "asynchronous", 1)
@@ -227,7 +227,7 @@ class FullDisk:
 
 
 @pytest.mark.parametrize("room", [0, 5, 1000, 3000, 9000])
-def test_a_full_disk_ends_the_recording_and_not_the_node(
+def test_full_disk_stops_the_recording_while_the_node_keeps_applying_writes(
     room: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(ring, "os", FullDisk(room))
@@ -333,7 +333,7 @@ def ask(node: RecordingNode) -> None:
     [CarelessError("broken"), DiskError("broken"), OSError("broken"), KeyboardInterrupt("now")],
     ids=lambda error: type(error).__name__,
 )
-def test_a_storage_that_fails_ends_node_and_recording(error: BaseException, tmp_path: Path) -> None:
+def test_storage_exception_fails_the_node_and_stops_its_recording(error: BaseException, tmp_path: Path) -> None:
     storage, node = weak_node(tmp_path)
     storage.error = error
     with pytest.raises(type(error)):
@@ -392,7 +392,7 @@ class Loudspeaker(NullLogger):
             raise CarelessError(msg % args)
 
 
-def test_logger_exception_fails_the_node_in_the_replay_too(tmp_path: Path) -> None:
+def test_node_failure_caused_by_a_logger_exception_is_reproduced_by_replay(tmp_path: Path) -> None:
     loudspeaker = Loudspeaker()
     node = RecordingNode(Config(id=1, storage=MemoryStorage(), logger=loudspeaker), tmp_path)
     node.bootstrap([Peer(1), Peer(2)])
@@ -551,7 +551,7 @@ def test_recorders_of_several_nodes_share_a_folder(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["advance", "asynchronous writes"])
-def test_a_node_in_a_ready_loop_is_recorded(tmp_path: Path, is_async: bool) -> None:
+def test_recording_of_a_node_driven_by_ready_loop_replays_to_its_applied_index(tmp_path: Path, is_async: bool) -> None:
     class Words(Duties):
         def apply(self, entries: list[Entry]) -> None:
             applied.extend(entry.data for entry in entries)

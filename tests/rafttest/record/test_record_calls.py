@@ -71,7 +71,7 @@ def test_storage_random_and_logger_calls_are_numbered_consecutively() -> None:
     assert [question.number for question in QUESTIONS] == list(range(len(QUESTIONS)))
 
 
-def test_recorded_outgoing_calls_cover_storage_random_and_logger() -> None:
+def test_recorder_covers_the_calls_that_a_running_node_makes_to_storage_random_and_logger() -> None:
     # Only the node's constructor calls `initial_state`, and the constructor is not recorded.
     assert {question.name for question in QUESTIONS} == (methods(Storage) - {"initial_state"}) | {"randrange", "log"}
 

@@ -184,7 +184,7 @@ def test_altered_proposal_is_reported_as_a_difference_at_the_next_ready(scenario
     assert all("checksum" in line for line in first)
 
 
-def test_missing_input_is_reported_as_a_difference_or_as_damage(scenario: Path) -> None:
+def test_recording_with_a_deleted_input_record_replays_with_a_difference_or_a_damage_error(scenario: Path) -> None:
     advance = inputs(read_segment(scenario), RecordKind.ADVANCE)[1]
     original = scenario.read_bytes()
     difference = Player(rewritten(scenario, advance, lambda _: None)).play()
@@ -236,7 +236,7 @@ def test_altered_random_draws_are_reported_as_a_difference(change: str, tmp_path
 
 
 @pytest.mark.slow
-def test_a_tail_torn_at_any_byte_of_the_last_record_is_cut(scenario: Path) -> None:
+def test_recording_truncated_within_its_last_record_replays_up_to_the_previous_record(scenario: Path) -> None:
     data = scenario.read_bytes()
     records = read_segment(scenario).records
     for last in (len(records) - 1, inputs(read_segment(scenario), RecordKind.READY)[-1]):
@@ -474,7 +474,7 @@ def test_damaged_segment_is_reported_with_exit_code_2(
     assert out.splitlines()[-1].startswith("1 of 2 segments replay the same, 0 differ, 1 damaged; ")
 
 
-def test_a_torn_tail_is_reported(scenario: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_replay_reports_a_truncated_last_record_and_exits_0(scenario: Path, capsys: pytest.CaptureFixture[str]) -> None:
     scenario.write_bytes(scenario.read_bytes()[:-3])
     code, out, _ = replay(capsys, scenario)
     assert code == 0

@@ -90,7 +90,7 @@ def play(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_time_limit_aborts_the_running_seed_uncounted_and_starts_no_more(play, tmp_path):
+def test_time_limit_aborts_the_running_seed_without_counting_it_and_starts_no_further_seed(play, tmp_path):
     results = tmp_path / "results"
     code, said, begun = play(["passes", "passes", "uses up the time"], "--results", str(results))
     assert (code, begun) == (0, {1, 2, 3})
@@ -100,7 +100,7 @@ def test_time_limit_aborts_the_running_seed_uncounted_and_starts_no_more(play, t
 
 
 @pytest.mark.slow
-def test_a_failure_that_waits_behind_a_slow_seed_is_not_lost(play):
+def test_failing_seed_is_reported_even_if_an_earlier_seed_is_unfinished_at_the_time_limit(play):
     code, said, begun = play(["passes", "is slow", "fails", "uses up the time"], "--jobs", "2")
     assert (code, begun) == (1, {1, 2, 3, 4})
     assert "seed 3 violates S1" in said
@@ -131,7 +131,7 @@ def test_a_worker_that_dies_is_reported_with_its_seed(play):
     assert "a worker process has died\n  perhaps with: sim --seed 2\n" in said
 
 
-def test_an_error_in_a_worker_is_raised(play):
+def test_exception_in_a_worker_process_is_raised_to_the_caller(play):
     with pytest.raises(LookupError, match="a fault of the simulator"):
         play(["is slow", "raises"], "--jobs", "2")
 
@@ -160,7 +160,9 @@ def shorten_the_hang_limit_while_a_seed_runs(monkeypatch, folder, seed):
         ([], ["blocks"], 101),
     ],
 )
-def test_a_seed_that_hangs_fails_the_search(play, monkeypatch, tmp_path, outcomes, corpus, seed):
+def test_hanging_seed_is_reported_with_a_reproduction_command_and_exit_code_1(
+    play, monkeypatch, tmp_path, outcomes, corpus, seed
+):
     shorten_the_hang_limit_while_a_seed_runs(monkeypatch, tmp_path, seed)
     code, said, _ = play(outcomes, corpus=corpus)
     assert code == 1

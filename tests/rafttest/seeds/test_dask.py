@@ -95,7 +95,7 @@ def test_unreachable_scheduler_exits_2_with_an_error(capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.slow
-def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_path: Path) -> None:
+def test_seed_that_kills_its_workers_twice_is_abandoned_while_the_other_seeds_complete(tmp_path: Path) -> None:
     def run(seed: int) -> int:
         """Seed 2 always ends as Dask ends a task that was on too many dying workers; seed 3 does so once."""
         with (tmp_path / str(seed)).open("a") as attempts:

@@ -29,7 +29,7 @@ def trees(cut: Cut) -> list[dict[str, bytes | None]]:
     return [cut.tree(dict(zip(numbers, masks, strict=True))) for masks in choices]
 
 
-def test_a_synced_write_stays_and_a_later_one_may_be_absent() -> None:
+def test_crash_keeps_a_synced_write_and_may_lose_a_later_unsynced_one() -> None:
     file = File()
     file.write(1, "", 0, b"one")
     file.sync()
@@ -51,7 +51,7 @@ def test_writes_to_one_sector_persist_in_order() -> None:
     assert contents(file) == {b"--", b"1-", b"12"}
 
 
-def test_a_later_write_may_arrive_before_an_earlier_one_and_leaves_zeros() -> None:
+def test_crash_may_keep_a_later_write_and_leave_zeros_in_place_of_an_earlier_one() -> None:
     file = File()
     file.write(1, "", 0, b"a" * SECTOR)
     file.write(2, "", SECTOR, b"b")

@@ -28,7 +28,7 @@ def test_check_storage_rejects_a_storage_that_keeps_entries_above_a_received_sna
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", vars(lossy.logs))
-def test_a_log_store_that_changes_a_value_in_its_file_is_refused(name):
+def test_check_log_store_rejects_a_store_that_alters_a_value_on_disk(name):
     with pytest.raises(BrokenLawError) as caught:
         check_log_store(getattr(lossy.logs, name), LEAST)
     # The example checks what it reads, so it refuses to open with some of these values.
@@ -58,7 +58,7 @@ def test_check_crashes_detects_data_that_is_lost_only_after_a_crash(target, prob
 @pytest.mark.slow
 @needs_recorder
 @pytest.mark.parametrize("target", ["LateVoteNotWritten", "WritesNothing"])
-def test_crash_error_for_a_core_storage_mentions_no_groups_or_incarnations(target):
+def test_crash_error_for_a_single_group_storage_uses_no_multi_group_terms(target):
     with pytest.raises(CrashError, match="the storage: expected") as caught:
         check_crashes(f"lossy:{target}", states=20)
     assert "write 1: " in caught.value.story

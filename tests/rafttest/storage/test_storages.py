@@ -95,7 +95,9 @@ def test_built_in_log_stores_pass_the_conformance_check(open_store: OpenStore) -
 
 
 @pytest.mark.parametrize("open_store", ON_DISK.values(), ids=ON_DISK)
-def test_one_batch_may_hold_entries_and_snapshots_far_ahead_of_them(open_store: OpenStore, tmp_path: Path) -> None:
+def test_log_store_keeps_the_last_snapshot_of_a_batch_with_an_entry_and_much_later_snapshots(
+    open_store: OpenStore, tmp_path: Path
+) -> None:
     far, farther = (Snapshot(b"", SnapshotMetadata(ConfState([1]), index, 1)) for index in (2**40, 2**41))
     batch = [GroupRecord(1, "group", 1), Write(1, [Entry(term=1, index=1)], HardState(1, 0, 0))]
     with closing(open_store(tmp_path / "node")) as store:
@@ -265,6 +267,6 @@ def test_storage_command_explains_a_factory_with_a_wrong_signature_or_return_typ
 
 
 @pytest.mark.slow
-def test_store_factory_written_in_c_is_called_and_its_result_is_checked() -> None:
+def test_builtin_used_as_a_store_factory_raises_type_error_for_not_returning_a_log_store() -> None:
     with pytest.raises(TypeError, match="expected dict to return a LogStore, got dict, which has no close"):
         try_function(dict, LogStore)

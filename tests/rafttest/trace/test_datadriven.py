@@ -238,7 +238,7 @@ def test_malformed_trace_error_survives_pickling() -> None:
     assert (str(error), error.detail) == ("a.txt:3: why", "why")
 
 
-def test_files_must_be_utf8(tmp_path: Path) -> None:
+def test_read_trace_rejects_invalid_utf_8_and_names_the_line(tmp_path: Path) -> None:
     path = tmp_path / "latin.txt"
     path.write_bytes(b"do\n----\nok\n\n# caf\xe9\n")
     with pytest.raises(MalformedTraceError, match=r"latin\.txt:5: not UTF-8: byte 0xe9"):
@@ -246,7 +246,7 @@ def test_files_must_be_utf8(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_huge_files_are_not_read_whole(tmp_path: Path) -> None:
+def test_read_trace_rejects_a_file_larger_than_64_mib(tmp_path: Path) -> None:
     path = tmp_path / "huge.txt"
     with path.open("wb") as file:
         file.truncate(file_format.MAX_FILE_SIZE + 1)
@@ -368,7 +368,7 @@ def test_rewrite_rejects_output_containing_a_separator_line() -> None:
         rewritten(parse_trace("do\n----"), {1: "a\n----\n"})
 
 
-def test_replacing_a_file_keeps_its_mode_and_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_replace_file_keeps_the_permissions_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "a.txt"
     path.write_text("old")
     path.chmod(0o640)

@@ -86,7 +86,7 @@ def test_invalid_conf_change_prints_an_error_and_proposes_nothing(command: str, 
     assert not env.nodes[0].raw.has_ready()
 
 
-def test_a_read_is_answered_in_a_later_ready() -> None:
+def test_read_index_command_yields_a_read_state_in_the_next_ready() -> None:
     env = led(1)
     assert say(env, "read-index 1 ab") == ["ok"]
     assert say(env, "process-ready 1") == ["Ready MustSync=false:", "ReadStates [{3 [97 98]}]"]
@@ -113,7 +113,7 @@ def test_forget_leader_is_ignored_with_lease_based_reads() -> None:
     assert leader_of(env, 2) == 1
 
 
-def test_a_node_that_was_not_reached_is_probed() -> None:
+def test_report_unreachable_moves_the_followers_progress_to_state_probe() -> None:
     env = led()
     assert say(env, "report-unreachable 1 3") == ["ok"]
     assert say(env, "status 1") == [
@@ -217,7 +217,7 @@ def test_messages_to_nodes_that_do_not_exist_yet_may_be_dropped() -> None:
     assert say(env, "deliver-msgs drop=9") == ["dropped: 1->9 MsgVote Term:1 Log:1/2"]
 
 
-def test_local_messages_are_never_dropped() -> None:
+def test_deliver_msgs_never_drops_messages_from_a_node_itself_or_its_append_thread() -> None:
     env = run(
         "add-nodes 1 voters=(1) index=2 async-storage-writes=true",
         "campaign 1",
@@ -276,7 +276,7 @@ def test_conf_change_context_is_applied_as_application_data() -> None:
     assert env.nodes[0].storage.applied.data == b"context"
 
 
-def test_installing_a_snapshot_leaves_the_application_snapshot_empty() -> None:
+def test_storage_snapshot_method_returns_an_empty_snapshot_on_a_node_that_only_installed_one() -> None:
     env = run("add-nodes 1", "propose-conf-change 1\nl2", "stabilize", env=led(1))
     node = env.nodes[1]
     assert node.storage.last_index() == 4
@@ -302,7 +302,7 @@ def test_process_commands_report_no_work_on_idle_nodes(command: str, said: str) 
     assert env.handle(command.split(" ", maxsplit=1)[0]) == "ok"
 
 
-def test_storage_threads_do_one_piece_of_work_at_a_time() -> None:
+def test_append_and_apply_thread_commands_each_process_one_queued_message() -> None:
     env = run("propose 1 foo", "process-ready 1", "propose 1 bar", env=led(1, "async-storage-writes=true"))
     run("process-ready 1", env=env)
     assert len(env.nodes[0].append_work) == 2

@@ -125,7 +125,7 @@ def test_stabilize_raises_after_the_maximum_number_of_passes() -> None:
 # -- add-nodes
 
 
-def test_nodes_start_from_the_snapshot_given() -> None:
+def test_add_nodes_starts_nodes_with_the_given_voters_learners_and_snapshot_index() -> None:
     env = run("add-nodes 2 voters=(1,2) learners=(3) index=7")
     for node in env.nodes:
         assert (node.storage.first_index(), node.storage.last_index(), node.storage.term(7)) == (8, 7, 1)
@@ -134,7 +134,7 @@ def test_nodes_start_from_the_snapshot_given() -> None:
         assert node.raw.basic_status().applied == 7
 
 
-def test_nodes_without_a_snapshot_are_empty() -> None:
+def test_add_nodes_without_options_creates_nodes_with_empty_logs() -> None:
     env = run("add-nodes 1", "add-nodes 1")
     assert [node.id for node in env.nodes] == [1, 2]
     assert (env.nodes[1].storage.first_index(), env.nodes[1].storage.last_index()) == (1, 0)
@@ -237,7 +237,7 @@ def test_tick_election_starts_an_election_with_the_default_timeout() -> None:
     assert say(env, "raft-state") == ["1: StateCandidate (Voter) Term:1 Lead:0"]
 
 
-def test_set_election_timeout_holds_until_the_role_changes() -> None:
+def test_set_randomized_election_timeout_lasts_until_the_node_changes_its_role() -> None:
     env = run("add-nodes 1 voters=(1,2) index=2", "set-randomized-election-timeout 1 timeout=5", "tick-election 1")
     assert say(env, "raft-state") == ["1: StateFollower (Voter) Term:0 Lead:0"]
     run("tick-election 1", env=env)

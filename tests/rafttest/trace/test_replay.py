@@ -57,7 +57,9 @@ def test_every_command_that_differs_is_reported(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("text", [GOOD_CHANGES, GOOD_QUORUM], ids=["configuration", "quorum"])
 @pytest.mark.parametrize("replacement", ["#", " ", "\n", "-", ""], ids=["other", "space", "newline", "dash", "gone"])
-def test_a_trace_with_a_changed_character_never_matches(tmp_path: Path, text: str, replacement: str) -> None:
+def test_trace_never_matches_after_a_change_to_one_character_from_its_first_separator_on(
+    tmp_path: Path, text: str, replacement: str
+) -> None:
     path = tmp_path / "a.txt"
     for position in range(text.index("----"), len(text) - 1):
         if text[position] == replacement:

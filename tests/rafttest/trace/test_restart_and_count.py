@@ -69,7 +69,9 @@ def test_count_option_of_deliver_msgs_limits_the_messages_that_a_cluster_subclas
         ("restart 1 2", "restart does not take '2'"),
     ],
 )
-def test_a_bad_argument_is_refused_and_changes_nothing(command: str, error: str) -> None:
+def test_invalid_restart_or_count_argument_raises_command_error_and_leaves_the_cluster_unchanged(
+    command: str, error: str
+) -> None:
     env = run(*TWO_APPENDS, env=led())
     with pytest.raises(CommandError, match=error):
         env.handle(command)

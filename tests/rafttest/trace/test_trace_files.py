@@ -18,7 +18,7 @@ def in_own_directory(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("first", "second"), [("utf-8", "utf-16-le"), ("utf-8", "utf-16"), ("utf-16", "utf-8"), ("utf-16-be", "utf-8")]
 )
-def test_a_file_of_mixed_encodings_is_refused_and_kept(tmp_path, capsys, first, second, more):
+def test_rewrite_exits_2_and_keeps_a_trace_that_mixes_utf_8_and_utf_16(tmp_path, capsys, first, second, more):
     content = GOOD.encode(first) + more.encode(second)
     (path := tmp_path / "a.txt").write_bytes(content)
     assert main(["replay", "--rewrite", "a.txt"]) == 2

@@ -91,12 +91,12 @@ def test_error_lists_valid_commands_or_usage_when_no_name_is_similar():
         ("[ID...] [a=x|y]", Shape(max_words=None, options=("a",))),
     ],
 )
-def test_usage_string_defines_the_argument_count_and_options(usage, shape):
+def test_trace_command_derives_its_argument_count_and_options_from_its_usage_string(usage, shape):
     spec = declare(print, usage, "Print.")
     assert (spec.min_words, spec.max_words, spec.options) == (shape.min_words, shape.max_words, shape.options)
 
 
-def test_conf_change_step_on_the_command_line_raises_command_error():
+def test_propose_conf_change_refuses_a_change_given_as_an_argument_instead_of_on_the_next_line():
     environment = InteractionEnv()
     environment.handle("add-nodes 1 voters=(1) index=2")
     with pytest.raises(CommandError, match="v4, on the line after"):

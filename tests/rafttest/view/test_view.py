@@ -147,7 +147,7 @@ def test_trace_timeline_shows_a_snapshot_installation_with_its_index(tmp_path: P
     assert installed.text == f"installs a snapshot at {installed.state.first - 1}"
 
 
-def test_a_restart_in_a_trace_is_a_crash_and_a_start_without_the_unsaved_vote() -> None:
+def test_timeline_shows_a_restart_as_crash_and_start_events_that_lose_an_unsaved_vote() -> None:
     timeline = timeline_of_trace(ROOT / "tests/traces/interaction/restart_before_save.txt")
     at = timeline.events.index(timeline.of_kind(Kind.CRASH)[0])
     assert [
@@ -226,7 +226,7 @@ def test_simulation_timeline_has_events_of_each_common_kind(simulated: Timeline,
 
 
 @pytest.mark.long
-def test_messages_arrive_after_they_were_sent(simulated: Timeline) -> None:
+def test_timeline_places_the_receipt_or_loss_of_each_message_after_its_send_event(simulated: Timeline) -> None:
     sent = {event.message: at for at, event in enumerate(simulated.events) if event.kind is Kind.SEND}
     for at, event in enumerate(simulated.events):
         if event.kind in {Kind.RECEIVE, Kind.REFUSE, Kind.LOSE}:
@@ -325,7 +325,7 @@ def record(folder: Path) -> Path:
     return segment
 
 
-def test_a_recording_shows_one_node_and_its_peers(tmp_path: Path) -> None:
+def test_timeline_of_a_recording_lists_peers_but_has_events_only_for_the_recorded_node(tmp_path: Path) -> None:
     timeline = timeline_of_recording(record(tmp_path))
     assert (timeline.witness, timeline.nodes, timeline.unit) == (1, [1, 2], "input")
     assert {event.node for event in timeline.events} == {1}
@@ -339,7 +339,9 @@ def test_a_recording_shows_one_node_and_its_peers(tmp_path: Path) -> None:
     assert [section.title for section in timeline.sections] == ["segment 1", "now it campaigns"]
 
 
-def test_a_replay_that_differs_is_a_violation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeline_of_a_recording_ends_with_a_violation_if_the_replay_differs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     segment = record(tmp_path)
     silent = replace(calls.READY, encode_output=output.of_nothing)
     monkeypatch.setitem(calls.CALLS, calls.READY.kind, silent)
@@ -386,7 +388,7 @@ def row(data: dict[str, list[object]], table: str, number: int) -> dict[str, obj
 
 
 @pytest.mark.long
-def test_the_page_has_every_event_and_state(simulated: Timeline) -> None:
+def test_html_page_embeds_the_events_and_node_states_of_its_timeline(simulated: Timeline) -> None:
     data = data_of(page(simulated))
     assert len(data["events"]) == len(simulated.events)
     for at in range(0, len(simulated.events), 53):
@@ -454,7 +456,9 @@ def test_page_loads_no_external_resources(election: Timeline) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("hash_seed", ["0", "1"])
-def test_the_same_input_is_the_same_page_in_every_process(tmp_path: Path, hash_seed: str) -> None:
+def test_view_command_writes_an_identical_page_for_the_same_input_in_another_process(
+    tmp_path: Path, hash_seed: str
+) -> None:
     trace = tmp_path / "trace.txt"
     trace.write_text(ELECTION, encoding="utf-8")
     for name, arguments in {"trace": [str(trace)], "seed": ["--seed", "9"]}.items():
@@ -502,7 +506,9 @@ def test_viewing_a_directory_shows_its_only_recording(tmp_path, monkeypatch):
         ([f"{number:02}.rec" for number in range(21)], 2, "19.rec, ...\n"),
     ],
 )
-def test_a_directory_must_hold_one_file_to_show(names, code, said, tmp_path, monkeypatch, capsys):
+def test_viewing_a_directory_exits_2_unless_it_holds_exactly_one_trace_or_recording(
+    names, code, said, tmp_path, monkeypatch, capsys
+):
     monkeypatch.chdir(tmp_path)
     for name in names:
         Path(name).write_text(ELECTION, encoding="utf-8")

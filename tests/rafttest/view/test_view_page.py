@@ -216,7 +216,7 @@ def test_node_table_shows_the_states_at_the_selected_event(browser: Browser, sma
     ],
     ids=["end", "home", "ten", "same type", "same node", "back", "node 3", "follow", "turn", "lane below"],
 )
-def test_keys_move_the_cursor(
+def test_each_navigation_key_selects_the_expected_event(
     browser: Browser, small: tuple[Timeline, Path], key: str, modifiers: int, expected: int
 ) -> None:
     _, path = small
@@ -278,7 +278,9 @@ def test_search_filters_the_event_list_and_enter_steps_through_matches(
     assert len(shown_numbers(browser)) == len(timeline.events)
 
 
-def test_a_search_that_finds_nothing_says_so(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_search_without_matches_shows_a_no_event_matches_message(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     _, path = small
     browser.open(path)
     browser.press("/")
@@ -311,7 +313,7 @@ def test_filter_button_hides_a_message_type_and_alt_click_shows_only_that_type(
 # -- what is drawn
 
 
-def test_drops_and_crashes_are_marked(
+def test_page_draws_a_marker_for_every_lost_message_and_every_crash(
     browser: Browser, small: tuple[Timeline, Path], large: tuple[Timeline, Path]
 ) -> None:
     lost = small[0].of_kind(Kind.LOSE)
@@ -365,7 +367,9 @@ def test_page_with_a_violation_opens_at_the_violation(browser: Browser, large: t
     assert cursor(browser) == len(timeline.events) - 1
 
 
-def test_wheel_and_drag_move_the_view(browser: Browser, large: tuple[Timeline, Path]) -> None:
+def test_mouse_wheel_zooms_and_drag_pans_without_changing_the_selected_event(
+    browser: Browser, large: tuple[Timeline, Path]
+) -> None:
     _, path = large
     browser.open(path, "#event=6000")
     scale, left = browser.run("raftView.axis.scale"), browser.run("raftView.axis.left")
@@ -412,7 +416,9 @@ def test_t_key_switches_the_axis_from_time_to_event_order(browser: Browser, larg
     assert by_time != [1, 1]
 
 
-def test_help_opens_and_closes(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_question_mark_opens_the_help_overlay_and_escape_closes_it(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     _, path = small
     browser.open(path)
     browser.press("?", SHIFT)
@@ -425,7 +431,7 @@ def test_help_opens_and_closes(browser: Browser, small: tuple[Timeline, Path]) -
 # -- strangers
 
 
-def test_hostile_text_is_shown_and_not_run(browser: Browser, tmp_path: Path) -> None:
+def test_html_injected_into_a_trace_or_title_is_displayed_as_plain_text(browser: Browser, tmp_path: Path) -> None:
     text = f"# {HOSTILE}\nadd-nodes 1 voters=(1) index=10\n----\nok\n\npropose 1 {HOSTILE}\n----\nok\n"
     (tmp_path / "trace.txt").write_text(text, encoding="utf-8")
     timeline = timeline_of_trace(tmp_path / "trace.txt")

@@ -75,7 +75,7 @@ def test_tiny_sleep_in_an_executor_job_advances_the_virtual_clocks():
     run_in_sim_loop(lambda: asyncio.to_thread(job))
 
 
-def test_jobs_packets_and_overdue_timers_take_no_time():
+def test_executor_jobs_zero_latency_connections_and_overdue_timers_take_no_virtual_time():
     async def work():
         loop, fired = asyncio.get_running_loop(), []
         began = loop.time()
@@ -89,7 +89,7 @@ def test_jobs_packets_and_overdue_timers_take_no_time():
     assert run_on_node(work, latency=0) == (0, [2, 1])
 
 
-def test_a_process_pool_leaves_the_signal_handlers_of_the_test_alone():
+def test_signal_handlers_set_in_a_simulated_process_pool_do_not_affect_the_real_process():
     prepared = []
 
     def prepare():
@@ -114,7 +114,7 @@ async def listen_with_tls():
     return await asyncio.start_server(lambda *_: None, "127.0.0.1", 9443, ssl=context)
 
 
-def test_a_node_of_the_fixture_may_listen_with_tls_but_not_connect_with_it():
+def test_simulated_node_can_listen_with_tls_but_connecting_with_tls_raises_not_implemented_error():
     async def work():
         assert (await listen_with_tls()).is_serving()
         with pytest.raises(NotImplementedError, match="uses TLS"):

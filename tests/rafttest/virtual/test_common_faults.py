@@ -27,7 +27,9 @@ simulators = pytest.mark.parametrize(
 
 @pytest.mark.long
 @simulators
-def test_each_common_fault_has_an_effect(make_run, simulate, faults, common, monkeypatch):
+def test_each_fault_shared_by_all_simulators_is_observed_in_runs_that_enable_it(
+    make_run, simulate, faults, common, monkeypatch
+):
     seen = watch_effects(monkeypatch)
     own = tuple(faults.keys() - common)  # They are left out, since some have the same effects.
     runs = (make_run(seed, own) for seed in count(1))
@@ -41,7 +43,7 @@ def test_each_common_fault_has_an_effect(make_run, simulate, faults, common, mon
 
 @pytest.mark.slow
 @simulators
-def test_faults_that_are_left_out_have_no_effect(make_run, simulate, faults, common, monkeypatch):
+def test_no_fault_is_observed_in_a_run_with_all_faults_disabled(make_run, simulate, faults, common, monkeypatch):
     seen = watch_effects(monkeypatch)
     seed = next(seed for seed in range(10_000) if common <= set(make_run(seed).options().faults))
     assert simulate(make_run(seed, tuple(faults), 30)).violation is None

@@ -34,7 +34,7 @@ def ring():
 
 
 @pytest.mark.parametrize("place", ["test", "task", "group"])
-def test_time_limit_ends_the_test_and_allows_clean_up(ring, place):
+def test_callers_timeout_exception_propagates_out_of_the_virtual_loop_and_leaves_it_usable(ring, place):
     cleaned_up_at = []
 
     async def test():

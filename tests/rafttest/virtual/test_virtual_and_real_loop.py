@@ -49,7 +49,7 @@ def test_asyncio_snippet_gives_the_same_result_in_sim_loop_as_on_a_real_loop(sni
 
 
 @pytest.mark.parametrize("snippet", SNIPPETS)
-def test_asyncio_snippet_gives_the_same_result_in_raft_cluster_as_on_a_real_loop(snippet):
+def test_asyncio_snippet_gives_the_same_result_on_the_pytest_fixtures_loop_as_on_a_real_loop(snippet):
     async def main():
         return await snippet(asyncio.get_running_loop())
 

@@ -70,7 +70,7 @@ def test_program_does_not_run_while_paused_or_after_its_machine_restarts(loop):
 
 
 @pytest.mark.parametrize(("loses_power", "expected"), [(False, (0, set())), (True, (3, {1}))])
-def test_on_death_is_called_once_after_the_effects_of_a_kill_are_applied(loop, loses_power, expected):
+def test_on_death_callback_runs_once_and_already_sees_the_writes_lost_by_the_kill(loop, loses_power, expected):
     machine, deaths = start(loop, 1), []
     machine.on_death = lambda: deaths.append((machine.lost_writes, set(loop.network.dark)))
     machine.kill(loses_power=loses_power)

@@ -65,7 +65,7 @@ def test_unretrieved_future_exception_is_a_failure_only_if_its_process_is_alive(
 
 
 @pytest.mark.parametrize("doom", ["now", "after steps", "after calls"])
-def test_a_process_that_dies_runs_nothing_more(scene: Scene, doom: str) -> None:
+def test_killed_process_runs_neither_its_pending_tasks_nor_their_cleanup(scene: Scene, doom: str) -> None:
     one, two = Process(1), Process(2)
     scene.begin(one, tell_end(scene.heard, "one", 5.0))
     scene.begin(two, tell_end(scene.heard, "two", 5.0))

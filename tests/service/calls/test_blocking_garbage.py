@@ -33,7 +33,7 @@ async def call(function, *args):
 
 
 @pytest.mark.slow
-def test_blocking_calls_leave_no_cycles(node):  # noqa: F811
+def test_blocking_client_calls_leave_no_reference_cycles(node):  # noqa: F811
     with (
         connect(None, node.address) as client,
         connect(None, node.address) as other,

@@ -55,7 +55,7 @@ def client(node):
 
 
 @pytest.mark.slow
-def test_a_watch_that_is_polled_without_waiting_gets_its_changes(client):
+def test_a_watch_polled_with_a_zero_timeout_still_delivers_each_change(client):
     watch = client.kv.watch("p/", after=client.kv.items().revision, timeout=0)
     for value in range(2):
         client.kv.set("p/a", value)
@@ -351,7 +351,7 @@ PASSED_ON = [entered_in_generator, entered_by_call, entered_on_stack, entered_as
 
 @pytest.mark.parametrize("kind", ["lock", "turn"])
 @pytest.mark.parametrize("enter", [*PASSED_ON, entered_in_coroutine])
-def test_losing_a_handed_off_lock_raises_only_in_the_thread_that_releases_it(client, kind, enter, caplog):
+def test_losing_a_lock_passed_to_another_thread_raises_only_in_the_thread_that_releases_it(client, kind, enter, caplog):
     value, leave = enter(getattr(client, kind)(enter.__name__, ttl=60))
     with ThreadPoolExecutor(2) as pool:
         pool.submit(client.close)
@@ -426,7 +426,7 @@ def test_losing_a_lock_interrupts_no_other_greenlet_of_the_thread(client, is_mai
     assert events == ["undisturbed"]
 
 
-def test_runs_of_a_job_are_numbered_consecutively_and_hold_its_lock(client):
+def test_runs_of_a_periodic_job_are_numbered_consecutively_and_hold_the_jobs_lock(client):
     for number in (1, 2):
         with client.turn("tidy", every=0.05, ttl=60) as turn:
             assert (turn.number, turn.lock.is_held) == (number, True)

@@ -152,7 +152,7 @@ async def fail(*_):
     raise LookupError
 
 
-def test_the_task_of_a_call_is_freed_in_the_loops_thread(node):
+def test_the_asyncio_task_of_a_blocking_call_is_deallocated_in_the_event_loops_thread(node):
     with tasks_are_freed_on_the_loop(node.run(running_loop), "LoopThread.run"):
         for _ in range(20):
             node.run(running_loop)
@@ -160,13 +160,13 @@ def test_the_task_of_a_call_is_freed_in_the_loops_thread(node):
                 node.run(fail)
 
 
-def test_the_task_of_a_lock_is_freed_in_the_loops_thread(node):
+def test_the_asyncio_task_of_a_blocking_lock_is_deallocated_in_the_event_loops_thread(node):
     block = node.lock("a")
     with tasks_are_freed_on_the_loop(node.run(running_loop), "BlockingHold"), block:
         pass
 
 
-def test_a_blocking_hosts_future_keeps_no_finished_task():
+def test_a_future_from_blocking_host_call_does_not_keep_its_finished_asyncio_task_alive():
     options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})
     with (
         BlockingHost(options) as host,
@@ -177,7 +177,7 @@ def test_a_blocking_hosts_future_keeps_no_finished_task():
         assert futures[0].cancel()
 
 
-def test_a_cancelled_call_does_not_report_an_open_node_as_closed(node):
+def test_a_cancelled_blocking_call_reports_the_cancellation_and_leaves_the_node_usable(node):
     async def cancelled(_):
         raise asyncio.CancelledError
 
@@ -187,7 +187,7 @@ def test_a_cancelled_call_does_not_report_an_open_node_as_closed(node):
     assert node.kv.get("absent") is None
 
 
-def test_a_call_that_close_interrupts_after_its_write_says_that_it_may_still_happen(app):
+def test_closing_the_client_during_a_call_raises_not_served_error_with_may_still_happen_set(app):
     has_written = threading.Event()
 
     async def write_and_hang(inner):

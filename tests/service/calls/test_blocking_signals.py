@@ -162,7 +162,7 @@ def test_a_polling_wait_notices_a_ctrl_c_that_does_not_wake_the_thread(node, wai
         assert was_interrupted.wait(10)
 
 
-def test_polling_for_ctrl_c_preserves_a_calls_result_and_its_own_timeout_error(node, monkeypatch):
+def test_a_blocking_call_that_polls_for_ctrl_c_passes_on_the_coroutines_result_or_timeout_error(node, monkeypatch):
     monkeypatch.setattr(native, "CTRL_C_POLL_SECONDS", 0.001)
     assert node.run(lambda _: asyncio.sleep(0.02, "late")) == "late"
 

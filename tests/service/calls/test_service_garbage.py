@@ -136,7 +136,7 @@ everybody = pytest.mark.parametrize("who", ["leader", "follower", "client"])
 
 @pytest.mark.slow
 @everybody
-def test_calls_leave_no_cycles(who):
+def test_service_calls_leave_no_reference_cycles(who):
     async def main():
         caller, start = await pick(await start_cluster(Service(Shop), replay=False), who)
         assert await start(our_cycles(calls(caller), settle=0.3, times=1)) == {}
@@ -146,7 +146,7 @@ def test_calls_leave_no_cycles(who):
 
 @pytest.mark.slow
 @everybody
-def test_calls_without_a_quorum_leave_no_cycles(who):
+def test_calls_that_fail_without_a_quorum_leave_no_reference_cycles(who):
     async def main():
         cluster = await start_cluster(Service(Shop), replay=False)
         caller, start = await pick(cluster, who)
@@ -168,7 +168,7 @@ def test_calls_without_a_quorum_leave_no_cycles(who):
 
 
 @pytest.mark.slow
-def test_singleton_jobs_leave_no_cycles():
+def test_singleton_jobs_leave_no_reference_cycles():
     app, runs = Service(), []
 
     @app.singleton(every=1)
@@ -190,7 +190,7 @@ def test_singleton_jobs_leave_no_cycles():
 
 
 @pytest.mark.slow
-def test_connections_leave_no_cycles():
+def test_closed_refused_and_lost_connections_leave_no_reference_cycles():
     async def ask(address, request, group=GROUP):
         async with Client([address], group=group, seconds=1) as client:
             await request(client)

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 @virtual
-async def test_removed_replicas_that_still_run_do_not_stop_the_last_voter():
+async def test_the_last_voter_keeps_serving_while_removed_replicas_still_run():
     cluster = await founded()
     voter, *removed = cluster.all
     await voter.run(voter.node.group.change(remove=[one.id for one in removed]))
@@ -85,7 +85,7 @@ async def test_surviving_learners_keep_a_replica_at_a_newly_listed_address_from_
 
 @pytest.mark.parametrize("listed", [3, 5])
 @virtual
-async def test_the_cluster_heals_if_a_volume_moves_to_a_lost_members_address_and_a_new_one_joins(listed):
+async def test_all_replicas_become_ready_after_one_moves_to_a_lost_members_address_and_an_empty_one_joins(listed):
     cluster = await founded()
     await roll(cluster, listed)
     cluster[3].mount(cluster[2].empty())
@@ -121,7 +121,7 @@ async def test_swapping_two_volumes_changes_no_members_even_if_one_starts_late()
 
 
 @virtual
-async def test_a_learner_that_advertises_the_address_of_a_voter_removes_nobody_and_is_not_removed():
+async def test_a_learner_that_advertises_a_voters_address_causes_no_membership_change():
     cluster = await founded()
     learner = cluster.scale_up()
     await cluster.start()
@@ -157,7 +157,7 @@ async def test_replicas_whose_founders_list_omits_most_voters_neither_vote_nor_s
 
 
 @virtual
-async def test_a_founders_list_that_omits_most_voters_takes_effect_once_a_voter_has_it():
+async def test_a_founders_list_that_omits_most_voters_takes_effect_once_a_voter_restarts_with_that_list():
     cluster, others = await beside_one_voter()
     cluster[3].settings = replace(cluster[3].settings, founders=others[0].settings.founders)
     await cluster[3].restart()
@@ -176,7 +176,7 @@ async def test_new_replicas_with_a_longer_founders_list_become_voters_before_the
 
 
 @virtual
-async def test_a_cluster_of_one_takes_no_write_before_it_has_asked_the_listed_replicas():
+async def test_a_single_node_cluster_accepts_no_write_while_it_probes_the_founders_for_another_cluster():
     cluster = Replicas(APP, 3, QUICK)
     first, second = cluster[1], cluster[2]
     for one in (first, second):

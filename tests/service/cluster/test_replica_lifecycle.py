@@ -156,7 +156,7 @@ def test_a_crash_after_any_write_of_the_bootstrap_still_yields_one_complete_clus
 
 @pytest.mark.slow
 @virtual
-async def test_readiness_probes_during_bootstrap_do_not_disturb_the_recorded_cluster_id():
+async def test_the_state_machine_records_the_hosts_cluster_id_despite_readiness_probes_during_bootstrap():
     cluster = Replicas(APP, 3, QUICK)
     await cluster.start()
 
@@ -171,7 +171,7 @@ async def test_readiness_probes_during_bootstrap_do_not_disturb_the_recorded_clu
 
 @pytest.mark.slow
 @virtual
-async def test_losing_the_first_members_volume_during_bootstrap_advises_emptying_all_volumes():
+async def test_a_replica_advises_wiping_all_volumes_if_the_first_members_volume_is_lost_during_bootstrap():
     cluster = Replicas(APP, 3, QUICK)
 
     def lose_founder(replica, records):
@@ -213,7 +213,7 @@ async def test_new_cluster_false_forbids_bootstrap_but_allows_replacing_a_member
 
 @pytest.mark.slow
 @virtual
-async def test_a_new_cluster_waits_until_a_surviving_learner_stops_and_leaves_its_volume_alone():
+async def test_wiped_voters_bootstrap_only_after_a_surviving_learner_stops_and_the_learner_keeps_its_data():
     cluster = await founded()
     learner = cluster.scale_up()
     await cluster.start()
@@ -348,7 +348,7 @@ async def test_the_volume_of_a_replaced_member_is_refused_when_it_returns(cure):
 @pytest.mark.slow
 @pytest.mark.parametrize("snapshot_entries", [10_000, 4], ids=["by the log", "by a snapshot"])
 @virtual
-async def test_a_replaced_volume_is_told_of_its_removal_after_all_its_peers_were_replaced_too(snapshot_entries):
+async def test_a_replaced_node_learns_of_its_removal_even_after_all_its_peers_were_replaced(snapshot_entries):
     """All three members of a cluster are replaced in turn, and then the first one restarts from its old volume. It must
     report that it was removed, and not advise `pyraft recover`, which would make a second cluster from outdated data.
     """
@@ -380,7 +380,7 @@ async def kill_once_it_is_being_added(cluster, replica):
 
 @pytest.mark.slow
 @virtual
-async def test_an_old_volume_that_returns_before_its_replacement_votes_stays_a_voter():
+async def test_a_member_stays_a_voter_if_its_volume_returns_before_its_replacement_is_promoted():
     cluster = await founded()
     old = cluster[2].empty()
     await kill_once_it_is_being_added(cluster, cluster[2])
@@ -420,7 +420,7 @@ async def test_recovery_is_not_advised_during_an_election():
 
 @pytest.mark.slow
 @virtual
-async def test_a_late_replacement_is_cancelled_if_the_old_member_is_ready_again():
+async def test_a_pending_member_replacement_is_cancelled_if_the_old_member_is_ready():
     cluster = await founded()
     late = cluster[1].node.group.change(add={7: address(cluster[2])}, remove=[cluster[2].id], wait=False)
     await cluster[1].run(late)
@@ -446,7 +446,7 @@ async def test_a_replacement_completes_after_the_new_replica_is_wiped_twice_as_a
 @pytest.mark.slow
 @pytest.mark.parametrize("is_to_vote", [False, True])
 @virtual
-async def test_a_replacement_gets_the_role_that_a_pending_change_gives_its_predecessor(is_to_vote):
+async def test_a_wiped_replica_inherits_the_pending_promotion_or_demotion_of_its_old_node_id(is_to_vote):
     cluster = await founded()
     last, group = cluster.scale_up(), cluster[1].node.group
     await cluster.start()

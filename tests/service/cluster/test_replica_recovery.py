@@ -65,7 +65,7 @@ def play(root, story):
     asyncio.run(main())
 
 
-def test_after_recover_on_the_survivor_the_others_join(tmp_path):
+def test_wiped_replicas_rejoin_after_pyraft_recover_runs_on_the_only_surviving_replica(tmp_path):
     async def story(three):
         await three.start(0, 1, 2)
         await three.call(2, Shop.add, "tea", 3)
@@ -153,7 +153,7 @@ def test_restore_with_a_founders_list_accepts_only_the_first_replicas_unused_dir
     play(tmp_path, story)
 
 
-def test_a_cluster_with_explicit_ids_converts_to_an_address_list_node_by_node(tmp_path):
+def test_a_rolling_restart_from_founders_with_ids_to_plain_addresses_keeps_the_node_ids(tmp_path):
     async def story(three):
         founders = ",".join(f"{id}={address}" for id, address in enumerate(three.addresses, 1))
         for number in range(3):
@@ -173,7 +173,7 @@ def test_a_cluster_with_explicit_ids_converts_to_an_address_list_node_by_node(tm
     play(tmp_path, story)
 
 
-def test_directories_that_each_ran_alone_with_equal_settings_count_as_different_clusters(tmp_path):
+def test_nodes_that_bootstrapped_separately_with_equal_settings_report_each_other_as_another_cluster(tmp_path):
     async def story(three):
         for number in range(3):  # each is node 1 of a cluster with the same id
             await three.start(number, FOUNDERS="", ADVERTISE="", LISTEN=three.addresses[0])

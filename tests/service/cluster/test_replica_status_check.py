@@ -35,7 +35,7 @@ async def roll(cluster, *numbers):
 
 
 @virtual
-async def test_a_voter_missing_from_the_founders_list_fails_the_check_until_it_is_removed():
+async def test_status_check_fails_for_a_voter_missing_from_the_founders_list_until_the_voter_is_removed():
     cluster = await founded(4)
     await asyncio.sleep(2)
     assert await check(*cluster) == ""
@@ -58,7 +58,7 @@ async def test_a_voter_missing_from_the_founders_list_fails_the_check_until_it_i
 
 
 @virtual
-async def test_a_listed_address_without_a_voter_fails_the_check_until_a_replica_is_there():
+async def test_status_check_fails_for_an_address_in_the_founders_list_until_a_voter_runs_there():
     cluster = await founded()
     cluster.set_list(4)
     await roll(cluster, 1, 2, 3)
@@ -72,7 +72,7 @@ async def test_a_listed_address_without_a_voter_fails_the_check_until_a_replica_
 
 
 @virtual
-async def test_an_unlisted_learner_fails_the_check_only_while_it_is_down():
+async def test_status_check_fails_for_a_learner_outside_the_founders_list_only_while_the_learner_is_down():
     cluster = await founded()
     learner = cluster.scale_up()
     await cluster.start()
@@ -85,7 +85,7 @@ async def test_an_unlisted_learner_fails_the_check_only_while_it_is_down():
 
 
 @virtual
-async def test_two_clusters_at_the_addresses_of_one_list_both_fail_the_check():
+async def test_status_check_fails_on_both_clusters_if_one_founders_list_spans_two_clusters():
     cluster = await founded()
     lost, settings = cluster[3].id, cluster[3].settings
     cluster[1].kill()  # A replica founds nothing while one with data calls it.

@@ -51,7 +51,7 @@ def saved(path, data):
     return path
 
 
-def test_a_secret_gives_the_same_authority_in_every_release():
+def test_the_ca_certificate_derived_from_a_fixed_secret_keeps_its_key_subject_and_validity():
     authority = x509.load_pem_x509_certificate(Secret(ONE).authority_pem().encode())
     assert (
         authority.public_key().public_numbers().x == 0x9D9F0B562E80FF6FAB1CA1A4F9D926ECF453E5E92F48956B0F53ADB8579350CF

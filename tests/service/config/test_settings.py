@@ -120,7 +120,9 @@ def test_new_cluster_false_also_forbids_bootstrap_for_a_node_with_a_fixed_id(tmp
     assert start(Settings(**given)) == start(Settings(new_cluster=False, **given)) == 1
 
 
-def test_a_replica_without_an_id_refuses_to_start_beside_an_old_numbered_data_directory(tmp_path, monkeypatch):
+def test_a_replica_without_a_node_id_demands_a_data_dir_setting_if_a_pyraft_data_n_directory_exists(
+    tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "pyraft-data-2").mkdir()
     with pytest.raises(SettingsError, match="set PYRAFT_DATA_DIR"):
@@ -140,7 +142,9 @@ def test_a_replica_without_an_id_refuses_to_start_beside_an_old_numbered_data_di
         ("JOIN", {"JOIN": ", ,", "ADVERTISE": "a.shop:1"}),
     ],
 )
-def test_an_empty_variable_that_would_split_a_new_cluster_is_refused(name, given, tmp_path, monkeypatch):
+def test_an_empty_founders_or_join_variable_is_refused_if_each_node_would_bootstrap_its_own_cluster(
+    name, given, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(SettingsError, match=f"PYRAFT_{name} is set but empty"):
         read(**given)
@@ -157,7 +161,9 @@ def test_an_empty_variable_that_would_split_a_new_cluster_is_refused(name, given
         ({"FOUNDERS": LISTED, "JOIN": "", "ADVERTISE": "a.shop:1"}, []),
     ],
 )
-def test_a_variable_that_may_be_empty_on_purpose_gets_at_most_a_warning(given, warned, caplog, tmp_path, monkeypatch):
+def test_an_environment_variable_that_may_be_empty_on_purpose_is_accepted_with_at_most_a_warning(
+    given, warned, caplog, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     read(**given)
     assert [text.split()[0] for text in caplog.messages] == warned

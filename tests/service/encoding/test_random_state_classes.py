@@ -89,7 +89,7 @@ def test_a_snapshot_is_made_exactly_if_the_state_survives_a_round_trip(text):
 @pytest.mark.slow
 @DRAWN
 @given(programs())
-def test_an_argument_or_result_is_reported_exactly_if_a_round_trip_changes_it(text):
+def test_a_call_warns_or_raises_exactly_if_serialization_changes_its_argument_or_result(text):
     module, machine = started(text)
     is_kept = is_same(module.make(), after_the_trip(module.make(), module.Desk.take.__annotations__["given"]))
     with alarms() as seen:

@@ -93,7 +93,7 @@ async def test_a_new_field_or_value_in_an_argument_is_refused_until_all_members_
     assert [node.state(desk).values for node in nodes] == [[*harmless, *harmless, newer]] * 3
 
 
-async def test_an_old_leader_refuses_a_client_s_field_that_it_would_drop(raft_cluster):
+async def test_a_leader_on_older_code_raises_version_error_for_an_argument_with_an_unknown_field(raft_cluster):
     nodes, (desk, service) = await raft_cluster(program(order())[1], replay=False), program(NOTED)
     with pytest.raises(VersionError, match="Order has no field 'note'"):
         await nodes.client(service).call(desk.add, [NOTED(1, "gift")])
@@ -194,7 +194,7 @@ async def test_a_query_result_that_is_too_long_for_a_client_raises_result_error(
         await (await raft_cluster(Service(Bank), size=1, replay=False)).client().call(Bank.everything)
 
 
-async def test_a_command_whose_result_is_too_long_for_a_client_is_not_served_but_may_have_run(raft_cluster):
+async def test_a_command_result_too_large_for_a_client_raises_not_served_error_with_may_still_happen_set(raft_cluster):
     with pytest.raises(NotServedError, match="the limit is 16777216") as caught:
         await (await raft_cluster(Service(Bank), size=1, replay=False)).client().call(Bank.take_everything)
     assert caught.value.may_still_happen

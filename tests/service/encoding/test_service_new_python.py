@@ -122,7 +122,7 @@ class Thing:
 
 
 @needs_lazy_annotations
-def test_an_annotation_may_name_what_is_defined_later(define):
+def test_a_state_class_annotation_may_be_a_forward_reference(define):
     program = define(LATE)
     item = program.Thing([program.Thing([])])
     assert swap(program, item) == item
@@ -144,5 +144,5 @@ def test_an_annotation_that_is_never_defined_is_refused(define, place):
         "@app.singleton(every=1)\nasync def job(turn: ForTypeCheckers): ...",
     ],
 )
-def test_a_task_may_have_annotations_for_type_checkers_only(define, text):
+def test_a_task_or_job_is_accepted_although_its_annotations_are_undefined_at_run_time(define, text):
     define(f"app = Service()\n{text}")

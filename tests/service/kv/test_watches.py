@@ -104,7 +104,7 @@ def test_more_watches_than_the_request_limit_delay_no_call_of_their_client():
 
 
 @either
-def test_a_watch_outlasts_batches_of_other_keys_that_overflow_the_history(pick, monkeypatch):
+def test_a_watch_misses_no_change_when_writes_to_other_keys_overflow_the_change_history(pick, monkeypatch):
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
 
     async def test(nodes):
@@ -189,7 +189,7 @@ def test_a_clients_watch_leaves_a_partitioned_leader_and_gets_the_next_change(mo
 
 
 @pytest.mark.slow
-def test_a_watch_on_a_node_goes_on_after_a_snapshot(monkeypatch):
+def test_a_watch_on_a_follower_misses_no_change_when_the_follower_installs_a_snapshot(monkeypatch):
     installs = count_calls(monkeypatch, Machine, "install_files")
 
     async def test(nodes):
@@ -244,7 +244,7 @@ def test_a_slow_watch_that_overflows_its_buffer_fails_without_affecting_another_
 
 
 @pytest.mark.slow
-def test_an_answer_with_changes_is_bounded_in_bytes():
+def test_a_watch_response_holds_only_the_oldest_changes_once_it_reaches_its_byte_limit():
     async def test(nodes):
         client = nodes.client()
         after = (await client.kv.items()).revision
@@ -286,7 +286,7 @@ def test_a_client_falls_back_to_polling_and_local_paging_with_an_older_node(monk
 
 
 @either
-def test_pages_have_each_key_once_and_end_at_their_limit_or_size(pick, monkeypatch):
+def test_paged_key_listings_return_each_key_once_and_end_each_page_at_the_count_or_byte_limit(pick, monkeypatch):
     monkeypatch.setattr(key_queries, "PAGE_BYTES", 1000)
 
     async def test(nodes):
@@ -306,7 +306,7 @@ def test_pages_have_each_key_once_and_end_at_their_limit_or_size(pick, monkeypat
 
 
 @pytest.mark.slow
-def test_too_many_items_for_a_client_are_refused_before_they_are_built(monkeypatch):
+def test_a_clients_oversized_key_listing_raises_too_many_items_error_before_the_reply_is_built(monkeypatch):
     monkeypatch.setattr(client_port, "MAX_ANSWER_BYTES", 4000)
     answers = count_calls(monkeypatch, Machine, "answer")
 
@@ -322,7 +322,7 @@ def test_too_many_items_for_a_client_are_refused_before_they_are_built(monkeypat
 
 
 @pytest.mark.slow
-def test_concurrent_large_key_listings_are_spread_over_time(monkeypatch):
+def test_a_node_pauses_between_its_replies_to_concurrent_large_key_listings(monkeypatch):
     answers = count_calls(monkeypatch, Machine, "answer")
 
     async def test(nodes):
@@ -395,7 +395,7 @@ def test_a_lock_waiter_that_times_out_leaves_the_queue():
 
 
 @pytest.mark.parametrize("is_node", [False, True])
-def test_closing_interrupts_holders_and_waiters_and_frees_their_locks(is_node):
+def test_closing_a_client_or_node_interrupts_its_lock_holders_and_waiters_and_frees_their_locks(is_node):
     async def test(nodes):
         caller = nodes[2].node if is_node else nodes.client()
         async with nodes[1].lock("b"):

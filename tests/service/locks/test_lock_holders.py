@@ -361,7 +361,7 @@ passed_on = pytest.mark.parametrize("enter", [entered_by_call, entered_on_stack,
 
 @either
 @passed_on
-def test_losing_a_handed_off_lock_raises_only_in_the_task_that_releases_it(kind, enter, caplog):
+def test_losing_a_lock_passed_to_another_task_raises_only_in_the_task_that_releases_it(kind, enter, caplog):
     async def test(nodes):
         leave = await enter(getattr(nodes.client(), kind)("a", ttl=1))
         nodes[1].pause()
@@ -425,7 +425,7 @@ def test_a_task_can_wait_for_a_lock_whose_exit_stack_it_gave_to_another_task(has
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
-def test_a_loop_that_acquires_a_lock_for_other_tasks_waits_for_each_release(is_direct):
+def test_a_task_that_repeatedly_acquires_a_lock_for_other_tasks_waits_for_each_to_release_it(is_direct):
     async def test(nodes):
         locks = []
         async with asyncio.TaskGroup() as tasks:

@@ -107,7 +107,7 @@ async def cancel_before_the_token_arrives(client, rival):
 
 
 @pytest.mark.parametrize("give_up", [end_a_block, end_a_turn, time_out_in_the_queue, cancel_before_the_token_arrives])
-def test_a_refused_release_is_retried_while_its_caller_goes_on(give_up):
+def test_a_refused_lock_release_is_retried_in_the_background_without_blocking_the_caller(give_up):
     async def test(nodes):
         client, rival, begin = nodes.client(), nodes.client(), now()
         refusals = Refusals(client, seconds=10)
@@ -122,7 +122,7 @@ def test_a_refused_release_is_retried_while_its_caller_goes_on(give_up):
     on_node(test)
 
 
-def test_retries_back_off_and_end_with_the_lease():
+def test_lock_release_retries_back_off_exponentially_and_stop_when_the_ttl_expires():
     async def test(nodes):
         client = nodes.client()
         refusals = Refusals(client)

@@ -70,7 +70,7 @@ def test_table_refuses_invalid_values_for_removed_and_strict(kind, keyword, valu
 
 @pytest.mark.parametrize("is_read", [True, False])
 @pytest.mark.parametrize("define", ALL_KINDS.values(), ids=ALL_KINDS)
-def test_a_removed_field_is_dropped_only_from_the_records_whose_class_lacks_it(define, is_read):
+def test_a_field_declared_removed_is_dropped_on_write_only_from_records_whose_class_lacks_it(define, is_read):
     line = define(item=str, count=int)
     order = define(note=str, lines=list[line], counts=dict[str, int])
     table = Table("t/", order, removed=["note", "fax_number"])
@@ -87,7 +87,9 @@ def test_a_removed_field_is_dropped_only_from_the_records_whose_class_lacks_it(d
 
 
 @pytest.mark.parametrize(("removed", "expected"), [([], {"fax": ""}), (["fax"], {"currency": "EUR"})])
-def test_a_default_is_stored_only_once_the_records_unknown_field_is_declared_removed(removed, expected):
+def test_rewriting_a_record_with_an_unknown_field_stores_defaults_only_if_that_field_is_declared_removed(
+    removed, expected
+):
     table = Table("t/", msgspec.defstruct("Account", [("currency", str, "EUR")]), removed=removed)
 
     async def backfill(tx):
@@ -133,7 +135,9 @@ def test_moving_a_copy_with_unknown_fields_is_refused_if_strict_and_otherwise_lo
 
 @pytest.mark.parametrize("outer", ["attrs", "dataclass"])
 @pytest.mark.parametrize("strict", [True, False])
-def test_only_a_strict_table_refuses_a_copy_of_an_attrs_object(outer, strict, caplog):
+def test_writing_an_attrs_copy_that_loses_unknown_fields_raises_in_a_strict_table_and_otherwise_warns(
+    outer, strict, caplog
+):
     order = KINDS[outer](lines=list[KINDS["attrs"](item=str, count=int)])
     table = Table("t/", order, strict=strict)
 
@@ -149,7 +153,7 @@ def test_only_a_strict_table_refuses_a_copy_of_an_attrs_object(outer, strict, ca
         assert caplog.text.count("may lose") == 1
 
 
-def test_an_attrs_object_overwrites_a_record_that_its_class_cannot_read():
+def test_writing_an_attrs_object_replaces_a_stored_record_that_its_class_cannot_decode():
     user = KINDS["attrs"](id=int, name=str)
 
     async def write(tx):
@@ -158,7 +162,7 @@ def test_an_attrs_object_overwrites_a_record_that_its_class_cannot_read():
     assert outcome(write, {"a": {"id": 1, "title": "Ada"}}) == {"a": {"id": 1, "name": "Ada"}}
 
 
-def test_a_strict_table_accepts_a_copy_after_setting_the_original_or_deleting_the_key():
+def test_a_strict_table_accepts_a_copied_record_at_a_key_first_set_to_the_original_or_deleted():
     table = Table("t/", Order, strict=True)
 
     async def move_copies(tx):
@@ -175,7 +179,9 @@ def test_a_strict_table_accepts_a_copy_after_setting_the_original_or_deleting_th
 @each_kind
 @pytest.mark.parametrize("in_a_list", [True, False])
 @pytest.mark.parametrize("read_key", ["a", "b"])
-def test_a_migration_keeps_unknown_fields_if_it_read_the_key_and_is_refused_otherwise(define, read_key, in_a_list):
+def test_rewriting_a_record_as_a_new_class_keeps_unknown_fields_if_read_first_and_otherwise_raises(
+    define, read_key, in_a_list
+):
     old, new = define(id=int, name=str), define(id=int, first=str)
 
     def wrap(record):
@@ -236,7 +242,7 @@ def test_items_reads_camel_case_names_into_snake_case_fields_in_every_record():
 
 
 @pytest.mark.parametrize("name", ["dataclass", "attrs", "pydantic dataclass"])
-def test_an_attribute_that_is_no_field_is_logged_once(name, caplog):
+def test_writing_a_record_with_an_undeclared_attribute_logs_one_warning(name, caplog):
     kind = KINDS[name](id=int)
     table = Table("t/", list[kind])
 
@@ -249,7 +255,7 @@ def test_an_attribute_that_is_no_field_is_logged_once(name, caplog):
     assert caplog.text.count("Record.visits") == 1
 
 
-def test_an_attribute_that_the_class_computes_is_not_logged(caplog):
+def test_writing_a_record_logs_no_warning_for_attributes_from_post_init_or_cached_property(caplog):
     @dataclass
     class Square:
         side: int = 2

@@ -281,12 +281,12 @@ def assert_mostly_done(outcomes):
 
 
 @pytest.mark.long
-def test_no_field_is_lost_doubled_or_given_to_another_record():
+def test_random_writes_by_different_class_versions_never_lose_duplicate_or_misplace_a_field():
     assert_mostly_done(play(range(60)))
 
 
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("first", range(1000, 5000, 500))
-def test_no_field_is_lost_doubled_or_misplaced_over_many_more_seeds(first):
+def test_writes_by_different_class_versions_never_lose_duplicate_or_misplace_a_field_in_4000_seeds(first):
     assert_mostly_done(play(range(first, first + 500)))

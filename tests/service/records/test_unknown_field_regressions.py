@@ -60,7 +60,7 @@ def test_swapped_nested_records_each_keep_their_own_unknown_fields():
     assert (stored["a"]["buyer"], stored["b"]["buyer"]) == ({"name": "Bob", "phone": "of Bob"}, {"name": "Ann"})
 
 
-def test_a_nested_record_that_was_read_does_not_get_the_fields_of_the_one_that_it_replaces():
+def test_an_unchanged_nested_record_does_not_inherit_the_unknown_fields_of_the_record_it_replaces():
     async def hand_over(tx):
         a, b = await tx.get(orders, "a"), await tx.get(orders, "b")
         b.buyer = a.buyer
@@ -71,7 +71,7 @@ def test_a_nested_record_that_was_read_does_not_get_the_fields_of_the_one_that_i
     assert after(ANN_AND_BOB, hand_over)["b"]["buyer"] == {"name": "Ann"}
 
 
-def test_a_changed_nested_record_does_not_get_the_fields_of_the_one_that_it_replaces():
+def test_a_changed_nested_record_does_not_inherit_the_unknown_fields_of_the_record_it_replaces():
     async def hand_over(tx):
         a, b = await tx.get(orders, "a"), await tx.get(orders, "b")
         a.buyer.name = "Anna"
@@ -81,7 +81,7 @@ def test_a_changed_nested_record_does_not_get_the_fields_of_the_one_that_it_repl
     assert after(ANN_AND_BOB, hand_over)["b"]["buyer"] == {"name": "Anna"}
 
 
-def test_a_copy_keeps_its_unknown_fields_when_it_becomes_equal_to_another_record():
+def test_a_copied_record_keeps_its_own_unknown_fields_when_edited_to_equal_another_record():
     stored = {key: {"item": item, "buyer": {"name": "Ann"}, "note": key} for key, item in (("a", "tea"), ("b", "rice"))}
 
     async def change(tx):
@@ -95,7 +95,7 @@ def test_a_copy_keeps_its_unknown_fields_when_it_becomes_equal_to_another_record
     ]
 
 
-def test_swapped_copies_keep_an_unknown_field_that_both_have():
+def test_swapping_deep_copies_of_two_records_keeps_an_unknown_field_that_both_records_share():
     stored = {key: order | {"currency": "EUR"} for key, order in ANN_AND_BOB.items()}
 
     async def swap(tx):
@@ -138,7 +138,7 @@ def test_overwriting_a_record_whose_names_are_spelled_otherwise_keeps_its_unknow
     assert "fragile" in write_counter({"hitCount": 1, "giftNote": "fragile"}).values()
 
 
-def test_overwriting_a_record_with_another_name_for_a_required_field_does_not_double_the_field():
+def test_overwriting_a_record_after_renaming_a_required_field_never_stores_both_field_names():
     @dataclass
     class Page:
         path: str

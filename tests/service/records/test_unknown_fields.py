@@ -313,7 +313,9 @@ class Card(pydantic.BaseModel):
     ],
     ids=["sorted", "sorted beyond telling", "path", "path with more", "text with more", "text", "new member", "twin"],
 )
-def test_a_class_that_reshapes_its_record_loses_no_field(kind, stored, expected):
+def test_a_model_that_restructures_stored_data_keeps_unknown_fields_or_raises_unknown_fields_error(
+    kind, stored, expected
+):
     async def count(tx):
         value = await tx.get(Table("t/", kind), "a")
         value.count += 1
@@ -366,7 +368,7 @@ async def write_back(tx, kind):
 
 
 @pytest.mark.parametrize("wrapper", WRAPPERS)
-def test_a_record_keeps_its_spelling_and_its_unknown_fields_within_any_type(wrapper):
+def test_rewriting_a_record_nested_in_another_type_keeps_its_camel_case_names_and_unknown_fields(wrapper):
     kind_around, plain_around = WRAPPERS[wrapper]
     stored = {"a": plain_around({"seatsLeft": 9, "prices": {}, "hall": 1})}
     assert outcome(lambda tx: write_back(tx, kind_around(Show)), stored) == stored
@@ -381,7 +383,7 @@ def test_rewriting_json_text_with_nested_unknown_fields_is_refused(wrapper):
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_unknown_fields_stay_with_their_record_or_nothing_is_written(name):
+def test_a_transaction_keeps_unknown_fields_with_their_record_or_raises_unknown_fields_error(name):
     function, stored, expected = CASES[name]
     result = outcome(function, stored)
     assert type(result) is expected if expected is UnknownFieldsError else result == expected

@@ -202,7 +202,9 @@ def test_the_admin_overview_reaches_the_other_nodes_of_a_host_with_a_secret(tmp_
         ("node-5.example", "node-{id}", False),
     ],
 )
-def test_a_client_checks_the_name_in_a_handmade_certificate(tmp_path, name, node_name, is_trusted):
+def test_a_client_with_tls_files_trusts_only_certificates_that_match_node_name_or_the_servers_address(
+    tmp_path, name, node_name, is_trusted
+):
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "authority")
 

@@ -129,7 +129,7 @@ async def start_leading(work):
 
 
 @WORK
-def test_while_leading_cancels_its_task(work):
+def test_while_leading_cancel_ends_the_running_leader_task_as_cancelled(work):
     async def main():
         (task,) = (await start_leading(work)).cancel()
         await asyncio.wait([task], timeout=1)
@@ -143,7 +143,7 @@ def cancel_all_tasks(_):
         task.cancel()
 
 
-def test_a_task_that_has_cancelled_all_others_is_still_cancelled():
+def test_a_while_leading_task_can_still_be_cancelled_after_it_cancels_all_other_asyncio_tasks():
     async def work():
         for task in asyncio.all_tasks() - {asyncio.current_task(), *spared}:
             task.cancel()
@@ -160,7 +160,7 @@ def test_a_task_that_has_cancelled_all_others_is_still_cancelled():
 
 
 @pytest.mark.parametrize("cancel", [WhileLeading.cancel, cancel_all_tasks])
-def test_the_cleanup_after_a_cancellation_is_not_cancelled(cancel):
+def test_a_second_cancel_does_not_interrupt_the_cleanup_of_a_while_leading_task(cancel):
     cleaned = []
 
     async def work():

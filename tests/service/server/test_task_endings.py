@@ -66,7 +66,9 @@ def logged(caplog, text):
 
 
 @KINDS
-async def test_a_task_starts_again_after_each_failure_that_follows_a_failed_group(raft_cluster, caplog, kind):
+async def test_a_background_task_still_restarts_after_every_failure_once_its_task_group_has_failed(
+    raft_cluster, caplog, kind
+):
     failures = [fail_in_a_group, time_out, fail_plainly, fail_while_handling_a_group, fail_with_a_cyclic_context]
     runs, tasks = iter([*failures, asyncio.Future]), []
 
@@ -81,7 +83,7 @@ async def test_a_task_starts_again_after_each_failure_that_follows_a_failed_grou
     assert (tasks[0].done(), tasks[0].cancelling()) == (False, 0)
 
 
-async def test_a_periodic_job_keeps_its_schedule_after_a_failed_group(raft_cluster):
+async def test_a_periodic_job_keeps_its_schedule_after_a_run_fails_in_an_asyncio_task_group(raft_cluster):
     service, turns = Service(), []
 
     @service.singleton(every=7)
@@ -114,7 +116,9 @@ async def test_a_stopping_node_does_not_restart_a_job_whose_cleanup_fails(raft_c
 
 @KINDS
 @pytest.mark.parametrize("then", [asyncio.Future, fail_plainly], ids=["in a run", "between runs"])
-async def test_a_task_that_is_cancelled_by_hand_stays_ended_with_one_warning(raft_cluster, caplog, kind, then):
+async def test_a_background_task_cancelled_by_the_application_is_not_restarted_and_logs_one_warning(
+    raft_cluster, caplog, kind, then
+):
     starts = []
 
     async def work():
@@ -141,7 +145,7 @@ async def test_a_task_is_named_after_its_function_or_job(raft_cluster):
     assert names == {note_name.__qualname__, "report"}
 
 
-async def test_a_watch_survives_quiet_seconds_after_a_caught_group(raft_cluster):
+async def test_an_idle_watch_keeps_working_in_a_task_that_has_caught_a_task_group_error(raft_cluster):
     service, seen = Service(), []
 
     @service.while_running
@@ -158,7 +162,9 @@ async def test_a_watch_survives_quiet_seconds_after_a_caught_group(raft_cluster)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
-async def test_timeouts_of_locks_hot_keys_and_calls_raise_their_errors_after_a_caught_group(raft_cluster, is_client):
+async def test_lock_transaction_and_call_timeouts_raise_their_usual_errors_after_a_caught_task_group_error(
+    raft_cluster, is_client
+):
     nodes, counts = await raft_cluster(Service()), Table("counts/", int)
     caller = nodes.client(seconds=3) if is_client else nodes[1].node
 
@@ -188,7 +194,7 @@ async def test_timeouts_of_locks_hot_keys_and_calls_raise_their_errors_after_a_c
 
 
 @pytest.mark.parametrize("seconds", [0, 60])
-def test_a_time_limit_passes_on_a_real_cancellation_after_a_caught_group(seconds):
+def test_time_limit_propagates_an_outside_cancellation_after_a_caught_task_group_error(seconds):
     async def main():
         await catch_a_groups_error()
         async with time_limit(seconds):
@@ -211,7 +217,9 @@ async def clean_up_for(seconds, steps):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["while_leading", "singleton"])
 @pytest.mark.parametrize(("seconds", "warnings"), [(0, 0), (9, 0), (25, 1)])
-async def test_a_task_is_logged_once_only_if_it_runs_on_for_ten_seconds(raft_cluster, caplog, kind, seconds, warnings):
+async def test_one_warning_is_logged_only_if_a_task_still_runs_ten_seconds_after_its_cancellation(
+    raft_cluster, caplog, kind, seconds, warnings
+):
     steps = []
 
     async def work():
@@ -229,7 +237,9 @@ async def test_a_task_is_logged_once_only_if_it_runs_on_for_ten_seconds(raft_clu
 
 
 @pytest.mark.parametrize(("seconds", "warnings"), [(0, 0), (1.5, 0), (5, 1)])
-async def test_a_holder_is_logged_once_only_if_it_runs_on_for_a_ttl(raft_cluster, caplog, seconds, warnings):
+async def test_one_warning_is_logged_only_if_a_lock_holder_still_runs_one_ttl_after_losing_the_lock(
+    raft_cluster, caplog, seconds, warnings
+):
     service, steps = Service(), []
 
     @service.while_running

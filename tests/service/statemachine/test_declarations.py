@@ -80,7 +80,7 @@ def call_f(service):
         (["return 7", "@property;@query;def half(self): pass;@command;def f(self):"], "its @query has no effect"),
     ],
 )
-def test_a_state_class_that_is_only_partly_broken_is_accepted_with_a_warning(made_of, text, caplog):
+def test_a_state_class_with_a_mistake_that_leaves_a_command_usable_is_accepted_with_a_warning(made_of, text, caplog):
     assert call_f(Service(state(*made_of))) == 7
     (warning,) = caplog.messages
     assert text in warning
@@ -141,12 +141,12 @@ def test_mock_patch_of_service_settings_restores_the_original_on_exit():
     assert app.settings is own
 
 
-def test_a_mock_of_a_service_has_settings():
+def test_a_mock_with_service_as_its_spec_has_a_settings_attribute():
     assert hasattr(mock.Mock(spec=Service), "settings")
 
 
 @pytest.mark.slow
-def test_tasks_and_jobs_registered_after_the_start_run_once_on_the_right_nodes():
+def test_tasks_registered_after_startup_run_once_on_every_node_or_on_the_leader_as_declared():
     app, events = Service(), []
 
     async def running(node):

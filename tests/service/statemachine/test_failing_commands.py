@@ -166,7 +166,7 @@ def test_removing_a_down_learner_lets_the_voters_skip_a_failed_command(restarts)
 
 
 @pytest.mark.slow
-def test_a_learner_that_may_have_acknowledged_the_call_is_removed_only_by_force():
+def test_removing_a_down_learner_needs_force_if_it_may_have_acknowledged_a_command_that_failed_on_voters():
     async def test():
         learner, voters = await start_with_learner(CORRECT)
         assert await pay(learner, BAD) == 1 + BAD
@@ -311,7 +311,7 @@ def test_a_node_that_joins_with_a_fixed_program_does_not_apply_a_skipped_command
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("milliseconds", [0, 2, 3, 4, 5, 6, 10, 28, 32, 55, 60, 100])
-def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed):
+def test_members_agree_on_skipping_or_applying_a_failing_command_whenever_one_of_them_loses_power(milliseconds, seed):
     async def test():
         nodes = await start()
         await pay(nodes[1], 1)

@@ -37,7 +37,7 @@ async def callers(raft_cluster, service=app):
 
 
 @pytest.mark.slow
-async def test_calls_keep_their_types_and_are_seen_everywhere_at_once(raft_cluster):
+async def test_a_command_returns_a_typed_result_and_its_write_is_visible_to_every_callers_next_query(raft_cluster):
     _, everyone = await callers(raft_cluster)
     for number, caller in enumerate(everyone, 1):
         assert await caller.call(Shop.add, count=3, item="tea") == 2 + number
@@ -220,7 +220,7 @@ async def test_a_node_that_is_cut_off_answers_no_query(raft_cluster):
 
 
 @pytest.mark.slow
-async def test_snapshots_keep_the_order_of_dicts_and_a_joiner_adds_itself(raft_cluster):
+async def test_dict_order_in_the_state_is_kept_on_nodes_that_restart_or_join_from_a_snapshot(raft_cluster):
     nodes = await raft_cluster(app, options=GroupOptions(snapshot_entries=5, catch_up_entries=0))
     items = [*"zyxabcmlk"]
     for item in items:
@@ -254,7 +254,7 @@ async def test_at_protocol_version_1_an_undeclared_exception_stops_the_node(raft
 
 
 @pytest.mark.slow
-async def test_upgrade_needs_all_members_updated_enables_new_methods_and_ends_rollback(raft_cluster):
+async def test_upgrade_enables_new_methods_and_forbids_rollback_only_once_all_members_run_the_new_code(raft_cluster):
     nodes = await raft_cluster(app)
     await nodes[1].call(Shop.add, "tea")
     await nodes[1].restart(app2)
@@ -309,7 +309,7 @@ class Forgetful(Shop):
 
 
 @pytest.mark.slow
-async def test_a_new_command_without_since_is_refused_until_all_members_have_it(raft_cluster):
+async def test_a_new_command_without_a_since_version_is_refused_until_all_members_run_code_that_has_it(raft_cluster):
     nodes, newer = await raft_cluster(app), Service(Forgetful)
     for id in (1, 2):
         await nodes[id].restart(newer)
@@ -326,13 +326,13 @@ async def test_a_new_command_without_since_is_refused_until_all_members_have_it(
 
 
 @pytest.mark.slow
-async def test_a_new_cluster_begins_at_its_newest_version(raft_cluster):
+async def test_a_new_cluster_serves_commands_of_the_newest_application_version_without_an_upgrade(raft_cluster):
     nodes = await raft_cluster(app2)
     assert await nodes.client().call(Shop2.double, "tea") == 2
 
 
 @pytest.mark.slow
-async def test_tasks_run_while_their_node_runs_or_leads(raft_cluster, caplog):
+async def test_while_running_tasks_run_on_every_node_and_while_leading_tasks_only_on_the_leader(raft_cluster, caplog):
     service, leading, starts = Service(Shop), {}, []
 
     @service.while_leading
@@ -369,7 +369,7 @@ async def test_tasks_run_while_their_node_runs_or_leads(raft_cluster, caplog):
 
 
 @pytest.mark.slow
-async def test_changed_returns_after_a_command_and_raises_after_the_stop(raft_cluster):
+async def test_node_changed_waits_for_the_next_command_and_raises_not_served_error_if_the_node_stops(raft_cluster):
     node = (await raft_cluster(app, size=1))[1]
     waits = [asyncio.ensure_future(node.node.changed()) for _ in range(2)]
     await asyncio.sleep(1)

@@ -75,7 +75,7 @@ async def sold(raft_cluster, **options):
 
 
 @pytest.mark.slow
-async def test_a_snapshot_that_changes_the_state_is_refused_and_nothing_is_lost(raft_cluster, caplog):
+async def test_a_snapshot_that_would_restore_a_different_state_is_refused_without_losing_data(raft_cluster, caplog):
     nodes = await sold(raft_cluster)
     with pytest.raises(NotServedError, match=r"Theatre\.shows\[\]\.left comes back with another value"):
         await snapshot(nodes[1])
@@ -87,7 +87,7 @@ async def test_a_snapshot_that_changes_the_state_is_refused_and_nothing_is_lost(
     assert [await node.call(Theatre.sell, 0) for node in (nodes[1], joiner)] == [0, 0]
 
 
-async def test_snapshot_problem_clears_once_the_lossy_value_is_corrected(raft_cluster):
+async def test_snapshot_problem_in_the_status_clears_once_the_state_can_be_snapshotted_without_loss(raft_cluster):
     node = (await sold(raft_cluster, size=1))[1]
     with pytest.raises(NotServedError):
         await snapshot(node)
@@ -200,7 +200,7 @@ class Large(State):
 
 
 @pytest.mark.parametrize("count", [513, 1024, 1030, 70_000])
-def test_a_large_state_encoded_in_slices_has_the_same_bytes_and_its_last_slice_is_checked(count):
+def test_a_snapshot_encoded_in_slices_matches_msgspec_and_detects_a_wrong_type_in_the_last_slice(count):
     machine = machine_of(Large)
     state = machine.states[""]
     state.rows, state.line = dict.fromkeys(range(count), "a"), [*range(count)]
@@ -329,7 +329,7 @@ def with_codes(count):
 
 
 @pytest.mark.slow
-async def test_new_values_of_a_large_enum_are_refused_even_while_the_old_member_is_down(raft_cluster):
+async def test_new_values_of_a_large_enum_are_refused_even_while_the_member_that_lacks_them_is_down(raft_cluster):
     (old, _, _), (new, ship, codes) = with_codes(1500), with_codes(1510)
     nodes = await raft_cluster(old, replay=False)
     await asyncio.sleep(1)

@@ -145,7 +145,7 @@ def test_a_snapshot_keeps_types_and_order():
 
 
 @pytest.mark.parametrize("args", [("five",), (2**40, True)])
-def test_a_state_that_could_not_be_loaded_again_gives_no_snapshot(args):
+def test_encoding_a_snapshot_raises_if_the_state_does_not_fit_its_type_annotations(args):
     machine = machine_of(Anything)
     with pytest.raises(ResultError, match=r"has run, but its result.* does not fit"):
         call(machine, Anything.set, *args)
@@ -163,7 +163,7 @@ def test_built_in_exceptions_reach_the_caller_with_their_type_and_message():
         call(machine, Anything.fail, True)
 
 
-def test_a_new_field_changes_no_digest_until_it_is_used():
+def test_a_new_field_changes_the_state_digest_only_once_it_differs_from_its_default():
     @dataclass
     class Noted(Order):
         note: str = "no note"
@@ -185,7 +185,7 @@ def record(base=msgspec.Struct, options=None, **defaults):
     return msgspec.defstruct("Row", fields, bases=(base,), **options or {})
 
 
-def test_a_renamed_field_is_refused_and_a_removed_one_is_reported(caplog):
+def test_loading_a_snapshot_raises_for_a_renamed_state_field_and_warns_for_a_removed_one(caplog):
     old = machine_of(record(State, count=0, other=0))
     old.states[""].count = 5
     with pytest.raises(ValueError, match=r"has Row\.count, which this program lacks, and not Row\.total"):
@@ -247,7 +247,7 @@ def test_snapshots_and_log_entries_of_format_1_stay_readable():
     assert (machine.cluster, machine.version, machine.states[""]) == ("d", 2, Shop2({"tea": 5}, prices={"tea": 2}))
 
 
-def test_the_epoch_rises_once_in_each_cluster_whatever_the_clock_says():
+def test_begin_epoch_runs_once_per_cluster_id_with_a_higher_epoch_even_if_the_clock_goes_back():
     class Epochs(State):
         seen: list[int] = []
 

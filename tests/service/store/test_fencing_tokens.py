@@ -99,7 +99,9 @@ def test_a_leader_change_raises_fencing_tokens_to_the_wall_clock_and_ends_no_wat
 
 
 @pytest.mark.parametrize("asks", ["client", "node"])
-def test_no_fencing_token_is_issued_before_the_new_term_raises_tokens_to_the_clock(clock, monkeypatch, asks):
+def test_a_lock_request_in_a_new_term_waits_until_the_minimum_token_is_raised_to_the_wall_clock(
+    clock, monkeypatch, asks
+):
     async def raise_floor_late(*arguments):
         await asyncio.sleep(3)
         await raise_floor(*arguments)
@@ -117,7 +119,7 @@ def test_no_fencing_token_is_issued_before_the_new_term_raises_tokens_to_the_clo
 @pytest.mark.slow
 @pytest.mark.parametrize("asks", ["client", "node"])
 @pytest.mark.parametrize("leaves", ["killed", "stopped"])
-def test_a_repeat_callers_fencing_token_exceeds_the_time_of_the_leader_change(clock, asks, leaves):
+def test_a_callers_second_fencing_token_exceeds_the_wall_clock_time_of_a_leader_change_in_between(clock, asks, leaves):
     async def main():
         nodes = await start_cluster(Service())
         await asyncio.sleep(10)
@@ -168,7 +170,9 @@ def test_a_lock_request_that_outlives_its_leader_gets_a_token_raised_by_the_next
 
 
 @pytest.mark.slow
-def test_a_lock_request_gets_a_token_above_the_clock_if_the_term_ends_after_the_floor_rises(clock, monkeypatch):
+def test_a_token_exceeds_the_wall_clock_even_if_the_leader_dies_just_after_raising_the_minimum_token(
+    clock, monkeypatch
+):
     async def main():
         replicas = Replicas(Service())
         await replicas.start()
@@ -217,7 +221,7 @@ def copy_of(machine):
     return copy
 
 
-def test_tokens_that_a_wrong_clock_has_put_ahead_still_rise_with_the_time():
+def test_tokens_keep_rising_across_a_state_rollback_even_after_a_leaders_clock_was_decades_ahead():
     machine = machine_at(3)
     next_token(machine, 1, TODAY + 50 * YEAR)
     next_token(machine, 2, TODAY + 1)
@@ -226,14 +230,14 @@ def test_tokens_that_a_wrong_clock_has_put_ahead_still_rise_with_the_time():
     assert next_token(copy, 3, TODAY + 1000) > max(lost)
 
 
-def test_leaders_whose_clocks_are_decades_apart_do_not_use_up_the_tokens():
+def test_tokens_rise_but_stay_near_the_wall_clock_when_leaders_with_clocks_decades_apart_alternate():
     machine = machine_at(3)
     tokens = [next_token(machine, term, TODAY * (term % 2)) for term in range(1, 200)]
     assert tokens == sorted(set(tokens))
     assert tokens[-1] < 1.1 * TODAY * 10**6
 
 
-def test_tokens_are_raised_to_the_clock_once_per_term_and_again_in_a_new_cluster():
+def test_the_minimum_token_is_raised_to_the_wall_clock_only_once_per_term_and_cluster_id():
     machine = machine_at(3)
     first = next_token(machine, 5, TODAY + 1)
     assert next_token(copy_of(machine), 5, TODAY + 2) == first + 1
@@ -242,7 +246,7 @@ def test_tokens_are_raised_to_the_clock_once_per_term_and_again_in_a_new_cluster
 
 
 @pytest.mark.slow
-def test_two_restores_by_a_clock_that_is_behind_repeat_no_revision_or_token(tmp_path):
+def test_restoring_a_backup_twice_with_a_lagging_clock_repeats_no_key_revision_or_fencing_token(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
     async def serve(directory, seconds):

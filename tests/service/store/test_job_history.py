@@ -62,7 +62,7 @@ def test_job_holders_and_outcomes_are_part_of_snapshots_and_digests(state):
     assert (jobs(state)["a"].last.outcome, jobs(state)["a"].last_failure.error) == ("done", "oh")
 
 
-def test_a_job_run_is_marked_lost_when_its_lease_expires_and_idle_jobs_lose_their_history(state):
+def test_a_job_run_whose_lease_expires_is_recorded_as_lost_until_the_idle_jobs_history_is_dropped(state):
     first = begin_turn(state)
     assert jobs(state)["a"].last.outcome == "running"
     for _ in range(3):
@@ -103,7 +103,7 @@ def test_job_error_texts_are_escaped_and_truncated_and_survive_a_failing_str(err
 
 
 @pytest.mark.slow
-def test_recording_job_outcomes_needs_no_extra_call_and_is_deterministic(calls):
+def test_job_outcomes_are_recorded_deterministically_by_the_call_that_ends_the_run(calls):
     async def scenario():
         cluster = await start_cluster(Service())
         leader = await cluster.leader()

@@ -165,7 +165,7 @@ async def _first(watch, count):
 
 
 @pytest.mark.slow
-def test_without_a_lease_nothing_is_proposed_and_the_group_quiesces():
+def test_an_idle_group_proposes_nothing_and_quiesces_once_no_lock_or_key_with_a_ttl_remains():
     async def test(nodes):
         leader = await nodes.leader()
         await leader.kv.set("a", 1, ttl=1)
@@ -298,7 +298,7 @@ def test_a_lock_outlasts_an_election():
     on_cluster(test)
 
 
-def test_a_restore_begins_higher_tokens_and_revisions():
+def test_fencing_tokens_and_key_revisions_after_a_restore_exceed_those_issued_since_the_backup():
     old = state.PartsState()
     old.begin_epoch(1000)
     old.put("a", b"\x01", 0, None)
@@ -313,7 +313,7 @@ def test_a_restore_begins_higher_tokens_and_revisions():
         new.changes("", revision)
 
 
-def test_a_duplicated_lease_clock_step_is_applied_once():
+def test_a_duplicate_command_to_advance_the_lease_clock_does_not_expire_a_key_early():
     parts = state.PartsState()
     parts.put("a", b"\x01", 1000, None)
     parts.step(0, 5000)

@@ -63,7 +63,7 @@ async def write(nodes, seconds):
 @pytest.mark.parametrize(
     ("ttl", "pause"), [(10, 0.1), pytest.param(120, 0.01, marks=[pytest.mark.long, pytest.mark.extended])]
 )
-def test_leases_end_on_time_beside_writes_with_a_ttl(ttl, pause):
+def test_leases_expire_within_a_second_of_their_ttl_despite_constant_writes_of_keys_with_a_ttl(ttl, pause):
     least, most = lifetimes(ttl, lambda nodes: write(nodes, pause), latency=0.025)
     assert ttl <= least <= most <= ttl + 1
 
@@ -76,7 +76,7 @@ def test_high_write_latency_delays_lease_expiry_by_at_most_a_few_round_trips():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 0.33, 1.7])
-def test_requests_for_the_leaders_lease_time_do_not_delay_expiry(pause):
+def test_repeatedly_asking_the_leader_to_advance_the_lease_clock_does_not_delay_expiry(pause):
     """Leases expire by a replicated clock, which the leader advances through log entries. On a slow network, a request
     to advance that clock can arrive while the previous update is still being replicated. Leases must expire on time
     despite such overlapping updates.
@@ -139,7 +139,7 @@ def test_leases_expire_on_a_single_node_that_restarts_repeatedly(is_clean, lates
 
 @pytest.mark.slow
 @pytest.mark.parametrize("outage", [2, 2.5, 3, 3.5, 4, 4.5])
-def test_a_key_expires_soon_after_restarted_members_have_found_each_other(outage):
+def test_an_overdue_key_expires_within_half_a_second_after_restarted_members_elect_a_leader(outage):
     async def main():
         nodes = await start_cluster(service(), options=GroupOptions(request_seconds=2), replay=False)
         await nodes[1].kv.set("key", 1, ttl=0.05)
@@ -191,7 +191,7 @@ def take_turn(parts, name, every=0):
         parts.release(name, token)
 
 
-def test_uncounted_time_is_not_charged_to_a_lease_that_began_with_the_last_step():
+def test_catching_up_the_lease_clock_ages_only_leases_that_began_before_its_previous_update():
     parts = at_level_2()
     parts.put("old", b"", 1000, None)
     step(parts, 0)
@@ -205,7 +205,7 @@ def test_uncounted_time_is_not_charged_to_a_lease_that_began_with_the_last_step(
         Leases().make_up(1)
 
 
-def test_many_keys_expire_in_slices_and_locks_do_not_wait_for_them(monkeypatch):
+def test_keys_expire_in_bounded_batches_without_delaying_the_expiry_of_a_lock(monkeypatch):
     monkeypatch.setattr(state, "AT_ONCE", 10)
     parts = at_level_2()
     for number in range(100):
@@ -233,7 +233,7 @@ def test_the_leader_expires_batches_of_keys_without_pausing_between_them(monkeyp
     run(main())
 
 
-def test_lock_and_job_names_have_a_total_size_limit_and_idle_jobs_are_forgotten(monkeypatch):
+def test_new_lock_and_job_names_are_refused_at_the_size_limit_until_unused_ones_are_freed(monkeypatch):
     monkeypatch.setattr(state, "MAX_NAME_BYTES", 1600)
     parts = at_level_2()
     assert [take_turn(parts, "idle"), take_turn(parts, "rare", state.IDLE_JOB), take_turn(parts, "long")] == [1, 1, 1]
@@ -267,7 +267,7 @@ def draw_call(random, parts):
 
 
 @pytest.mark.slow
-def test_protocol_version_1_keeps_its_released_results_snapshots_and_digests():
+def test_results_snapshots_and_digests_at_protocol_version_1_match_a_recorded_hash():
     random, parts, whole = Random(1), PartsState(), blake2b(digest_size=8)
     for _ in range(3000):
         name, *args = draw_call(random, parts)

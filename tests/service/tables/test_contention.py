@@ -163,7 +163,7 @@ def test_transactions_that_conflict_in_opposite_orders_do_not_deadlock(read):
     on_node(test)
 
 
-def test_a_scan_stops_blocking_writers_if_locking_does_not_end_its_conflicts():
+def test_a_scanning_transaction_stops_locking_out_writers_if_it_still_conflicts_under_the_lock():
     async def visit(kv):
         for number in count():
             await kv.set(f"accounts/guest{number}", 1, ttl=0.2)
@@ -262,7 +262,7 @@ async def put(tx, table, key):
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-def test_two_writers_that_passed_the_same_contention_lock_may_finish_in_any_order(order):
+def test_two_writers_that_waited_together_for_a_contended_keys_lock_can_finish_in_either_order(order):
     async def test(nodes):
         locks, name = nodes.client()._queues.locks, HotName(True, "accounts/a", "accounts/")
         writers = [AsyncExitStack(), AsyncExitStack()]

@@ -8,7 +8,7 @@ import pytest
 
 
 @pytest.mark.slow
-def test_mypy_follows_tables_and_finds_mistakes():
+def test_mypy_infers_the_value_types_of_tables_and_reports_type_errors():
     pytest.importorskip("mypy")
     program = Path(__file__).with_name("typed_tables.py")
     line = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", str(program)]

@@ -50,7 +50,7 @@ def test_a_page_reflects_the_transactions_own_writes_and_deletes():
 
 
 @pytest.mark.slow
-def test_pages_in_any_order_conflict_only_with_what_they_have_read():
+def test_a_transaction_reading_pages_in_any_order_conflicts_only_with_writes_in_the_ranges_it_read():
     async def test(app):
         for starts, key in product(permutations("bfg"), "acegk"):
             runs = []
@@ -73,7 +73,9 @@ def test_pages_in_any_order_conflict_only_with_what_they_have_read():
 
 @pytest.mark.parametrize("other_reads", [0, 20])
 @pytest.mark.parametrize("has_writes", [False, True])
-def test_a_page_conflicts_with_each_change_up_to_the_key_that_follows_it(other_reads, has_writes):
+def test_a_paged_read_conflicts_only_with_writes_from_its_start_to_the_first_key_after_the_page(
+    other_reads, has_writes
+):
     async def read(tx, change, runs):
         runs.append(tx)
         # After many other reads, the caller checks the transaction for conflicts, instead of the node.
@@ -118,7 +120,7 @@ def test_a_key_that_is_listed_repeatedly_counts_once_towards_the_read_limit():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", [commits.MAX_RANGE_KEYS, commits.MAX_RANGE_KEYS // 2])
-def test_pages_may_read_exactly_the_key_limit_although_more_keys_follow(limit):
+def test_a_transaction_may_page_through_exactly_max_range_keys_although_more_keys_follow(limit):
     keys = [f"{number:05}" for number in range(commits.MAX_RANGE_KEYS + 2)]
 
     async def test(app):

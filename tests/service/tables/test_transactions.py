@@ -413,7 +413,7 @@ def test_endless_conflicts_raise_contention_error_at_the_timeout_and_leave_no_lo
 
 
 @pytest.mark.slow
-def test_losing_the_lock_of_a_hot_key_does_not_interrupt_the_transaction():
+def test_a_transaction_commits_even_if_it_loses_the_lock_that_it_took_on_a_contended_key():
     async def test(nodes):
         ended = []
 
@@ -498,7 +498,7 @@ def test_an_oversized_transaction_is_refused_before_its_commit_is_sent(pick, mon
     on_cluster(test)
 
 
-def test_the_port_refuses_a_commit_beyond_the_limits():
+def test_the_client_port_refuses_a_commit_with_too_many_keys_or_out_of_range_numbers():
     async def test(nodes):
         leader = (await nodes.leader()).node
         head = leader.machine.schema.find(PartsState.commit).head

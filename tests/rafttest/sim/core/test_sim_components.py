@@ -73,7 +73,7 @@ def test_copy_of_a_disk_has_the_same_log_hard_state_and_snapshot() -> None:
     assert (term_on(copy, 2), term_on(copy, 5), term_on(copy, 6)) == (0, 3, None)
 
 
-def test_a_received_snapshot_comes_with_its_commit_index() -> None:
+def test_disk_crash_never_leaves_a_snapshot_ahead_of_the_stored_commit_index() -> None:
     seen = set()
     for seed in range(40):
         disk = SimDisk()
@@ -147,7 +147,7 @@ def test_network_can_redeliver_an_old_message() -> None:
     assert arrived == [message(1), message(1)]
 
 
-def test_calmed_network_no_longer_drops_or_duplicates_messages() -> None:
+def test_network_delivers_a_message_exactly_once_after_its_faults_are_turned_off() -> None:
     net, arrived, lost = network(drop=1.0, duplicate=1.0)
     net.cut.add((1, 2))
     net.calm()
@@ -180,7 +180,7 @@ changes = st.builds(ConfChangeV2, st.lists(steps, max_size=3), st.sampled_from(T
 
 
 @given(st.lists(changes, max_size=8))
-def test_the_oracle_and_the_core_agree_about_membership(asked: list[ConfChangeV2]) -> None:
+def test_membership_oracle_and_raw_node_give_the_same_result_for_each_conf_change(asked: list[ConfChangeV2]) -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(START)
     node = RawNode(Config(id=1, storage=storage, logger=NullLogger()))

@@ -121,7 +121,7 @@ def play(disk: SimDisk, moves: list[tuple[str, int]]) -> tuple[HardState, list[E
 @pytest.mark.long
 @pytest.mark.parametrize("flush", [BYTES, FILES])
 @given(moves=steps, seed=st.integers(0, 1 << 30))
-def test_a_start_after_any_crash_finds_a_log_that_a_core_accepts(
+def test_disk_after_a_random_crash_keeps_its_synced_state_and_can_start_a_raw_node(
     flush: str, moves: list[tuple[str, int]], seed: int
 ) -> None:
     disk = SimDisk(START, 1, flush)

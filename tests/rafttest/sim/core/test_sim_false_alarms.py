@@ -155,7 +155,7 @@ def test_delayed_timeout_now_causes_no_false_read_liveness_violation(moments: in
     assert run(1, options=quiet(), observer=LateInvitation(moments)).violation is None
 
 
-def test_delayed_timeout_now_fails_the_read_check_unless_old_transfers_are_ended_first(
+def test_delayed_timeout_now_violates_read_liveness_if_the_simulator_does_not_wait_it_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A delayed MsgTimeoutNow can change the leader after fault injection has ended, so the simulator waits for such

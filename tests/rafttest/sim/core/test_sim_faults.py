@@ -81,7 +81,7 @@ def test_no_flip_of_a_few_bits_passes_the_checksum() -> None:
 
 
 @pytest.mark.slow
-def test_damaged_messages_are_caught_and_change_nothing() -> None:
+def test_corrupted_messages_are_detected_and_violate_no_invariant() -> None:
     result = run(1, options=quiet(ticks=60, has_wire=True, corrupt=0.3, intervals={"propose": 2}))
     assert result.violation is None
     assert result.counts["damaged messages caught"] > 0
@@ -134,7 +134,7 @@ def snapshot(index: int) -> Message:
     return Message(MSG_SNAP, 2, 1, 3, 0, 0, [], 0, Snapshot(b"state" * 9, SnapshotMetadata(conf_state, index, 3)))
 
 
-def test_a_snapshot_arrives_whole_from_its_pieces() -> None:
+def test_snapshot_sent_in_chunks_is_reassembled_and_delivered_once() -> None:
     post = Postman()
     post.streams.begin(snapshot(9))
     post.deliver()
@@ -143,7 +143,7 @@ def test_a_snapshot_arrives_whole_from_its_pieces() -> None:
     assert (len(post.arrived), post.failed) == (1, [])
 
 
-def test_a_snapshot_is_resumed_where_it_broke_off() -> None:
+def test_snapshot_transfer_resumes_midway_after_a_lost_chunk() -> None:
     post = Postman()
     post.streams.begin(snapshot(9))
     post.deliver(lambda piece: piece.offset < 24)
@@ -154,7 +154,7 @@ def test_a_snapshot_is_resumed_where_it_broke_off() -> None:
     assert post.arrived == [snapshot(9)]
 
 
-def test_a_snapshot_that_nobody_receives_is_given_up() -> None:
+def test_snapshot_transfer_is_reported_as_failed_if_every_chunk_is_lost() -> None:
     post = Postman()
     post.streams.begin(snapshot(9))
     for _ in range(20):
@@ -272,7 +272,7 @@ def fails(disk: SimDisk) -> bool:
 
 
 @pytest.mark.parametrize("access", [SYNC, WRITE])
-def test_a_disk_that_has_failed_fails_until_the_next_start(access: str) -> None:
+def test_failed_disk_keeps_failing_until_its_node_is_restarted(access: str) -> None:
     disk = SimDisk(None, 1)
     disk.broken = access
     for _ in range(3):
@@ -315,7 +315,7 @@ def test_simulator_detects_a_node_that_starts_from_a_corrupted_log(monkeypatch: 
         Nemesis(sim, Workload(sim)).rot()
 
 
-def test_a_node_with_a_damaged_log_is_lost_and_the_others_go_on() -> None:
+def test_node_with_a_corrupted_log_refuses_to_start_and_no_invariant_is_violated() -> None:
     result = run(1, options=quiet(ticks=100, intervals={"propose": 2, "rot": 10}))
     assert result.violation is None
     assert result.counts["damaged logs refused"] == 1, "two of three can go on, one cannot"
@@ -325,7 +325,7 @@ def test_a_node_with_a_damaged_log_is_lost_and_the_others_go_on() -> None:
 
 
 @pytest.mark.long
-def test_a_machine_that_is_given_up_is_replaced_under_a_new_id() -> None:
+def test_replacing_a_node_by_one_with_a_new_id_violates_no_invariant() -> None:
     for seed in range(1, 3):
         result = run(seed, options=replace(quiet(ticks=150, intervals={"propose": 3, "rejoin": 20}), seed=seed))
         assert result.violation is None
@@ -334,7 +334,7 @@ def test_a_machine_that_is_given_up_is_replaced_under_a_new_id() -> None:
 
 
 @pytest.mark.long
-def test_a_member_that_never_starts_does_no_harm() -> None:
+def test_adding_a_member_that_never_starts_violates_no_invariant() -> None:
     options = quiet(spares=1, ticks=150, never_started=1, intervals={"propose": 3, "change": 5})
     results = [run(seed, options=replace(options, seed=seed)) for seed in range(1, 5)]
     assert [result.violation for result in results] == [None] * 4
@@ -364,7 +364,7 @@ def amnesiac(has_lost_promises: bool, has_suspicion: bool) -> DiskLoss:
         (True, True, "S24", ""),
     ],
 )
-def test_run_with_disk_loss_is_classified_as_noticed_harmless_or_unnoticed(
+def test_disk_loss_is_classified_by_whether_a_node_suspected_it_and_an_invariant_broke(
     has_lost: bool, has_suspicion: bool, law: str, end: str
 ) -> None:
     assert amnesiac(has_lost, has_suspicion).check_outcome(Violation(law, "") if law else None) == end
@@ -400,7 +400,7 @@ def test_disabling_an_unknown_fault_raises_value_error() -> None:
 # -- the end of faults
 
 
-def test_healing_restarts_only_a_node_whose_disk_has_failed() -> None:
+def test_ending_the_faults_restarts_a_running_node_only_if_its_disk_has_failed() -> None:
     """`RawNode.status` swallows storage errors, so a simulated node can keep running after its disk has failed. When
     fault injection ends, the simulator must restart such a node, and leave healthy nodes running.
     """

@@ -202,7 +202,7 @@ def test_healthy_cluster_passes_every_liveness_check(question: Question) -> None
     assert question(HEALTHY) == ""
 
 
-def test_liveness_wait_returns_the_cluster_state_that_passes_before_the_deadline() -> None:
+def test_liveness_wait_succeeds_if_a_leader_appears_by_the_deadline() -> None:
     assert within("L1", 2, [LEADERLESS, LEADERLESS, HEALTHY], liveness.no_leader) is HEALTHY
 
 
@@ -255,7 +255,7 @@ def test_missing_leader_is_a_violation_even_if_removed_nodes_have_longer_logs(ru
 
 
 @pytest.mark.parametrize("running", [(1,), (1, 2), (1, 6)], ids=str)
-def test_missing_leader_is_excused_if_the_old_quorum_is_lost_and_no_voter_knows_the_commit(
+def test_missing_leader_is_allowed_if_the_old_quorum_is_down_and_no_voter_knows_a_removal_committed(
     running: tuple[int, ...],
 ) -> None:
     view = after_removal(*running, knowing=(3, 4, 5, 6))

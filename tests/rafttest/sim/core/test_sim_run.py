@@ -99,7 +99,7 @@ def test_sample_seeds_reach_each_common_coverage_point(results: list[SimResult],
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("hash_seed", ["0", "1"])
-def test_the_same_seed_is_the_same_history_in_another_process(results: list[SimResult], hash_seed: str) -> None:
+def test_seed_gives_the_same_trace_hash_in_another_process(results: list[SimResult], hash_seed: str) -> None:
     root = Path(__file__).parents[4]
     ran = subprocess.run(
         [sys.executable, "-c", PRINT_HASHES],
@@ -128,14 +128,14 @@ def test_seeds_draw_different_options_and_fault_sets() -> None:
 
 
 @pytest.mark.long
-def test_keeps_all_retains_every_event_without_changing_the_trace_hash() -> None:
+def test_run_with_the_keeps_all_option_retains_every_event_and_has_the_same_trace_hash() -> None:
     whole = run(3, keeps_all=True)
     assert len(whole.last_events) == whole.events
     assert whole.trace_hash == run(3).trace_hash
 
 
 @pytest.mark.long
-def test_a_disk_that_does_not_sync_is_found(
+def test_simulator_detects_a_disk_that_never_syncs_and_prints_a_reproducing_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(SimDisk, "sync", lambda self: None)
@@ -153,7 +153,7 @@ def test_a_disk_that_does_not_sync_is_found(
     assert "violates S3" in capsys.readouterr().out
 
 
-def test_an_exception_that_escapes_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_exception_during_a_run_is_reported_as_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(self: SimDisk) -> None:
         raise OSError("no space")
 

@@ -218,7 +218,7 @@ def test_low_disk_space_fails_the_health_check_but_violates_no_invariant():
 
 
 @pytest.mark.slow
-def test_the_operator_empties_a_refused_volume_and_removes_a_member():
+def test_run_in_which_a_replica_refuses_its_volume_and_a_member_is_removed_violates_no_invariant():
     result = simulate(ReplicasRun(277, without=("crash", "name-missing", "pause", "stop"), until=69))
     assert result.violation is None
     assert result.counts["volumes refused"] > 0
@@ -241,7 +241,7 @@ def test_same_seed_gives_the_same_trace_hash():
     assert first.trace_hash == second.trace_hash
 
 
-def test_an_unknown_fault_is_refused(capsys):
+def test_sim_host_refuses_to_disable_an_unknown_fault(capsys):
     with pytest.raises(SystemExit):
         main(["sim-host", "--replicas", "--without", "rain"])
     assert "expected some of crash" in capsys.readouterr().err
@@ -249,7 +249,7 @@ def test_an_unknown_fault_is_refused(capsys):
 
 @pytest.mark.long
 @pytest.mark.parametrize("always", [False, True])
-def test_a_backup_may_be_refused_for_lack_of_space_only_on_a_full_volume(always, monkeypatch):
+def test_backup_failing_with_enospc_is_a_violation_unless_the_volume_is_full(always, monkeypatch):
     backup, refusals = Group.backup, []
 
     async def watched(self):

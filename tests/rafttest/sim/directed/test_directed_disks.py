@@ -158,7 +158,7 @@ def test_node_votes_again_in_a_term_after_a_restart_only_if_its_first_vote_was_n
     s.converge()
 
 
-def test_a_vote_that_was_sent_survives_a_full_restart() -> None:
+def test_node_that_restarts_after_sending_its_vote_does_not_vote_again_in_that_term() -> None:
     """Node 2 votes for node 1, and restarts while that vote is in flight. It must then refuse node 3 a vote in the same
     term, or both candidates would win.
     """

@@ -228,7 +228,7 @@ def test_cluster_converges_after_an_isolated_candidate_rejoins_with_a_higher_ter
     s.converge()
 
 
-def test_a_pre_vote_of_a_lower_term_is_answered() -> None:
+def test_rejection_of_a_lower_term_pre_vote_lets_the_node_with_the_longest_log_win() -> None:
     """Two nodes are left running: node 3 has the higher term, but only node 2 has a log that can win. Node 3 must
     reject node 2's pre-vote instead of ignoring it, because only the rejection tells node 2 which term to campaign for.
     """

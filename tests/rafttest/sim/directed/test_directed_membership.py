@@ -86,7 +86,7 @@ def test_new_leader_auto_leaves_a_joint_configuration_that_it_applied_as_followe
     assert s.checker.conf == ConfState((2, 3, 4))
 
 
-def test_a_joint_configuration_is_left_once() -> None:
+def test_leader_appends_only_one_entry_to_leave_a_joint_configuration() -> None:
     """A leader has automatically proposed to leave a joint configuration. Before that entry commits, the leader applies
     other entries and gets a manual request to leave. Neither may append a second entry that leaves.
     """

@@ -103,7 +103,7 @@ def test_leader_serves_no_stale_lease_read_after_an_aborted_transfer(on: bool) -
 
 
 @ON_OFF
-def test_a_lease_ends_before_others_may_elect(on: bool) -> None:
+def test_isolated_leaders_lease_expires_before_its_followers_can_elect_a_new_leader(on: bool) -> None:
     """Check-quorum can take two election timeouts to depose an isolated leader, but its followers may elect another
     after one. The leader's lease must therefore expire before it steps down, or it would serve stale reads.
     """
@@ -251,7 +251,7 @@ def test_heartbeat_responses_from_before_a_leader_change_confirm_no_read(back: b
     s.converge()
 
 
-def test_a_read_in_a_joint_configuration_is_confirmed_by_both_halves() -> None:
+def test_read_in_a_joint_configuration_is_not_answered_without_a_majority_of_outgoing_voters() -> None:
     """Voters 1, 4 and 5 are replacing 1, 2 and 3. Nodes 2 and 3 are cut off from leader 1 before they learn that the
     change is committed, so they elect node 2 and commit more. If node 1 confirmed a read with the incoming voters
     alone, the read would be stale.

@@ -167,7 +167,9 @@ def is_assumed(order: tuple[int, ...], n: int) -> bool:
 
 
 @pytest.mark.parametrize("election_tick", [3, 4])
-def test_clock_model_allows_exactly_the_tick_orders_that_leases_assume(election_tick: int) -> None:
+def test_clock_model_allows_exactly_the_tick_orders_within_the_clock_drift_that_leases_assume(
+    election_tick: int,
+) -> None:
     length = 8
     admitted = set(orders(election_tick, length))
     for order in product(range(clock.NODES), repeat=length):
@@ -226,7 +228,7 @@ def parsed(*arguments: str) -> argparse.Namespace:
     return parser.parse_args(["lease-search", *arguments])
 
 
-def test_every_start_is_searched_under_every_setting() -> None:
+def test_default_search_covers_every_combination_of_start_state_and_node_options() -> None:
     every = list(tasks(parsed()))
     assert {(task.variant, task.start) for task in every} == set(product(VARIANTS, STARTS))
     assert {task.budget for task in every} == set(BUDGETS)

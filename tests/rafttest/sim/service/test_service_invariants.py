@@ -518,7 +518,7 @@ def test_run_with_a_restore_from_backup_violates_no_invariant():
 
 
 @pytest.mark.long
-def test_a_snapshot_right_after_a_restore_raises_no_false_alarm():
+def test_snapshot_right_after_a_restore_from_backup_violates_no_invariant():
     result = simulate_parts(PartsRun(940022, ("away", "reload", "thresholds")))
     assert result.violation is None
     assert "restores" in result.counts
@@ -553,6 +553,6 @@ def test_waiting_for_a_quorum_does_not_lengthen_the_timeout_of_a_lease_clock_que
 
 
 @pytest.mark.slow
-def test_an_unknown_fault_is_refused():
+def test_disabling_an_unknown_fault_raises_value_error():
     with pytest.raises(ValueError, match="got rain"):
         PartsRun(1, ("crash", "rain")).options()
