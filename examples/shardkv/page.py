@@ -22,6 +22,7 @@ from typing import Final
 from aiohttp import web
 
 from pyraft.admin import Access, AccessRefusedError, HttpPort, Metrics, Role, is_loopback
+from pyraft.host.support import outlive
 
 from .figures import Figures
 from .meta.cluster_map import ClusterMap, ShardGroup
@@ -106,7 +107,7 @@ async def serve(node: Node, listen: str) -> web.AppRunner:
         nonlocal asking
         if asking is None or asking.done():  # requests at the same time share one survey
             asking = asyncio.ensure_future(survey(node.agent.map, node.host.options.tls))
-        seen = await asyncio.shield(asking)
+        seen = await outlive(asking)
         return web.Response(text=render(node.agent.map, seen), content_type="text/html", headers=_HEADERS)
 
     async def show_map(_: web.Request) -> web.Response:

@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
 from pyraft.host import HostError, NotServedError, SessionExpiredError
+from pyraft.host.support import outlive
 from pyraft.service.calls.callers import Caller
 from pyraft.service.calls.lease_time import milliseconds
 from pyraft.service.calls.long_poll import wait_for
@@ -237,7 +238,7 @@ class Locks:
         """Ask for a token. If the caller is cancelled meanwhile, the token is released when it comes."""
         asking = self._start(self.calls.enqueue(name, milliseconds("ttl", ttl), waits))
         try:
-            return await asyncio.shield(asking)
+            return await outlive(asking)
         except asyncio.CancelledError:
             release = self._start_release(self._release_unwanted(name, ttl, asking))
             await asyncio.wait([release], timeout=_RELEASE_SECONDS)

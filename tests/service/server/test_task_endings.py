@@ -257,3 +257,16 @@ async def test_one_warning_is_logged_only_if_a_lock_holder_still_runs_one_ttl_af
     await asyncio.sleep(12)
     assert steps == ["started", "cleaned up"]
     assert [".hold'" in line and "wait_for" in line for line in logged(caplog, "runs on")] == [True] * warnings
+
+
+async def test_a_lock_request_that_fails_after_its_callers_timeout_reports_no_error_to_the_loop(raft_cluster, caplog):
+    nodes = await raft_cluster(Service(), size=1)
+    client = nodes.client(seconds=3)
+    nodes[1].pause()
+    with pytest.raises(LockTimeoutError):
+        async with client.lock("import", timeout=0.5):
+            pass
+    await asyncio.sleep(5)
+    nodes[1].resume()
+    nodes.check()
+    assert not logged(caplog, "shielded future")  # as `asyncio.shield` does on Python 3.14
