@@ -121,7 +121,9 @@ def test_leadership_can_be_transferred_by_keyboard_after_confirmation(page: Brow
 
 def test_dashboard_can_promote_a_learner_and_remove_a_dead_node(page: Browser, cluster: StoreCluster) -> None:
     until(page, "document.querySelectorAll('#members tr').length", 5)
-    page.click("tr[data-id='5'] .vote")
+    # After the previous test's transfer, the button can still be hidden, or move between a look and a click.
+    button = "document.querySelector(`tr[data-id='5'] .vote:not([hidden])`)"
+    until(page, f"{button}?.click(), document.querySelector('#confirm').open", True)
     page.click("#confirm-go")
     until(page, row(5, ".role"), "Follower")
     page.click("tr[data-id='4'] .remove")

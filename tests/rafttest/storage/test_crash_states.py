@@ -204,6 +204,8 @@ class Buffered(OneFileLog):
 @needs_recorder
 @pytest.mark.parametrize("store", [Mapped, Vectored])
 def test_stores_that_use_mmap_or_vectored_writes_pass_the_crash_check(store: type[OneFileLog]) -> None:
+    if store is Vectored and not hasattr(os, "RWF_DSYNC"):
+        pytest.skip("needs the flags of pwritev")
     assert check_crashes(store, states=60).states >= 60
 
 
