@@ -13,6 +13,11 @@ ROOT = Path(__file__).parents[2]
 RESULTS = ROOT / "benchmarks" / "results"
 PERFORMANCE = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
 README = " ".join((ROOT / "README.md").read_text(encoding="utf-8").split())
+CORE = {
+    row["label"]: row["engines"]
+    for row in json.loads((RESULTS / "core" / "last.json").read_text())["rows"]
+    if row["workload"] == "cluster"
+}
 VERSUS = {result.row.label: result for result in Run.read(RESULTS / "versus.json").results}
 
 
@@ -22,9 +27,7 @@ def cells(figures):
 
 def core_ratio(ours, theirs, digits=1):
     """Return the mean of the core's rows, and their range."""
-    rows = json.loads((RESULTS / "core" / "last.json").read_text())["rows"]
-    times = [row["engines"] for row in rows if row["workload"] == "cluster"]
-    ratios = [row[theirs]["median"] / row[ours]["median"] for row in times]
+    ratios = [row[theirs]["median"] / row[ours]["median"] for row in CORE.values()]
     return f"{geometric_mean(ratios):.{digits}f} ({min(ratios):.{digits}f} to {max(ratios):.{digits}f})"
 
 
@@ -33,8 +36,22 @@ def test_documented_speed_ratios_of_the_raft_core_match_the_stored_benchmark_res
     interpreted = [core_ratio("P", "go37", digits=2)]
     for figures in looped, own, interpreted:
         assert cells(figures) in PERFORMANCE
-    for figure in own + interpreted:
-        assert f" {figure} times" in README
+    assert f" {own[0].split()[0]} times the rate of etcd raft v3.7.0" in README
+    assert f" {own[2].split()[0]} times that of raft-rs" in README
+
+
+def test_published_core_rates_are_the_stored_medians_rounded_to_two_digits():
+    def rates(build):
+        exact = (1e9 / CORE[f"n=3 batch={batch} 128 B"][build]["median"] for batch in (1, 64))
+        return [f"{float(f'{rate:.2g}'):,.0f}" for rate in exact]
+
+    assert [build for build in "LIP" if cells(rates(build)) not in PERFORMANCE] == []
+    assert [rate for rate in rates("I") + rates("P") if f" {rate}" not in README] == []
+
+
+def test_published_spread_of_the_core_is_the_widest_of_the_stored_samples():
+    spread = max(max(one["samples"]) / min(one["samples"]) for row in CORE.values() for one in row.values())
+    assert f"differ by up to {spread:.1f} times" in PERFORMANCE
 
 
 @pytest.mark.parametrize("label", [label for label in VERSUS if "p50" in label])
