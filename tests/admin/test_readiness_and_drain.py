@@ -285,8 +285,10 @@ def test_learners_do_not_count_towards_the_quorum_that_decides_which_states_dive
 
 
 def test_status_reports_a_membership_change_that_only_some_nodes_have_applied():
-    """Nodes apply a membership change, and answer a status request, at different moments. The cluster's status must
-    therefore report the change for every mix of answers in which at least one node has applied it.
+    """A cluster's status is summarized from one report per node, and nodes apply a membership change at different
+    moments. The test takes a report from each node, begins a change, and takes a second report from each. It then
+    summarizes every mix of first and second reports. Each mix with at least one second report must show that a change
+    is under way.
     """
 
     async def scenario(hosts: Hosts) -> None:

@@ -165,7 +165,8 @@ def test_member_dropped_by_a_recovery_gets_removed_error_and_keeps_its_other_gro
 @pytest.mark.long
 def test_old_group_leader_unknown_to_the_recovered_node_cannot_depose_it_with_a_higher_term(tmp_path):
     """While node 1 is down, node 4 joins its group and becomes leader in a higher term. Node 1 is then forcibly
-    recovered as a group of one. Node 4 still treats node 1 as its follower, but must not depose it.
+    recovered as the group's only member, and elects itself. Node 4 knows nothing of the recovery, and still treats node
+    1 as its follower. Node 1 must remain leader despite node 4's higher term.
     """
 
     async def scenario(cluster):
@@ -196,9 +197,9 @@ def test_old_group_leader_unknown_to_the_recovered_node_cannot_depose_it_with_a_
 @pytest.mark.parametrize("groups", [None, ["g"]])
 @pytest.mark.parametrize("remove", [[2, 3], [1, 2, 3]])
 def test_recovery_cancels_a_membership_change_that_has_not_begun(groups, remove, tmp_path):
-    """All voters die after a membership change is requested, but before its first step, and node 1 is forcibly
-    recovered alone. The requested membership includes neither of the lost voters, so dropping them does not cancel the
-    change: recovery must do that explicitly.
+    """A group of nodes 1, 2 and 3 records a request to add a new node and to remove at least nodes 2 and 3. All three
+    die before any member is added or removed. A forced recovery of node 1 drops nodes 2 and 3, which alone would leave
+    the request pending. The recovery must also cancel the request, so that node 1 stays the only member.
     """
 
     async def scenario(cluster):
@@ -221,8 +222,9 @@ def test_recovery_cancels_a_membership_change_that_has_not_begun(groups, remove,
 
 @pytest.mark.parametrize("groups", [None, ["g"]])
 def test_recovery_commits_a_pending_removal_of_the_other_voter(groups, tmp_path):
-    """In a group of two, node 1's last entry removes node 2, but is uncommitted. Node 1 thus has no quorum alone, so a
-    forced recovery must still remove node 2.
+    """A group of two stops while node 1's log ends with an uncommitted entry that removes node 2. Node 1 cannot commit
+    that entry without node 2, so it has no quorum alone. A forced recovery is then run on node 1. It must remove node
+    2, although the log already appears to do so.
     """
 
     async def scenario(cluster):

@@ -65,8 +65,9 @@ def test_restoring_a_backup_twice_reuses_no_session_id_or_map_version(tmp_path, 
 
 @pytest.mark.slow
 def test_restore_after_the_clock_is_set_back_reuses_no_session_id_or_map_version(tmp_path, monkeypatch):
-    """After a restore, shardkv takes the next version of its shard map from the wall clock. Here the clock is set back
-    to before the version stored in a backup. Two restores of that backup must still get different versions.
+    """The sharded store shardkv numbers the versions of its shard map, and after a restore it takes the next number
+    from the wall clock. The test makes a backup, and then sets the clock back to before the version in that backup. It
+    restores the backup twice. The second restored store must reuse no map version or session id of the first.
     """
 
     async def scenario(cluster):

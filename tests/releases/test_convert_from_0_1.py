@@ -157,8 +157,10 @@ def run_convert(*directories, code=0):
 
 @long
 def test_conversion_keeps_acknowledged_writes_after_member_changes_and_diverged_logs(tmp_path, convert):
-    """In a cluster of release 0.1, one member joins, one leaves, and a leader is killed with an uncommitted entry and
-    falls behind. Converting the data directories to the current format must keep every acknowledged write.
+    """A cluster of release 0.1 adds one member and removes another. Its leader then appends an entry that never
+    commits, and is killed. The other members acknowledge more writes, so their logs diverge from the old leader's. All
+    nodes stop, and their data directories are converted to the current format. The restarted cluster must have every
+    acknowledged write.
     """
     with Nodes(tmp_path, 4, ["--tick-ms", "50", "--snapshot-count", "20", "--cluster-name", "my store"]) as nodes:
         joiner = nodes.add(5)

@@ -139,9 +139,10 @@ def test_a_service_restored_by_pyraft_restore_has_the_backups_state_and_a_higher
 @pytest.mark.parametrize("groups", [None, ["service"]])
 @pytest.mark.parametrize("clock", [time.time, lambda: 1_800_000_000], ids=["running clock", "stopped clock"])
 def test_fencing_tokens_keep_rising_after_a_recovery_from_an_outdated_directory(tmp_path, groups, clock):
-    """A node that is recovered from an outdated copy of its data must issue higher fencing tokens than any issued since
-    the copy. A running wall clock ensures that anyway, because each term raises tokens to the current time. The case
-    with a stopped clock checks that the recovery itself raises them.
+    """A node's data directory is copied, and the node then issues a fencing token. The outdated copy is forcibly
+    recovered and started in the node's place. Each new term raises tokens to the wall-clock time, which could hide a
+    faulty recovery, so one case stops the clock. The recovered node's next token must exceed the token that the copy
+    missed.
     """
     settings, names = local(tmp_path), iter(range(3))
 

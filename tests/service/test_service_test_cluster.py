@@ -198,9 +198,10 @@ def test_loaders():
 
 @pytest.mark.long
 def test_pytest_does_not_rewrite_asserts_in_pyrafts_modules_after_an_editable_install(tmp_path):
-    """pytest rewrites asserts in all packages that ship with a plugin, and `runpy` cannot run a rewritten module. After
-    `pip install -e .`, pytest finds those packages in an egg-info that lists the whole source distribution, so pyraft's
-    plugin must exempt all of them.
+    """pytest rewrites the asserts of every package that is distributed with a pytest plugin, and pyraft has such a
+    plugin. After `pip install -e .`, that would affect every package in pyraft's source distribution. `runpy` cannot
+    run a rewritten module. The test imitates such an install and runs pytest, which must rewrite none of those
+    packages.
     """
     sources = [*(f"{name}/__init__.py" for name in ("pyraft", "raftpb", "rafttest", "examples")), "c_passes.py"]
     files = {

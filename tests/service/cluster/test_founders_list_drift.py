@@ -60,9 +60,10 @@ async def test_surviving_learners_keep_wiped_voters_from_bootstrapping_a_new_clu
 
 @virtual
 async def test_surviving_learners_keep_a_replica_at_a_newly_listed_address_from_bootstrapping():
-    """A cluster's only voter dies, and an empty replica starts at an address that no member ever had. The surviving
-    learners must contact that replica so that it bootstraps no second cluster, and they know its address only from
-    their `founders` setting.
+    """A cluster has one voter and two learners, and the voter dies. An empty replica starts at an address that no
+    member ever had. It and both learners are restarted with only that address in `founders`, the setting that lists who
+    may bootstrap a cluster. The learners know the address from nowhere else. They must contact the empty replica, so
+    that it does not bootstrap a second cluster.
     """
     cluster = await founded(1)
     learners = [cluster.scale_up(), cluster.scale_up()]

@@ -243,9 +243,10 @@ def test_a_buggy_deploy_does_not_skip_an_acknowledged_command():
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_buggy_deploy_does_not_skip_a_command_acknowledged_just_before_all_members_crash(size):
-    """All members lose power just after a command is acknowledged, so their logs hold the command but do not record
-    that it is committed. They restart with buggy code in which the command raises. They must not skip it, because that
-    would lose an acknowledged write.
+    """A cluster normally skips a command that raises on every member. Here a command succeeds and is acknowledged, and
+    all members lose power before they record that it is committed. They restart with buggy code, in which replaying the
+    command raises. Skipping it now would lose an acknowledged write. Once they restart with fixed code, every member
+    must have applied it.
     """
 
     async def test():
@@ -335,9 +336,9 @@ def test_members_agree_on_skipping_or_applying_a_failing_command_whenever_one_of
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["node", "client", "changed", "state"])
 def test_no_reader_sees_the_partial_changes_of_a_failed_command(way):
-    """A command that changes the state and then raises is undone, and no read may see its changes in the meantime. To
-    provoke such a read, the test pauses the leader so that it applies a large entry, releases waiting reads and applies
-    a failing command in one step.
+    """If a command changes the state and then raises, its changes are undone a moment later. A paused leader receives a
+    large write, such a failing command and a read. Further pausing makes it apply both entries and wake the waiting
+    read in one step, before the undo. The read must still return the state without the failed command's changes.
     """
     bank = BUGGY.schema.classes[""]
 

@@ -77,9 +77,9 @@ def test_high_write_latency_delays_lease_expiry_by_at_most_a_few_round_trips():
 @pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 0.33, 1.7])
 def test_repeatedly_asking_the_leader_to_advance_the_lease_clock_does_not_delay_expiry(pause):
-    """Leases expire by a replicated clock, which the leader advances through log entries. On a slow network, a request
-    to advance that clock can arrive while the previous update is still being replicated. Leases must expire on time
-    despite such overlapping updates.
+    """Leases expire by a replicated clock, which the leader advances by appending log entries. A caller keeps asking
+    the leader for such an entry. The network is slow, so a request can arrive while the previous entry is still being
+    replicated. A lease of 60 seconds must still expire after 60 to 63 seconds.
     """
 
     async def disturb(nodes):

@@ -218,8 +218,9 @@ def test_a_scan_takes_no_range_lock_while_earlier_writers_are_waiting():
 
 
 def test_a_writer_commits_although_the_range_locks_queue_never_empties():
-    """A transaction that writes into a locked key range waits for the range's lock to become free. Clients of release
-    0.4 do not yield to waiting writers, so they can keep that lock busy forever. The transaction must commit anyway.
+    """Three clients take turns holding the lock on a key range, so the lock is never free. They imitate clients of
+    release 0.4, which do not let waiting writers go first. A transaction then writes a key in that range, for which it
+    has to wait for the lock. It must commit rather than wait forever.
     """
 
     async def keep_queueing(client):
